@@ -258,6 +258,7 @@ impl<D: Disk> Journal<D> {
         let mut lines = Vec::new();
         let mut empty_dirs = Vec::new();
         let mut dirs_with_file = Vec::new();
+
         for accepted in assignments {
             let dir = attempt_dir(&accepted.name);
             let bytes = assignment::to_proto(accepted, u32::MAX).encode_to_vec();
@@ -269,6 +270,7 @@ impl<D: Disk> Journal<D> {
                 dirs_with_file.push(NewDir { dir, file: ASSIGNMENT, bytes });
                 Payload::File { crc }
             };
+
             let name = accepted.name.clone();
             Change::Accepted { name, boot_id: self.boot_id.clone(), assignment }.encode_into(&mut lines);
         }

@@ -107,11 +107,13 @@ fn tasks_survive_agent_kill_with_real_exit_codes() {
     let started_at = Instant::now();
     let mut agent = Agent::start(home.path(), &cgroup);
     println!("recovered in {} ms", started_at.elapsed().as_millis());
+
     (TASKS / 2 + 1..=TASKS).for_each(release);
     agent.welcome();
     agent.send_desired((1..=TASKS).map(|attempt| assignment(attempt, home.path())).collect());
     agent.drive(|agent| agent.results.len() == usize::try_from(TASKS).unwrap());
     assert_eq!(agent.executor().orphans(), Vec::<String>::new());
+
     for attempt in 1..=TASKS {
         let expected = match i32::try_from(attempt % 7).unwrap() {
             0 => EndReason::Succeeded,
@@ -122,6 +124,7 @@ fn tasks_survive_agent_kill_with_real_exit_codes() {
             std::fs::read_to_string(marker_dir(home.path()).join(format!("lives{attempt}"))).unwrap();
         assert_eq!(starts, "x", "attempt {attempt} was started more than once");
     }
+
     agent.forget();
     drop(agent);
     remove_cgroups(Path::new("/sys/fs/cgroup"), &cgroup);
@@ -160,6 +163,7 @@ fn orphans_are_killed_after_a_minute() {
     agent.clock_offset = Millis(61_000);
     agent.input(Input::Orphans(ExecutorKind::Exec, orphans.clone()));
     assert_eq!(agent.killed, orphans);
+
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let left = agent.executor().orphans();
@@ -171,6 +175,7 @@ fn orphans_are_killed_after_a_minute() {
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(agent.supervisor.stats().orphans, 0);
+
     drop(agent);
     remove_cgroups(Path::new("/sys/fs/cgroup"), &cgroup);
 }
@@ -190,6 +195,7 @@ fn disconnect_timeout_is_enforced_without_agent() {
     // The timeout is 5 s from the last contact, which was a little before the agent was killed.
     assert!(started_at.elapsed() > Duration::from_secs(3), "the task was stopped too early");
     assert!(!record(1).exists(), "the other tasks keep running");
+
     (1..WITH_DISCONNECT_TIMEOUT)
         .for_each(|number| std::fs::write(marker_dir(home.path()).join(format!("go{number}")), "").unwrap());
     let mut agent = Agent::start(home.path(), &cgroup);
@@ -197,8 +203,10 @@ fn disconnect_timeout_is_enforced_without_agent() {
     agent.send_desired(
         (1..=WITH_DISCONNECT_TIMEOUT).map(|attempt| assignment(attempt, home.path())).collect(),
     );
+
     agent.drive(|agent| agent.results.len() == usize::try_from(WITH_DISCONNECT_TIMEOUT).unwrap());
     assert_eq!(agent.results[&WITH_DISCONNECT_TIMEOUT], EndReason::NodeLost);
+
     agent.forget();
     drop(agent);
     remove_cgroups(Path::new("/sys/fs/cgroup"), &cgroup);
@@ -305,6 +313,7 @@ impl Agent {
             launchers: 2,
         };
         let mut executor = ExecExecutor::new(executor, sink);
+
         let paths = Paths { data_dir: data_dir.to_owned(), contact: data_dir.join("contact") };
         let config = Config {
             node: "n1".into(),
@@ -320,10 +329,12 @@ impl Agent {
             facts: NodeFacts::default(),
             retention: Retention::default(),
         };
+
         let opened = Recovery::open(config, FsDisk::new(data_dir.to_owned())).unwrap();
         let found = executor.recover(opened.launches(ExecutorKind::Exec));
         let (supervisor, journal) = opened.resume(found, None, Now::read());
         let runner = EffectRunner::new(journal, vec![Box::new(executor)], paths);
+
         let session = SessionId(0);
         let index = 1;
         let started = BTreeMap::new();

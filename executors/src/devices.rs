@@ -199,16 +199,23 @@ mod tests {
             let requested = [("licence".to_owned(), 500), ("gpu".to_owned(), amount)];
             devices.allocate(Kind::Exec, AttemptHandle(attempt), &requested)
         };
+
         let first = take(1, 1000).unwrap();
         assert_eq!(first.paths, ["/dev/zero", "/dev/null"]);
         assert_eq!(first.variables, [("BERTH_GPU".to_owned(), "0".to_owned())]);
+
         assert!(matches!(take(2, 2000), Err(Error::InUse(_))));
         assert!(matches!(take(2, 500), Err(Error::Fractional(_))));
         assert_eq!(take(2, 1000).unwrap().paths, ["/dev/full"], "a failed allocation is rolled back");
+
         devices.release(AttemptHandle(1));
         assert_eq!(take(3, 1000).unwrap().paths, ["/dev/zero", "/dev/null"]);
+
+        // Cleaning up after one kind of executor leaves the devices of another kind allocated.
         devices.retain(Kind::Container, &[]);
         assert!(take(4, 1000).is_err());
+
+        // A claim that names no owner is released.
         fs::write(home.path().join("devices/gpu.1"), "").unwrap();
         devices.retain(Kind::Exec, &[AttemptHandle(3)]);
         assert_eq!(take(4, 1000).unwrap().paths, ["/dev/full"]);

@@ -604,6 +604,8 @@ mod tests {
             routing::change_endpoints("task", &BTreeSet::new(), &old).unwrap();
             routing::change_endpoints("task", &old, &new).unwrap();
             routing::reconcile_host(&old).unwrap();
+
+            // Reconciling must restore a deleted rule, keep a foreign one, and be safe to repeat.
             ip("rule del priority 191");
             ip("rule add priority 190 iif other to 192.0.2.1 lookup main");
             for _ in 0..2 {
@@ -613,6 +615,7 @@ mod tests {
             }
             read_configuration()
         });
+
         let expected = on_new_host(|| {
             let veth = format!("{}0007", interface_prefix("test"));
             let commands = format!(
@@ -636,6 +639,7 @@ mod tests {
                  -n task rule add priority 190 to 169.254.1.1 lookup main
                  -n task rule add priority 190 to 169.254.169.254 lookup main"
             );
+
             for command in commands.lines() {
                 ip(command);
             }
@@ -646,6 +650,7 @@ mod tests {
             }
             read_configuration()
         });
+
         assert!(actual == expected, "these entries differ: {:#?}", &actual ^ &expected);
     }
 
@@ -660,6 +665,7 @@ mod tests {
             let attached = namespaces::attach("attached", std::process::id().cast_signed()).unwrap();
             inside(&attached, || Ok(())).unwrap();
             namespaces::attach("exited", i32::MAX).unwrap_err();
+
             File::create(namespaces::path("interrupted")).unwrap();
             ip("netns add other");
             delete(&["missing", "interrupted", "created", "attached"].map(str::to_owned));
@@ -847,6 +853,7 @@ mod tests {
             connect("test", 1, Path::new(&task), "eth0", ANYWHERE).unwrap();
             let server = UdpSocket::bind("0.0.0.0:53").unwrap();
             server.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+
             let send = || {
                 Link::find("eth0")?.add_address(address(2))?;
                 for source in [2, 1] {
@@ -855,6 +862,7 @@ mod tests {
                 Ok(())
             };
             inside(Path::new(&task), send).unwrap();
+
             server.recv_from(&mut [0]).unwrap().1.ip()
         });
         assert_eq!(first_sender.join().unwrap(), address(1));

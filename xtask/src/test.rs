@@ -115,6 +115,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     let options = Options::parse(arguments)?;
     let selected = options.steps();
     ensure!(!selected.is_empty(), "no step in the selected suites matches; see `cargo xtask test --list`");
+
     if options.list {
         for suite in SUITES.iter().filter(|suite| selected.iter().any(|(name, _)| *name == suite.name)) {
             let steps = selected.iter().filter(|(name, _)| *name == suite.name);
@@ -123,11 +124,13 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
         }
         return Ok(());
     }
+
     let history = History::open();
     if options.status {
         print!("{}", history.format_status(&selected));
         return Ok(());
     }
+
     let mut steps: Vec<_> = selected.into_iter().map(|(_, step)| step).collect();
     // Starting the longest steps first leaves the fewest cores idle at the end.
     steps.sort_by_key(|step| (step.sharing, Reverse(step.minutes)));
@@ -165,12 +168,15 @@ fn run_steps(steps: &[&'static Step], options: &Options, history: &History) -> R
     let variables = variables(&environment, options);
     let logs = workspace::target().join("test-logs");
     fs::create_dir_all(&logs)?;
+
+    // Make one job per command. A step that cannot start is reported at once.
     let mut jobs = Vec::new();
     for &step in steps {
         if let Some((outcome, reason)) = step.needs.iter().find_map(|need| unavailable.get(need)) {
             report.not_started(step, *outcome, reason);
             continue;
         }
+
         match commands(step, &executables) {
             Err(error) => report.not_started(step, Outcome::Failed, &format!("{error:#}")),
             Ok(commands) => {
@@ -184,6 +190,7 @@ fn run_steps(steps: &[&'static Step], options: &Options, history: &History) -> R
             }
         }
     }
+
     let tests_started = Instant::now();
     pool::run(jobs, pool::concurrency(), |finished| report.add(finished));
     report.finish(started.elapsed())?;

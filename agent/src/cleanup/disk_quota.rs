@@ -582,6 +582,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let layers = home.path().join(LAYERS);
         let hour = Duration::from_secs(3600);
+
         // The sizes are so large that the host's free space makes no difference.
         let info = LayerInfo { bytes: 1 << 40, ..LayerInfo::default() };
         let create = |name: &str, hours: u32| {
@@ -592,6 +593,7 @@ mod tests {
             dir.set_modified(std::time::SystemTime::now() - hour * hours).unwrap();
             dir
         };
+
         let remaining_with = |settings| {
             let settings = Settings { reserve: Some(0), ..settings };
             let run_dirs = RunDirs::new(home.path().join("runs"));

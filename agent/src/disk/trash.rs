@@ -207,11 +207,13 @@ mod tests {
             for closed in ["task/closed/inner", "task/closed", "task", ""] {
                 fs::set_permissions(dir.join(closed), Permissions::from_mode(0o555)).unwrap();
             }
+
             discard(&dir, &trash).unwrap();
             assert!(!dir.exists());
             discard(&dir, &trash).unwrap();
         }
         assert_eq!(fs::read_dir(&trash).unwrap().count(), 2);
+
         let stats = empty(&trash, never);
         assert_eq!((stats.steps > 10, stats.stuck), (true, 0), "{stats:?}");
         assert_eq!(fs::read_dir(&trash).unwrap().count(), 0);

@@ -37,10 +37,12 @@ fn reopening_restores_all_records() {
     let home = tempfile::tempdir().unwrap();
     let (mut journal, entries) = open(FsDisk::new(home.path().to_owned()));
     assert_eq!(entries, []);
+
     let fence = HighestFence { cluster: Some(ClusterId(9)), cluster_epoch: 1, term: 4, epoch: NodeEpoch(8) };
     journal.persist_fence(fence).unwrap();
     journal.record_ack(17).unwrap();
     journal.persist_assignments(&[&start(1), &start(2)]).unwrap();
+
     let state = State {
         started: Some((Timestamp(5), BootTime(6))),
         stop: Some(StopCause::TimedOut),
@@ -207,11 +209,13 @@ fn unsupported_format_prevents_startup() {
     let (mut journal, _) = open(SimulatedDisk::new());
     journal.persist_assignments(&[&start(1)]).unwrap();
     let disk = journal.into_disk();
+
     let with_newer_version = |path: &str, from: &str, to: &str| {
         let bytes = disk.read(path).unwrap().unwrap();
         let at = bytes.windows(from.len()).position(|window| window == from.as_bytes()).unwrap();
         [&bytes[..at], to.as_bytes(), &bytes[at + from.len()..]].concat()
     };
+
     let invalid_assignment =
         wire::Assignment { attempt: 1, name: "a1".into(), ..wire::Assignment::default() };
     let accepted = |message: &[u8]| {
@@ -248,6 +252,7 @@ fn term_and_specs_survive_power_loss() {
         journal.persist_assignments(&[&start(1)]).unwrap();
         journal.record_result("a1", AttemptHandle(1), &sample_result()).unwrap();
         journal.record_ack(3).unwrap();
+
         let mut disk = journal.into_disk();
         disk.power_loss(seed);
         let (journal, entries) = Journal::open(disk, NEW_ID, "boot-2").unwrap();

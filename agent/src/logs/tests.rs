@@ -79,9 +79,11 @@ fn sends_no_more_than_credit() {
     let home = tempfile::tempdir().unwrap();
     segment(home.path(), "stdout", 0, 0, b"0123456789");
     let mut server = server();
+
     assert_eq!(server.open(ID, &open(4), Some(&located(home.path(), true)), BootTime(0)), None);
     assert_eq!(text(&drain(&mut server, BootTime(0))), "0123");
     assert_eq!(drain(&mut server, BootTime(1)), []);
+
     server.add_credit(ID, 100, BootTime(2));
     let rest = drain(&mut server, BootTime(2));
     assert_eq!(text(&rest), "456789");
@@ -112,12 +114,15 @@ fn follows_until_attempt_finishes() {
     let home = tempfile::tempdir().unwrap();
     segment(home.path(), "stdout", 0, 0, b"one\n");
     let mut server = server();
+
     let follow = LogOpen { follow: true, ..open(1_000) };
     server.open(ID, &follow, Some(&located(home.path(), false)), BootTime(0));
     assert_eq!(text(&drain(&mut server, BootTime(0))), "one\n");
+
     append(home.path(), b"two\n");
     assert_eq!(text(&drain(&mut server, BootTime(1))), "two\n");
     assert_eq!(server.followed(), [AttemptHandle(1)]);
+
     append(home.path(), b"three\n");
     server.mark_finished(AttemptHandle(1));
     let last = drain(&mut server, BootTime(2));
@@ -164,10 +169,12 @@ fn serves_both_streams_and_enforces_request_limit() {
     let mut server = server();
     let both = LogOpen { stream: LogStream::Both.into(), ..open(1_000) };
     let location = located(home.path(), true);
+
     assert_eq!(server.open(1, &both, Some(&location), BootTime(0)), None);
     assert_eq!(server.open(2, &both, Some(&location), BootTime(0)), None);
     let rejected = server.open(3, &both, Some(&location), BootTime(0));
     assert!(matches!(rejected, Some(Frame::Error(error)) if error.code() == Code::Full));
+
     server.cancel(2);
     let frames = drain(&mut server, BootTime(0));
     assert!(text(&frames).contains("out") && text(&frames).contains("err"));

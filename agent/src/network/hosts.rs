@@ -357,11 +357,15 @@ mod tests {
         let mut files = HostsFiles::new(dir.path());
         let scope = Scope { tenant: "evil".into(), run: None };
         let path = files.acquire("a", &scope, shared(1)).unwrap();
+
+        // The script prints a line once it holds the lease.
         let mut holder = Command::new("python3");
         holder.args(["-c", HOLD_LEASE]).arg(&path).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut holder = holder.spawn().unwrap();
         holder.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         assert_eq!(files.write(&path, &scope).unwrap(), None);
+
+        // Waiting closes the script's stdin, so it exits and gives up the lease.
         holder.wait().unwrap();
         assert_eq!(files.write(&path, &scope).unwrap(), Some(0));
     }
@@ -375,6 +379,7 @@ mod tests {
             let scope = Scope { tenant: format!("{tenant}.0000000000000000"), run };
             files.acquire(&format!("{tenant}{run:?}"), &scope, shared(1)).unwrap()
         });
+
         let route = |tenant: &str, names| {
             let instance_ips = vec![VirtualIp { host: 16 }.address().to_bits(); names];
             (
@@ -388,6 +393,7 @@ mod tests {
             ..RouteUpdate::default()
         });
         let routes = Arc::new(routes);
+
         for expected in [[true, false, true], [true, true, true]] {
             files.update(Some(Arc::clone(&routes))).unwrap();
             assert_eq!(

@@ -296,6 +296,7 @@ async fn disabled_executor_finishes_its_attempts_and_gets_no_new_ones() {
     let server = Tasks::new();
     let (address, mut streams) = leader(&server).await;
     let config = Config::new("n1", vec![address], home.path());
+
     let tasks = Tasks::new();
     agent(config.clone(), &world, &tasks);
     let (mut session, _) = accept_session(&mut streams).await;
@@ -314,14 +315,17 @@ async fn disabled_executor_finishes_its_attempts_and_gets_no_new_ones() {
     let executors = Vec::new();
     let registry = Registry::new();
     start(config, Deps { executors, disabled, events, registry }, &tasks).unwrap();
+
     let (mut session, hello) = accept_session(&mut streams).await;
     assert!(hello.facts.unwrap().executors.is_empty());
     session.index = 100;
     session.send_desired(true, vec![fake_assignment(1, 600_000), fake_assignment(2, 10)]).await;
     assert_eq!(session.next_result().await.kind(), Kind::StartFailed);
     assert_eq!(world.running(), [AttemptHandle(1)]);
+
     session.send_desired(false, vec![crate::protocol::Assignment { name: "a1".into(), ..stop(1) }]).await;
     assert_eq!(session.next_result().await.kind(), Kind::FailedSignal);
+
     tasks.shutdown(Duration::from_secs(10)).await.unwrap();
     server.shutdown(Duration::from_secs(10)).await.unwrap();
 }
@@ -335,13 +339,16 @@ async fn stop_tasks_on_exit_reports_results_before_exiting() {
     let (address, mut streams) = leader(&server).await;
     let config = Config { stop_tasks_on_exit: true, ..Config::new("n1", vec![address], home.path()) };
     agent(config, &world, &tasks);
+
     let (mut session, _) = accept_session(&mut streams).await;
     session.send_desired(true, vec![fake_assignment(1, 600_000)]).await;
     assert!(matches!(session.reports().await[0].update, Some(proto::attempt_report::Update::Started(_))));
+
     tasks.begin_shutdown();
     assert_eq!(session.next_result().await.kind(), Kind::Preempted);
     tasks.shutdown(Duration::from_secs(10)).await.unwrap();
     assert_eq!(world.running(), []);
+
     server.shutdown(Duration::from_secs(10)).await.unwrap();
 }
 
@@ -366,12 +373,14 @@ async fn truncates_oversized_reasons_from_older_journal() {
         journal.record_result(&format!("a{attempt}"), AttemptHandle(attempt), &end).unwrap();
     }
     drop(journal);
+
     let world = World::real_time();
     let server = Tasks::new();
     let tasks = Tasks::new();
     let (address, mut streams) = leader(&server).await;
     agent(Config::new("n1", vec![address], home.path()), &world, &tasks);
     let (mut session, _) = accept_session(&mut streams).await;
+
     let mut reported = 0;
     while reported < 20 {
         for report in session.reports().await {
@@ -382,6 +391,7 @@ async fn truncates_oversized_reasons_from_older_journal() {
             reported += 1;
         }
     }
+
     tasks.shutdown(Duration::from_secs(10)).await.unwrap();
     server.shutdown(Duration::from_secs(10)).await.unwrap();
 }
@@ -413,6 +423,7 @@ async fn serves_logs_within_credit() {
     // Stream 1 is stdout, and 7 is the request's ID. The six bytes need two grants of four bytes of credit.
     let open = proto::LogOpen { attempt: 1, stream: 1, follow: true, credit_bytes: 4, ..Default::default() };
     requests.send(Ok(request(7, proto::log_request::Message::Open(open)))).await.unwrap();
+
     let mut text = Vec::new();
     let complete = loop {
         let frame =
@@ -431,6 +442,7 @@ async fn serves_logs_within_credit() {
         }
     };
     assert_eq!((text.as_slice(), complete), (&b"hello\n"[..], true));
+
     tasks.shutdown(Duration::from_secs(10)).await.unwrap();
     server.shutdown(Duration::from_secs(10)).await.unwrap();
 }
@@ -480,8 +492,11 @@ async fn blocked_executor_does_not_delay_heartbeats() {
     let (release, resume) = sync_channel(1);
     let config = Config::new("n1", vec![address], home.path());
     agent_with(config, Box::new(BlockingExecutor { sink, resume }), events, &tasks);
+
     let (mut session, _) = accept_session(&mut streams).await;
     session.send_desired(true, vec![fake_assignment(1, 10)]).await;
+
+    // While the executor is blocked, wait for a report and three heartbeats.
     let mut heartbeats = 0;
     let mut started = false;
     while heartbeats < 3 || !started {
@@ -500,8 +515,10 @@ async fn blocked_executor_does_not_delay_heartbeats() {
             _ => {}
         }
     }
+
     release.send(()).unwrap();
     assert_eq!(session.next_result().await.kind(), Kind::Succeeded);
+
     tasks.shutdown(Duration::from_secs(10)).await.unwrap();
     server.shutdown(Duration::from_secs(10)).await.unwrap();
 }

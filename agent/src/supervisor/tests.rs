@@ -303,11 +303,13 @@ fn assigned_attempt_starts_finishes_and_is_forgotten() {
     harness.send_desired(false, vec![start(1)]).unwrap();
     assert_eq!(harness.world.starts(AttemptHandle(1)), 1);
     assert!(matches!(harness.reports[0].update, AttemptUpdate::Started { at: Timestamp(1_000_000), .. }));
+
     harness.advance(1_500).unwrap();
     assert_eq!(harness.results(), [(1, EndReason::Succeeded)]);
     let numbers: Vec<u64> = harness.reports.iter().map(|report| report.sequence).collect();
     assert_eq!(numbers, [1, 2]);
     assert!(harness.supervisor().locate(AttemptHandle(1)).unwrap().finished);
+
     harness.forget(1).unwrap();
     let stats = harness.supervisor().stats();
     assert_eq!((stats.live, stats.ended, stats.forgotten), (0, 0, 1));
@@ -335,14 +337,17 @@ fn repeated_assignment_is_idempotent() {
 #[test]
 fn invalid_launch_fails_with_reason() {
     let mut harness = Harness::connected();
+
     let mut exec = sample_launch();
     exec.program = crate::protocol::Program::Exec { command: vec!["true".into()] };
     let mut elsewhere = sample_launch();
     elsewhere.run_dir = Some("/data/runs/../../etc".into());
     let mut here = sample_launch();
     here.run_dir = Some("/data/runs/abc".into());
+
     let assignments = vec![start_with(1, exec), start_with(2, elsewhere), start_with(3, here)];
     harness.send_desired(false, assignments).unwrap();
+
     let causes: Vec<String> = harness.results().into_iter().map(|(_, reason)| reason.to_string()).collect();
     assert_eq!(causes.len(), 2, "{causes:?}");
     assert!(causes[0].contains("no exec executor"), "{causes:?}");
@@ -397,15 +402,19 @@ fn kills_orphans_after_a_minute_but_never_tracked_attempts() {
     let mut harness = Harness::connected();
     let assignment = start(1);
     harness.send_desired(false, vec![assignment.clone()]).unwrap();
+
     let seen = || Input::Orphans(ExecutorKind::Fake, vec!["left-over".into(), assignment.name.clone()]);
     harness.input(seen()).unwrap();
     assert_eq!(harness.supervisor().stats().orphans, 1);
+
     harness.advance(59_000).unwrap();
     harness.input(seen()).unwrap();
     assert_eq!(harness.killed, []);
+
     harness.advance(1_000).unwrap();
     harness.input(seen()).unwrap();
     assert_eq!(harness.killed, [(ExecutorKind::Fake, "left-over".to_owned())]);
+
     harness.input(Input::Orphans(ExecutorKind::Fake, Vec::new())).unwrap();
     assert_eq!(harness.supervisor().stats().orphans, 0);
 }

@@ -163,15 +163,19 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("new/contexts.toml");
         assert_eq!(Contexts::read(&path).unwrap(), Contexts::default());
+
         let context = Context { servers: vec!["a:7070".into()], token: Some("berth_x".into()), tenant: None };
         let contexts = Contexts { current: Some("a".into()), all: [("a".into(), context.clone())].into() };
         contexts.write(&path).unwrap();
         contexts.write(&path).unwrap();
         assert_eq!(Contexts::read(&path).unwrap(), contexts);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+
         assert_eq!(contexts.find(None).unwrap(), Some(&context));
         assert_eq!(contexts.find(Some("b")).unwrap_err().exit(), Exit::NotFound);
         assert!(!format!("{contexts:?}").contains("berth_x"));
+
+        // A misspelled key is an error.
         fs::write(&path, "curent = 1").unwrap();
         assert!(Contexts::read(&path).is_err());
     }

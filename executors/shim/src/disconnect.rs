@@ -273,10 +273,15 @@ mod tests {
         let file = dir.path().join("contact");
         let spec = stopping_spec(5_000, 0, &file);
         let mut timeout = DisconnectTimeout { deadline_ms: 6_000, ..without_cgroups(spec) };
+
         fs::write(&file, &contact(5_500, BOOT)[..30]).unwrap();
         assert_eq!(timeout.enforce_at(6_000), Some(READ_RETRY_DELAY));
+
+        // The new deadline is 11,500 ms: the contact at 5,500, a timeout of 5,000 and a slack of 1,000.
         fs::write(&file, contact(5_500, BOOT)).unwrap();
         assert_eq!(timeout.enforce_at(6_050), Some(Duration::from_millis(5_450)));
+
+        // A contact from another boot counts as unreadable, so the retries run out.
         fs::write(&file, contact(11_000, "another boot")).unwrap();
         let retries = (0..100).take_while(|retry| timeout.enforce_at(12_000 + retry).is_some()).count();
         assert_eq!(retries, 20);

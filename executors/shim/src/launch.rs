@@ -1,15 +1,16 @@
-//! Starts a task's process. Almost everything is prepared before the clone, because the child must not
-//! allocate between clone and exec.
+//! Starts a task's process. The child that is cloned here may allocate, because it has its own copy of the
+//! memory, and the shim has no other thread that could hold the allocator's lock. A child of `sys::vfork`,
+//! with which the init starts tasks, shares its parent's memory and must not allocate.
 //!
 //! The submodules provide the task's inputs: its executable (`program`), inline [`files`], HTTP downloads
 //! (`download`), [`secrets`], and its run's directory ([`run_dir`]).
 //!
 //! The shim, which is the process that supervises a task, calls `launch`. That clones a child into the task's
-//! cgroups and namespaces, and the child takes one of three roles:
+//! cgroups and namespaces, and the child takes one of two roles:
 //!
-//! - Without namespaces, it execs the task's program.
-//! - With namespaces, it stays as their init (PID 1), and starts the task when the shim asks it to.
-//! - For a container, it mounts the image, and execs the separate init program for containers.
+//! - `Role::Init`: it stays as the namespaces' init (PID 1), and starts the task when the shim asks it to.
+//! - `Role::Program`: it calls exec. Without namespaces, it execs the task's program. For a container, it
+//!   mounts the image, and execs the separate init program for containers.
 //!
 //! The child reports errors on a close-on-exec pipe: the failed step, the errno, and sometimes a message. If
 //! the pipe is closed without any data, the child has succeeded.
@@ -289,12 +290,15 @@ pub(crate) fn launch(
     ports::forward(spec).map_err(Error::Ports)?;
     let reservation = spec.container().map(Reservation::acquire).transpose();
     let reservation = reservation.map_err(Error::prepare("reserve the container's IDs and layers"))?;
+    let is_container = reservation.is_some();
+
     let sandbox = Sandbox::plan(spec, dir, reservation.as_ref()).map_err(|error| match error.kind() {
+        // A volume's `mount_error` marks its errors with this kind, and gives them a complete message.
         io::ErrorKind::InvalidInput => Error::Volume(error),
         _ => Error::prepare("prepare the layout of the task's root file system")(error),
     })?;
 
-    if spec.namespaces && reservation.is_none() {
+    if spec.namespaces && !is_container {
         let (channel, theirs) =
             sys::message_sockets().map_err(io::Error::from).map_err(Error::prepare("create a socket"))?;
         let visible = sandbox.as_ref().map(Sandbox::visible_paths);
@@ -304,7 +308,7 @@ pub(crate) fn launch(
     }
 
     // A container's init enters the working directory itself.
-    let work_dir = if reservation.is_some() { PathBuf::from("/") } else { spec.work_dir(dir) };
+    let work_dir = if is_container { PathBuf::from("/") } else { spec.work_dir(dir) };
     let program = resolve_program(spec, &work_dir, None)?;
     let args = ExecArgs::new(&Command::new(spec, program, work_dir))?;
     let (stdout, stdout_end) = output_pipe(spec)?;
@@ -417,7 +421,7 @@ impl Prepared<'_> {
             write(tasks_file, b"0").map_err(|error| (Step::JoinCgroup, error))?;
         }
 
-        self.redirect_streams().map_err(|error| (Step::Fork, error))?;
+        self.redirect_streams().map_err(|error| (Step::Session, error))?;
         match (&self.sandbox, &self.role) {
             (Some(sandbox), _) => sandbox.enter_root().map_err(|error| (Step::Root, error))?,
             (None, Role::Init(_)) => sandbox::prepare_mounts(),
@@ -425,6 +429,7 @@ impl Prepared<'_> {
         }
         reset_inherited_limits(self.open_files);
 
+        // A program with a sandbox is a container. Other sandboxed tasks are started by `Role::Init`.
         if let (Role::Program { args, .. }, Some(sandbox)) = (&self.role, &self.sandbox) {
             return self.exec_container(sandbox, args);
         }

@@ -26,11 +26,14 @@ fn detects_mode_from_controller_mounts() {
     assert_eq!(mounts.unified, Some("/sys/fs/cgroup/unified".into()));
     assert_eq!(mounts.v1["cpuacct"], mounts.v1["cpu"]);
     assert_eq!(mounts.mode(), Ok(Mode::Hybrid));
+
     mounts.unified_controllers = ["cpu", "memory", "pids"].map(str::to_owned).into();
     assert_eq!(mounts.mode(), Ok(Mode::V2));
+
     mounts.unified = None;
     mounts.unified_controllers.clear();
     assert_eq!(mounts.mode(), Ok(Mode::V1));
+
     mounts.v1.remove("pids");
     assert!(mounts.mode().unwrap_err().contains("pids"));
     assert!(Mounts::default().mode().unwrap_err().contains("no cgroups"));
@@ -101,15 +104,19 @@ fn v1_limits_are_written_in_each_hierarchy() {
     let mut mounts = Mounts::parse(&HYBRID.replace("/sys/fs/cgroup", dir.path().to_str().unwrap()));
     let hybrid = Cgroups::new(mounts.mode().unwrap(), &mounts, "berth").unwrap();
     assert_eq!(hybrid.mode(), Mode::Hybrid);
+
     let groups = hybrid.create("t", &LIMITS).unwrap();
     assert_eq!(groups.v1.keys().collect::<Vec<_>>(), ["cpu", "memory", "pids"]);
     assert!(groups.unified.is_some());
+
     let read = |controller: &str, file| fs::read_to_string(groups.v1[controller].join(file)).unwrap();
     assert_eq!(read("cpu", "cpu.shares"), "512");
     assert_eq!(read("memory", "memory.limit_in_bytes"), "1048576");
     assert_eq!(read("memory", "memory.memsw.limit_in_bytes"), "1048576");
     assert_eq!(read("pids", "pids.max"), "64");
     assert_eq!(hybrid.names().unwrap(), ["t"]);
+
+    // Without the unified hierarchy, the same mounts make a pure v1 host.
     mounts.unified = None;
     let v1 = Cgroups::new(mounts.mode().unwrap(), &mounts, "other").unwrap();
     assert_eq!(v1.mode(), Mode::V1);
@@ -123,9 +130,12 @@ fn a_cpu_quota_is_written_in_the_format_of_each_version() {
     let read = |file| fs::read_to_string(dir.path().join(file)).unwrap();
     let limits = CgroupLimits { cpu_max: Some(1500), ..LIMITS };
     let mut groups = CgroupSet { unified: Some(dir.path().into()), ..CgroupSet::default() };
+
+    // A limit of 1.5 CPUs is 150,000 microseconds in each period of 100,000.
     fs::write(dir.path().join("cpu.max"), "max 50000\n").unwrap();
     controllers::limit(&groups, &limits).unwrap();
     assert_eq!(read("cpu.max"), "150000 100000");
+
     groups.v1 = REQUIRED_CONTROLLERS.map(|controller| (controller.to_owned(), dir.path().into())).into();
     controllers::limit(&groups, &limits).unwrap();
     assert_eq!(read("cpu.cfs_quota_us"), "150000");

@@ -177,6 +177,7 @@ impl Watcher {
             Request::Adopt { attempt, name, dir, started, shim } => {
                 let is_watched = self.watch(&shim, Source::Shim(attempt));
                 self.polling |= !is_watched;
+
                 let supervised = Phase::Supervised { shim, status: None };
                 let mut watched =
                     WatchedAttempt::new(name, dir, if is_watched { supervised } else { Phase::Polled });

@@ -104,11 +104,13 @@ fn work_outlives_executor_but_not_reboot() {
     let world = World::simulated(Timestamp(0));
     let (sink, _events) = sync_channel(16);
     let mut executor = FakeExecutor::simulated(world.clone(), sink);
+
     let short = launch(1, 10);
     let long = launch(2, 1_000);
     let gone = launch(3, 1_000);
     executor.start(short.clone());
     executor.start(long.clone());
+
     drop(executor);
     world.advance(Timestamp(20));
     let (sink, events) = sync_channel(16);

@@ -119,17 +119,21 @@ fn freeze_suspends_processes() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("count");
     let read = || fs::read(&file).unwrap_or_default();
+
     let mut child = group.spawn(&format!("count {}", file.display()));
     wait_for("counting", || !read().is_empty());
+
     group.set.freeze(true).unwrap();
     wait_for("the freeze", || {
         let before = read();
         std::thread::sleep(Duration::from_millis(50));
         before == read() && !before.is_empty()
     });
+
     let before = read();
     group.set.freeze(false).unwrap();
     wait_for("the thaw", || read() != before);
+
     group.set.freeze(true).unwrap();
     assert!(group.set.kill(TIMEOUT).unwrap(), "a frozen cgroup can be killed");
     child.wait().unwrap();

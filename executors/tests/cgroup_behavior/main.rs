@@ -29,6 +29,7 @@ fn root() -> String {
 }
 
 fn main() -> ExitCode {
+    // This binary also serves as the shim and as the workloads that the cases run.
     let args: Vec<_> = std::env::args_os().collect();
     if berth_shim::is_shim(&args) {
         return berth_shim::main(&args);
@@ -40,9 +41,11 @@ fn main() -> ExitCode {
     {
         return workloads::run(workload);
     }
+
     if args.iter().any(|argument| argument == "--list") {
         return ExitCode::SUCCESS;
     }
+
     match detect(&root()) {
         Ok(found) => println!("cgroups: {}", found.mode()),
         Err(error) => {
@@ -51,6 +54,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
     }
+
     let mut passed = 0;
     let mut failed = 0;
     for (name, case) in cgroups::CASES.iter().chain(executor::CASES) {
@@ -59,6 +63,7 @@ fn main() -> ExitCode {
         println!("{} {name} ({} ms)", if ok { "ok    " } else { "FAILED" }, started.elapsed().as_millis());
         if ok { passed += 1 } else { failed += 1 }
     }
+
     match clean_up() {
         0 => passed += 1,
         left => {
@@ -66,6 +71,7 @@ fn main() -> ExitCode {
             failed += 1;
         }
     }
+
     println!("{passed} passed, {failed} failed");
     ExitCode::from(u8::from(failed > 0))
 }

@@ -209,15 +209,19 @@ fn container_cannot_modify_host() {
 fn container_cannot_access_another_run() {
     let Some(fixture) = privileged_fixture() else { return };
     let mut agent = fixture.start();
+
+    // The victim serves a secret over HTTP, and prints its own address first.
     let serve = "cd $HOME; mkdir site; echo secret > site/index.html; httpd -p 8080 -h site; hostname -i; wget -qO- $(hostname -i):8080";
     let victim = script(&fixture, A, &format!("set -e; {serve}; {}", attack_scripts::VICTIM));
     agent.executor.start(victim.clone());
     agent.wait_started(&victim);
     wait_for("the secret", || stdout(&fixture, &victim).ends_with("up\n"));
+
     let address = stdout(&fixture, &victim).lines().next().unwrap().to_owned();
     let attacker = format!("timeout 3 wget -qO- {address}:8080; {}", attack_scripts::attacker(&victim));
     let text = run(&fixture, &mut agent, &script(&fixture, B, &attacker));
     assert!(!text.contains("secret") && !text.contains("container.rec"), "{text}");
+
     agent.executor.stop(victim.attempt, Millis(10_000));
     assert_eq!(agent.wait_ended(&victim).reason, EndReason::FailedSignal(15));
 }
@@ -230,9 +234,11 @@ fn container_reaches_public_but_not_host_local_addresses() {
     let addresses = "203.0.113.77 169.254.77.77";
     let change =
         |how| on_host(&fixture, &format!("for one in {addresses}; do ip addr {how} $one/32 dev lo; done"));
+
     let listener = TcpListener::bind("0.0.0.0:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     std::thread::spawn(move || listener.incoming().for_each(drop));
+
     let text = format!(
         "for one in {addresses} 127.0.0.1; do nc -w 3 $one {port} < /dev/null && echo $one; done; true"
     );
@@ -330,10 +336,12 @@ fn secret_file_in_working_directory_is_read_only() {
     fs::create_dir(&dir).unwrap();
     let secrets = Secrets::new(dir.clone(), Some(Arc::new(Logins)));
     let mut agent = Agent::new(Config { secrets, ..fixture.config() });
+
     let mut launch = script(&fixture, A, "chmod u+w pw; echo more | tee -a pw > /dev/null; cat pw; echo");
     launch.params.container.work_dir = Some("/app".to_owned());
     let source = FileSource::SecretText(vec![Part::Secret("right".into())]);
     launch.params.files = vec![LaunchFile { path: "pw".to_owned(), executable: false, source }];
+
     let output = run(&fixture, &mut agent, &launch);
     on_host(&fixture, &format!("umount --lazy {} || true", dir.display()));
     assert!(!output.trim().is_empty() && !output.contains("more"), "{output}");

@@ -144,14 +144,18 @@ fn disconnect_timeout_survives_loss_of_agent_and_monitor() {
 #[test]
 fn disconnect_timeout_kills_container_when_engine_hangs() {
     let fixture = fixture!();
+
+    // The agent reaches the engine through a symlink, which the test can replace.
     let socket = fixture.path().join("docker.sock");
     symlink(fixture.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
     let config = Config { host: Some(socket.display().to_string()), ..fixture.config() };
     let (sink, events) = sync_channel(16);
     let mut agent = Agent { executor: crate::fixture::connect(config, sink), events };
+
     let expiring = with_disconnect_timeout(&fixture);
     agent.executor.start(expiring.clone());
     agent.wait_started(&expiring);
+
     drop(agent);
     fs::remove_file(&socket).unwrap();
     // This socket accepts connections but never responds.
@@ -198,8 +202,10 @@ fn container_stopped_by_engine_is_lost_even_if_it_exits_cleanly() {
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
     wait_for("the trap", || stdout(&fixture, &launch).contains("up"));
+
     drop(agent);
     fixture.engine(async |docker| docker.stop_container(&fixture.container(&launch), None).await).unwrap();
+
     let mut restarted = fixture.start();
     restarted.executor.recover(vec![launch.clone()]);
     assert_eq!(restarted.wait_ended(&launch).reason, EndReason::NodeLost);
@@ -283,10 +289,12 @@ fn sweep_removes_only_orphaned_containers() {
         agent.executor.start(launch.clone());
         agent.wait_started(launch);
     }
+
     drop(agent);
     let config = Config { sweep_interval: Duration::from_millis(300), ..fixture.config() };
     let (sink, _events) = sync_channel(16);
     let mut restarted = crate::fixture::connect(config, sink);
+
     let [tracked, forgotten] = &launches;
     restarted.recover(vec![tracked.clone()]);
     wait_for("the removal", || fixture.containers() == [fixture.container(tracked)]);
@@ -389,9 +397,12 @@ fn log_resumes_after_restart_without_duplicates() {
     let mut launch = fixture.script(script);
     launch.params.run_dir = Some(flag.display().to_string());
     launch.params.env = vec![("RUN".to_owned(), flag.display().to_string())];
+
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
     wait_for("the first half", || stdout(&fixture, &launch).ends_with("1000\n"));
+
+    // The container writes the second half while no agent is running.
     drop(agent);
     fs::write(flag.join("go"), "").unwrap();
     wait_for("the container to exit without an agent", || !is_running(&fixture, &launch));
@@ -417,13 +428,16 @@ fn recovers_exit_status_of_container_that_exited_unobserved() {
         agent.executor.start(launch.clone());
         agent.wait_started(launch);
     }
+
     drop(agent);
     kill(&fixture, &launches[0]);
     wait_for("the kill", || !is_running(&fixture, &launches[0]));
+
     let mut restarted = fixture.start();
     let found = restarted.executor.recover(launches.clone());
     assert!(found.iter().all(|one| matches!(one, Recovered::Running { .. })), "{found:?}");
     assert_eq!(restarted.wait_ended(&launches[0]).reason, EndReason::FailedSignal(9));
+
     for launch in &launches[1..] {
         restarted.executor.stop(launch.attempt, Millis(0));
         assert!(matches!(restarted.wait_ended(launch).reason, EndReason::FailedSignal(9 | 15)));
@@ -511,12 +525,14 @@ fn container_is_confined_to_its_writable_paths() {
     assert_eq!(host.security_opt.unwrap(), ["no-new-privileges:true"]);
     assert_eq!(host.cap_drop.unwrap(), ["ALL"]);
     assert_eq!(host.restart_policy.unwrap().name, Some(RestartPolicyNameEnum::NO));
+
     let log = host.log_config.unwrap();
     let sizes = LogSizes::default();
     assert_eq!(log.typ.as_deref(), Some("json-file"));
     let bounds = log.config.unwrap();
     assert_eq!(bounds["max-size"], sizes.segment_bytes.to_string());
     assert_eq!(bounds["max-file"], sizes.segments.to_string());
+
     let labels = response.config.unwrap().labels.unwrap();
     let expected = [
         ("agent", fixture.agent.as_str()),
@@ -538,6 +554,7 @@ fn network_mode_follows_spec_and_policy() {
     launch.params.runtime.network = Some(Network::None);
     assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
     assert_eq!(stdout(&fixture, &launch), "lo\n");
+
     let mut launch = fixture.script("true");
     launch.params.runtime.network = Some(Network::Host);
     agent.executor.start(launch.clone());
@@ -577,15 +594,19 @@ fn unavailable_until_engine_appears() {
         }
         other @ Health::Ready { .. } => panic!("{other:?}"),
     }
+
     let launch = fixture.script("true");
     executor.start(launch.clone());
     match events.recv_timeout(Duration::from_secs(10)).unwrap() {
         Event::Ended { end, .. } => assert!(matches!(end.reason, EndReason::StartFailed(_)), "{end:?}"),
         other @ Event::Started { .. } => panic!("{other:?}"),
     }
+
+    // The engine appears and disappears with a symlink to its socket.
     let ready = |executor: &DockerExecutor| matches!(executor.health(), Health::Ready { .. });
     symlink(fixture.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
     wait_for("the engine", || ready(&executor));
+
     fs::remove_file(&socket).unwrap();
     wait_for("the engine to become unavailable", || !ready(&executor));
 }
@@ -599,12 +620,15 @@ fn recovers_running_task_when_engine_is_down_at_startup() {
     agent.wait_started(&launch);
     wait_for("the trap", || stdout(&fixture, &launch).contains("up"));
     drop(agent);
+
+    // The new socket does not exist yet, so the engine seems to be down.
     let socket = fixture.path().join("docker.sock");
     let config = Config { host: Some(socket.display().to_string()), ..fixture.config() };
     let (sink, events) = sync_channel(16);
     let mut restarted = crate::fixture::connect(config, sink);
     let found = restarted.recover(vec![launch.clone()]);
     assert!(matches!(&found[..], [Recovered::Running { .. }]), "{found:?}");
+
     symlink(fixture.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
     restarted.stop(launch.attempt, Millis(60_000));
     match events.recv_timeout(crate::fixture::TIMEOUT).unwrap() {
@@ -627,6 +651,7 @@ fn volume_persists_across_users() {
             read_only: false,
             exists: false,
         }];
+
         let end = agent.run_to_completion(&launch);
         assert_eq!(
             end.reason,
@@ -636,6 +661,7 @@ fn volume_persists_across_users() {
         );
         assert_eq!(stdout(&fixture, &launch), expected);
     }
+
     let left: Vec<_> = fs::read_dir(fixture.path().join("places")).unwrap().flatten().collect();
     assert!(left.is_empty(), "{left:?}");
     assert!(fixture.path().join("volumes/acme.data.1/files/users").exists());
@@ -649,6 +675,7 @@ fn host_directory_files_belong_to_tenant_across_runs() {
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let policy = Policy { writable_paths: vec![dir.path().to_owned().into()], ..fixture.policy() };
     let mut agent = Agent::new(Config { policy, ..fixture.config() });
+
     let file = dir.path().join("users");
     for (user, expected) in [(1_900_000_001, "1900000001\n"), (1_900_000_002, "1900000001\n1900000002\n")] {
         let text = format!("umask 077; id -u >> {0} && cat {0}", file.display());
@@ -657,6 +684,7 @@ fn host_directory_files_belong_to_tenant_across_runs() {
         assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
         assert_eq!(stdout(&fixture, &launch), expected);
     }
+
     assert_eq!(fs::metadata(&file).unwrap().uid(), 2_113_929_217);
 }
 
@@ -671,11 +699,13 @@ fn published_port_works_and_survives_restart() {
         ports: vec![Port { name: "web".to_owned(), container: 8080, node: None, udp: false }],
         ..Container::default()
     };
+
     agent.executor.start(launch.clone());
     let Event::Started { ports, .. } = agent.events.recv_timeout(crate::fixture::TIMEOUT).unwrap() else {
         panic!("{}", String::from_utf8_lossy(&fixture.read_log(&launch, Stream::Stderr)));
     };
     assert_eq!(ports[0].name, "web");
+
     let responds = || {
         let mut text = String::new();
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, ports[0].port));
@@ -684,12 +714,14 @@ fn published_port_works_and_survives_restart() {
     wait_for("a response from the container", responds);
     let expected = format!("{}\n", ports[0].port);
     wait_for("the port in the container's log", || stdout(&fixture, &launch) == expected);
+
     drop(agent);
     let mut next = fixture.start();
     match &next.executor.recover(vec![launch.clone()])[..] {
         [Recovered::Running { ports: found, .. }] => assert_eq!(*found, ports),
         other => panic!("{other:?}"),
     }
+
     next.executor.stop(launch.attempt, Millis(0));
     next.wait_ended(&launch);
 }
@@ -743,8 +775,10 @@ fn exec_and_usage_work_in_container() {
         let command = ["sh", "-c", "cat note -; echo oops >&2; exit 7"].map(str::to_owned).into();
         let spec = ExecSpec { command, environment: Vec::new(), terminal: None };
         let session = inspector.exec(target, spec, ExecChannels { input, output });
+
         stdin.send(Frame::Input(b"typed\n".to_vec())).await.unwrap();
         stdin.send(Frame::EndOfInput).await.unwrap();
+
         let mut frames = Vec::new();
         let reading = async {
             while let Some(frame) = received.recv().await {
@@ -754,6 +788,7 @@ fn exec_and_usage_work_in_container() {
         tokio::join!(session, reading);
         frames
     });
+
     let written = |wanted: Stream| -> Vec<u8> {
         let written = frames.iter().filter_map(|frame| match frame {
             Frame::Output(stream, bytes) if *stream == wanted => Some(bytes.as_slice()),
@@ -761,10 +796,12 @@ fn exec_and_usage_work_in_container() {
         });
         written.flatten().copied().collect()
     };
+
     assert_eq!(frames.first(), Some(&Frame::Started));
     assert_eq!(String::from_utf8_lossy(&written(Stream::Stdout)), "here\ntyped\n");
     assert_eq!(written(Stream::Stderr), b"oops\n");
     assert_eq!(frames.last(), Some(&Frame::Exited(7)));
+
     let used = runtime.block_on(inspector.usage(target)).unwrap();
     assert!(used.usage.memory > 0 && used.usage.pids > 0, "{used:?}");
 
@@ -774,15 +811,18 @@ fn exec_and_usage_work_in_container() {
         let (output, mut received) = tokio::sync::mpsc::channel(64);
         let command = ["sh", "-c", "sleep 1000 | cat; true"].map(str::to_owned).into();
         let spec = ExecSpec { command, environment: Vec::new(), terminal: None };
+
         let disconnect = async {
             assert_eq!(received.recv().await, Some(Frame::Started));
             drop(received);
         };
         tokio::join!(inspector.exec(target, spec, ExecChannels { input, output }), disconnect);
+
         while inspector.usage(target).await.unwrap().usage.pids > used.usage.pids {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
+
     agent.executor.stop(launch.attempt, Millis(0));
     agent.wait_ended(&launch);
 }
@@ -792,6 +832,7 @@ fn exec_and_usage_work_in_container() {
 fn hang_starts(socket: &Path, engine: PathBuf) -> Receiver<()> {
     let listener = UnixListener::bind(socket).unwrap();
     let (hung, starts) = sync_channel(1);
+
     let forward = move |mut client: UnixStream| -> io::Result<u64> {
         let mut head = [0; 1024];
         let length = client.read(&mut head)?;
@@ -799,6 +840,7 @@ fn hang_starts(socket: &Path, engine: PathBuf) -> Receiver<()> {
             let _ = hung.send(());
             return io::copy(&mut client, &mut io::sink());
         }
+
         let mut server = UnixStream::connect(&engine)?;
         server.write_all(&head[..length])?;
         let mut requests = client.try_clone()?;
@@ -806,6 +848,7 @@ fn hang_starts(socket: &Path, engine: PathBuf) -> Receiver<()> {
         thread::spawn(move || io::copy(&mut requests, &mut to_server));
         io::copy(&mut server, &mut client)
     };
+
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
             let forward = forward.clone();

@@ -109,6 +109,7 @@ fn pulls_image_for_concurrent_attempts_and_later_removes_it() {
     let registries = vec![RegistryGrant { auth_file: Some(file), ..grant(&address, &["good"]) }];
     let mut agent =
         Agent::new(Config { policy: Policy { registries, ..Policy::default() }, ..fixture.config() });
+
     let launches = [(); 4].map(|()| launch(&fixture, "good", &name));
     launches.iter().for_each(|launch| agent.executor.start(launch.clone()));
     let mut ended = 0;
@@ -118,9 +119,11 @@ fn pulls_image_for_concurrent_attempts_and_later_removes_it() {
             ended += 1;
         }
     }
+
     launches.iter().for_each(|launch| agent.executor.remove(launch.attempt));
     wait_for("the removal", || fixture.containers().is_empty());
     drop(agent);
+
     // Simulate an image that has been unused for two hours.
     let usage_records: Vec<_> = fs::read_dir(fixture.path().join("images")).unwrap().flatten().collect();
     assert_eq!(usage_records.len(), 2, "the tag and the digest");
@@ -144,11 +147,13 @@ fn cached_private_image_runs_only_for_tenants_that_can_pull_it() {
     let policy = Policy { registries: vec![grant(&address, &["good", "evil"])], ..Policy::default() };
     let secrets = Secrets::new("/nowhere".into(), Some(Arc::new(Logins)));
     let mut agent = Agent::new(Config { policy, secrets, ..fixture.config() });
+
     let with_secret = |tenant, secret: Option<&str>| {
         let mut launch = launch(&fixture, tenant, &name);
         launch.params.container.pull_secret = secret.map(str::to_owned);
         launch
     };
+
     assert_eq!(agent.run_to_completion(&with_secret("good", Some("right"))).reason, EndReason::Succeeded);
     for (tenant, secret, expected) in [
         ("evil", None, "no basic auth credentials"),
@@ -176,9 +181,11 @@ fn erasure_removes_containers_and_then_the_image_that_nobody_else_has_pulled() {
     let Some(fixture) = DockerFixture::new() else { return };
     let (_registry, address) = Registry::start(fixture.path());
     let name = push(&fixture, &address);
+
     let policy = Policy { registries: vec![grant(&address, &["good"])], ..Policy::default() };
     let secrets = Secrets::new("/nowhere".into(), Some(Arc::new(Logins)));
     let mut agent = Agent::new(Config { policy, secrets, ..fixture.config() });
+
     let [first, second] = [1, 2].map(|id| {
         let mut launch = launch(&fixture, "good", &name);
         launch.params.labels.tenant_id = TenantId(id);
@@ -203,15 +210,18 @@ fn verified_image_starts_while_another_tenant_pulls_it() {
     let Some(fixture) = DockerFixture::new() else { return };
     let (registry, address) = Registry::start(fixture.path());
     let name = push(&fixture, &address);
+
     let policy = Policy { registries: vec![grant(&address, &["good", "evil"])], ..Policy::default() };
     let secrets = Secrets::new("/nowhere".into(), Some(Arc::new(Logins)));
     let mut agent = Agent::new(Config { policy, secrets, ..fixture.config() });
+
     let [first, mut second] = [(); 2].map(|()| {
         let mut launch = launch(&fixture, "good", &name);
         launch.params.container.pull_secret = Some("right".to_owned());
         launch
     });
     assert_eq!(agent.run_to_completion(&first).reason, EndReason::Succeeded);
+
     let digests =
         fixture.engine(async |docker| docker.inspect_image(&name).await).unwrap().repo_digests.unwrap();
     let digest =

@@ -101,6 +101,7 @@ fn hung_engine_does_not_delay_startup() {
     let started = started(&dirs, &engine);
     let mut known = started.clone();
     known.push(launch(&dirs));
+
     // In the first pass, the engine appears ready and then hangs. In the second, it hangs from the start.
     for appears_ready in [true, false] {
         engine.set_appears_ready(appears_ready);
@@ -110,10 +111,12 @@ fn hung_engine_does_not_delay_startup() {
         if appears_ready {
             wait_until_ready(&executor);
         }
+
         let start = Instant::now();
         let found = executor.recover(known.clone());
         let elapsed = created + start.elapsed();
         assert!(elapsed < STARTUP_TIMEOUT, "startup took {elapsed:?}");
+
         assert_eq!(matches!(executor.health(), Health::Ready { .. }), appears_ready);
         let running = found.iter().filter(|one| matches!(one, Recovered::Running { .. })).count();
         assert_eq!(
@@ -121,6 +124,7 @@ fn hung_engine_does_not_delay_startup() {
             (known.len(), started.len()),
             "only the last attempt never started: {found:?}"
         );
+
         let start = Instant::now();
         drop(executor);
         assert!(start.elapsed() < STARTUP_TIMEOUT, "shutdown took {:?}", start.elapsed());

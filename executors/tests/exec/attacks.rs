@@ -220,11 +220,13 @@ fn task_cannot_fill_the_tmpfs_for_secrets() {
             Ok(vec![("pw".into(), "x".repeat(64 << 10))])
         }
     }
+
     let Some((mut fixture, agent)) = privileged_fixture() else { return };
     drop(agent);
     let tmpfs = fixture.path().join("secrets");
     fixture.secrets = Secrets::new(tmpfs.clone(), Some(Arc::new(LargeSecret)));
     let mut agent = fixture.start();
+
     let with_secret = |copies: usize| {
         let text = "file=$(readlink pw); dir=$(dirname $file); wc -c < pw; chmod -R u+w $dir; \
                     for path in $file $dir/x; do ! (echo >> $path) || exit; done";
@@ -407,21 +409,28 @@ fn host_directory_files_belong_to_tenant_across_runs() {
     if !require_root() {
         return;
     }
+
     let file = dir.path().join("file");
     let other = dir.path().join("other");
     fs::write(&other, "of a person").unwrap();
+
     let mut run_as_tenant = |user: u32, tenant: u32, text: &str| {
         let mut launch = script(&fixture, user, text);
         launch.params.tenant_user = Some(tenant);
         let end = agent.run_to_completion(&launch);
         (end.reason, String::from_utf8(fixture.read_log(&launch, Stream::Stdout)).unwrap())
     };
+
     let file = file.display();
     let other = other.display();
     let first = run_as_tenant(A, 2_113_929_217, &format!("echo one > {file}; stat -c %u {file}"));
     assert_eq!(first, (EndReason::Succeeded, format!("{A}\n")));
+
+    // Another run of the same tenant can extend that file, but cannot overwrite root's.
     let text = format!("echo two >> {file} && cat {file}; stat -c %u {other}; ! echo mine 2>&- > {other}");
     assert_eq!(run_as_tenant(B, 2_113_929_217, &text), (EndReason::Succeeded, "one\ntwo\n0\n".to_owned()));
+
+    // Another tenant cannot read it, even under the first run's UID.
     let other_tenant = run_as_tenant(A, 2_113_929_218, &format!("! cat {file} 2>&-"));
     assert_eq!(other_tenant, (EndReason::Succeeded, String::new()));
     assert_eq!(fs::metadata(dir.path().join("file")).unwrap().uid(), 2_113_929_217);
@@ -574,6 +583,7 @@ fn check_private_network() {
         assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
         String::from_utf8(fixture.read_log(&launch, Stream::Stdout)).unwrap()
     };
+
     assert_eq!(reachable(&fixture, &mut agent, "good"), "");
     let allowed = "100.100.100.200\n";
     for (tenants, for_evil) in [(Tenants::all(), allowed), (Tenants::named(&["good"]), "")] {
@@ -706,16 +716,20 @@ impl RemoteHost {
         ip("link set world up");
         ip(&format!("-n {world} addr add {}/24 dev eth0", RemoteHost::ADDRESS));
         ip(&format!("-n {world} link set eth0 up"));
+
         for address in RemoteHost::CLOUD_ENDPOINTS {
             ip(&format!("-n {world} addr add {address}/32 dev eth0"));
             ip(&format!("route add {address} via {}", RemoteHost::ADDRESS));
         }
+
+        // The server answers each connection with the caller's address as it sees it.
         let text = "import socket\n\
              server = socket.create_server(('', 80))\n\
              while True:\n    \
                  caller, address = server.accept()\n    \
                  caller.sendall(address[0].encode())\n    \
                  caller.close()\n";
+
         let python = ["netns", "exec", &world, "python3", "-c", text];
         let server = RemoteHost(Command::new("ip").args(python).spawn().unwrap());
         crate::fixture::wait_for("the remote host", || TcpStream::connect((RemoteHost::ADDRESS, 80)).is_ok());
@@ -735,6 +749,7 @@ impl Drop for RemoteHost {
 fn task_gets_only_privileges_that_policy_allows() {
     let Some((mut fixture, agent)) = privileged_fixture() else { return };
     drop(agent);
+
     let requested = SecurityOptions {
         user: Some(0),
         capabilities: vec!["CHOWN".into(), "NET_RAW".into()],
@@ -748,17 +763,21 @@ fn task_gets_only_privileges_that_policy_allows() {
         launch.params.security = security.clone();
         launch
     };
+
     let rejected = launch(&requested);
     let mut agent = fixture.start();
     agent.executor.start(rejected.clone());
     let end = agent.wait_ended(&rejected);
     assert!(end.reason.text().contains("policy must set `users = [{ uid = 0, tenants = ["), "{end:?}");
+
+    // The same request succeeds once the policy grants every part of it.
     let allowed = launch(&requested);
     drop(agent);
     fixture.policy.users = vec![0.into()];
     fixture.policy.capabilities = requested.capabilities.iter().map(|name| name.clone().into()).collect();
     fixture.policy.devices = requested.devices.iter().map(|path| PathBuf::from(path).into()).collect();
     fixture.policy.disable_seccomp = true.into();
+
     let mut agent = fixture.start();
     let end = agent.run_to_completion(&allowed);
     let seen = String::from_utf8(fixture.read_log(&allowed, Stream::Stdout)).unwrap();

@@ -27,10 +27,13 @@ fn cgroup_without_attempt_is_killable_orphan() {
     if has_cgroups().is_none() {
         return;
     }
+
     let fixture = ExecFixture::new(Best);
     let mut agent = fixture.start();
     let launch = start_task(&fixture, &mut agent);
     assert_eq!(agent.executor.orphans(), Vec::<String>::new());
+
+    // Put a process in a cgroup that belongs to no attempt.
     let limits = cgroups::CgroupLimits { cpu_milli: 1, cpu_max: None, memory_max: None, pids_max: 9 };
     let groups = cgroups::detect(&fixture.cgroup_root).unwrap().create("leftover", &limits).unwrap();
     let mut process = Command::new("sleep").arg("300").spawn().unwrap();
@@ -38,8 +41,10 @@ fn cgroup_without_attempt_is_killable_orphan() {
         fs::write(path.join("cgroup.procs"), process.id().to_string()).unwrap();
     }
     assert_eq!(agent.executor.orphans(), ["leftover"]);
+
     agent.executor.kill_orphan("leftover");
     process.wait().unwrap();
+
     // A dead process can remain in a cgroup until its parent reaps it.
     wait_for("the removal", || {
         let orphans = agent.executor.orphans();

@@ -40,14 +40,17 @@ fn default_environment_is_set_and_spec_overrides_it() {
     let script = "echo $PATH; echo $HOME; echo $TMPDIR; cd; pwd; mktemp >/dev/null || echo no; env | wc -l";
     let mut launch = fixture.script(script);
     launch.params.env.clear();
+
     assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
     let text = String::from_utf8(fixture.read_log(&launch, Stream::Stdout)).unwrap();
     let lines: Vec<&str> = text.lines().collect();
+
     let home = launch.dir.join("task/work").to_str().unwrap().to_owned();
     let sandboxed = matches!(agent.executor.health(), Health::Ready { missing, .. } if !missing.contains(&Isolation::Sandbox));
     let temporary = launch.dir.join("task/tmp").to_str().unwrap().to_owned();
     let home = if sandboxed { "/berth/task/work".to_owned() } else { home };
     let temporary = if sandboxed { "/tmp".to_owned() } else { temporary };
+
     assert_eq!(lines[0], "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
     assert_eq!(lines[1..4], [home.as_str(), &temporary, &home]);
 
@@ -70,6 +73,7 @@ fn start_fails_if_required_run_directory_is_missing() {
         launch.params.needs_run_dir = needs;
         launch
     };
+
     let first = launch(true);
     agent.executor.start(first.clone());
     let end = agent.wait_ended(&first);
@@ -138,6 +142,7 @@ fn provides_files_and_fails_on_bad_download() {
         let text = end.reason.text().to_owned();
         let (_, checksum) = text.split_once("got sha256:").expect(&text);
         assert_eq!((end.started, end.fault), (None, FailureSource::Task));
+
         let good = launch(checksum);
         let end = agent.run_to_completion(&good);
         let errors = String::from_utf8(fixture.read_log(&good, Stream::Stderr)).unwrap();
@@ -153,12 +158,16 @@ fn stop_during_download_prevents_start() {
     let url = format!("http://{}/never", listener.local_addr().unwrap());
     let fixture = ExecFixture::new(Best);
     let mut agent = fixture.start();
+
     let mut launch = fixture.script("echo it ran");
     launch.params.runtime.network = Some(Network::Host);
     let source = FileSource::Download { url, sha256: "0".repeat(64), unpack: false };
     launch.params.files = vec![LaunchFile { path: "tool".into(), executable: true, source }];
+
+    // The listener accepts the connection but never answers, so the download hangs.
     agent.executor.start(launch.clone());
     let (_fetching, _) = listener.accept().unwrap();
+
     let stop_sent = Instant::now();
     agent.executor.stop(launch.attempt, Millis::from_secs(60));
     let end = agent.wait_ended(&launch);

@@ -70,9 +70,11 @@ fn check_killed_shim(isolation: IsolationChoice, number: u32) {
     let mut agent = fixture.start();
     let marker = marker(number);
     let launch = fixture.script(&format!("{marker} & {marker}; wait"));
+
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
     wait_for("the task", || count_processes(&marker) >= 2);
+
     signal(run_record(&launch.dir).shim.pid, Signal::SIGKILL);
     let end = agent.wait_ended(&launch);
     assert_eq!(end.reason, EndReason::FailedSignal(9));
@@ -97,9 +99,11 @@ fn task_stops_when_owner_process_exits() {
         let mut fixture = ExecFixture::new(isolation);
         fixture.end_with = Some(Process::from_pid(i32::try_from(owner.id()).unwrap()).unwrap());
         let mut agent = fixture.start();
+
         let launch = fixture.script("trap '' TERM; while :; do sleep 300; done");
         agent.executor.start(launch.clone());
         agent.wait_started(&launch);
+
         let started = Instant::now();
         owner.kill().unwrap();
         owner.wait().unwrap();
@@ -156,6 +160,7 @@ fn task_that_finishes_right_after_its_thaw_succeeds() {
     if has_cgroups().is_none() {
         return;
     }
+
     let fixture = ExecFixture::new(Best);
     let mut agent = fixture.start();
     let mut launch = fixture.script("until [ -e finish ]; do sleep 0.01; done");
@@ -163,6 +168,7 @@ fn task_that_finishes_right_after_its_thaw_succeeds() {
     launch.params.disconnect_timeout = Some(Millis(1_000));
     launch.params.freeze_limit = Some(Millis(600_000));
     write_contact(&launch.contact);
+
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
     wait_for("the freeze", || !agent.executor.is_executing(launch.attempt, &launch.dir));
@@ -203,8 +209,11 @@ fn large_output_is_left_to_the_agent_and_symlinks_are_ignored() {
     assert_eq!((exact.reason, exact.output.len()), (EndReason::Succeeded, 65_536));
     let large = agent.run_to_completion(&fixture.script("head -c 99999 /dev/zero > $BERTH_OUTPUT"));
     assert_eq!((large.reason, large.output.len()), (EndReason::Succeeded, 65_537));
+
     let failed = agent.run_to_completion(&fixture.script("head -c 65537 /dev/zero > $BERTH_OUTPUT; exit 3"));
     assert_eq!(failed.reason, EndReason::FailedExit(3));
+
+    // A symbolic link or a FIFO in place of the output file counts as no output.
     let link = fixture.script("exit 0");
     symlink("/etc/passwd", link.dir.join("output")).unwrap();
     assert_eq!(agent.run_to_completion(&link).output, b"");

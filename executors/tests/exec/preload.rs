@@ -217,13 +217,16 @@ fn imports_can_be_stopped_and_a_fork_dies_with_its_shim() {
     let mut importing = node.launch("pass");
     importing.params.env.push(("MODE".to_owned(), "slow".to_owned()));
     let running = node.launch("import time; print('waiting'); time.sleep(300)");
+
     for launch in [&importing, &running] {
         node.agent.executor.start(launch.clone());
         node.agent.wait_started(launch);
         wait_for("the output", || node.log(launch, Stream::Stdout) == "waiting\n");
     }
+
     node.agent.executor.stop(importing.attempt, Millis(60_000));
     assert_eq!(node.agent.wait_ended(&importing).reason, EndReason::FailedSignal(15));
+
     kill(Pid::from_raw(run_record(&running).shim.pid), Signal::SIGKILL).unwrap();
     assert_eq!(node.agent.wait_ended(&running).reason, EndReason::FailedSignal(9));
 }

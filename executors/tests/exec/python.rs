@@ -223,16 +223,19 @@ fn failed_build_is_the_fault_of_the_task_and_shows_the_resolver_message() {
 fn hostile_toml_fails_only_its_own_attempt() {
     let Some(node) = Node::new(Best) else { return };
     let mut agent = node.fixture.start();
+
     let key = ["a"; 70].join(".");
     let toml = format!("dependencies = {}1{}", format!("{{{key}=").repeat(70), "}".repeat(70));
     let script = node.launch(code(&format!("# /// script\n# {toml}\n# ///\n"), &[]));
     start_failure(&mut agent, script, FailureSource::Task);
+
     for (name, file) in [("project", "pyproject.toml"), ("settings", "uv.toml")] {
         node.upload(name, &[(file, &toml), ("requirements.txt", "alpha==3")]);
         let mut launch = node.launch(code("pass", &[]));
         launch.params.upload = Some(name.to_owned());
         start_failure(&mut agent, launch, FailureSource::Task);
     }
+
     assert_eq!(node.run(&mut agent, &node.launch(code(PRINT_VERSION, &["alpha"]))), "2\n");
 }
 
@@ -284,6 +287,7 @@ fn installs_what_the_upload_declares() {
             node.upload(name, &[("main.py", "import helper"), ("src/helper.py", PRINT_VERSION)]);
             node.upload(name, files)
         };
+
         upload("inline", &[("main.py", "# /// script\n# dependencies = ['alpha<2']\n# ///\nimport helper")]);
         upload("included", &[("requirements.txt", "-r base.txt"), ("base.txt", "alpha==1")]);
         upload("changed", &[("requirements.txt", "-r base.txt"), ("base.txt", "alpha==2")]);
@@ -298,6 +302,8 @@ fn installs_what_the_upload_declares() {
                 ("requirements.txt", "alpha"),
             ],
         );
+
+        // The last upload has a lock file from uv itself, which pins the older version.
         let project =
             "[project]\nname = 'p'\nversion = '1'\nrequires-python = '>=3.8'\ndependencies = ['alpha']";
         let locked = Command::new(node.fixture.python.search_path[0].join("uv"))
@@ -307,6 +313,7 @@ fn installs_what_the_upload_declares() {
             .output()
             .unwrap();
         assert!(locked.status.success(), "{locked:?}");
+
         for (name, version) in [
             ("inline", "1\n"),
             ("included", "1\n"),
@@ -336,9 +343,11 @@ fn installs_exactly_the_pins_and_shares_them_between_uploads() {
         launch.params.upload = Some(upload.to_owned());
         launch
     };
+
     assert_eq!(node.run(&mut agent, &launch("a=1", "alpha", "alpha==1\n")), "1\n");
     assert_eq!(node.run(&mut agent, &launch("a=2", "alpha>0", "alpha==1\n")), "1\n");
     assert_eq!(node.environments(), 1);
+
     let forged = launch("a=3", "alpha", &format!("alpha==1 --hash=sha256:{}\n", "0".repeat(64)));
     let message = start_failure(&mut agent, forged, FailureSource::Task);
     assert!(message.contains("Hash mismatch"), "{message}");

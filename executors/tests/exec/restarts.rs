@@ -137,6 +137,7 @@ fn recovers_from_crash_at_each_stage() {
         matches!(maybe_started, Some((EndReason::StartFailed(_), FailureSource::Task))),
         "{maybe_started:?}"
     );
+
     let killed = reason(&|dir| {
         spec.write(&dir.join(LAUNCH_SPEC_FILE)).unwrap();
         run.write(&dir.join(RUN_FILE)).unwrap();
@@ -146,18 +147,21 @@ fn recovers_from_crash_at_each_stage() {
         Some((EndReason::FailedSignal(9), FailureSource::Task)),
         "shim gone while the task ran"
     );
+
     let torn = reason(&|dir| {
         spec.write(&dir.join(LAUNCH_SPEC_FILE)).unwrap();
         run.write(&dir.join(RUN_FILE)).unwrap();
         fs::write(dir.join(EXIT_FILE), &exit.encode()[..20]).unwrap();
     });
     assert_eq!(torn, Some((EndReason::FailedSignal(9), FailureSource::Task)), "torn exit record");
+
     let ended = reason(&|dir| {
         spec.write(&dir.join(LAUNCH_SPEC_FILE)).unwrap();
         run.write(&dir.join(RUN_FILE)).unwrap();
         exit.write(&dir.join(EXIT_FILE)).unwrap();
     });
     assert_eq!(ended, Some((EndReason::FailedExit(9), FailureSource::Task)), "ended");
+
     let rebooted = reason(&|dir| sample_spec("another".into()).write(&dir.join(LAUNCH_SPEC_FILE)).unwrap());
     assert_eq!(rebooted, Some((EndReason::NodeLost, FailureSource::Task)), "another boot");
 }
@@ -211,12 +215,16 @@ fn waits_for_shim_that_holds_lock_without_run_record() {
     let fixture = ExecFixture::new(Plain);
     let mut agent = fixture.start();
     let launch = fixture.script("exit 0");
+
+    // The test plays a shim that holds the lock but has not written its run record yet.
     let spec_path = launch.dir.join(LAUNCH_SPEC_FILE);
     sample_spec(boot_id().unwrap()).write(&spec_path).unwrap();
     let lock = File::open(&spec_path).unwrap();
     lock.lock().unwrap();
+
     let found = agent.executor.recover(vec![launch.clone()]);
     assert!(matches!(found[..], [Recovered::Running { .. }]), "{found:?}");
+
     let record = ExitRecord { started_ms: None, ..sample_exit(6) };
     record.write_atomically(&launch.dir.join(EXIT_FILE)).unwrap();
     drop(lock);

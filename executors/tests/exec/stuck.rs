@@ -48,8 +48,10 @@ fn stop_with_suspended_shim(isolation: IsolationChoice) -> bool {
     let mut agent = fixture.start();
     let launch = start_task(&fixture, &mut agent);
     let run = run_record(&launch.dir);
+
     signal(run.shim.pid, Signal::SIGSTOP);
     wait_for("the shim to be suspended", || state(run.shim) == Some('T'));
+
     agent.executor.stop(launch.attempt, Millis(0));
     let mut task_died_first = false;
     wait_for("the shim to die", || {
@@ -58,6 +60,7 @@ fn stop_with_suspended_shim(isolation: IsolationChoice) -> bool {
         task_died_first |= task_is_dead && !shim_is_dead;
         shim_is_dead
     });
+
     assert_eq!(agent.wait_ended(&launch).reason, EndReason::FailedSignal(9));
     wait_for("the task to die", || matches!(state(run.task), Some('Z') | None));
     assert!(!ExitRecord::read(&launch.dir.join(EXIT_FILE)).unwrap().unwrap().has_survivors);
@@ -99,9 +102,11 @@ fn suspended_shim_without_run_record_is_killed() {
     let mut agent = fixture.start();
     let launch = start_task(&fixture, &mut agent);
     let run = run_record(&launch.dir);
+
     drop(agent);
     fs::remove_file(launch.dir.join(RUN_FILE)).unwrap();
     signal(run.shim.pid, Signal::SIGSTOP);
+
     let mut agent = fixture.start();
     agent.executor.recover(vec![launch.clone()]);
     agent.executor.stop(launch.attempt, Millis(0));
@@ -170,16 +175,20 @@ fn without_cgroups_result_waits_for_unkillable_processes() {
     let Some(freezer) = Freezer::new(&format!("berth-test-stuck-plain-{}", std::process::id())) else {
         return;
     };
+
     let fixture = ExecFixture::new(Plain);
     let mut agent = fixture.start();
     let launch =
         fixture.script("setsid sleep 300 & echo $! > pid; until [ -e go ]; do sleep 0.01; done; exit 4");
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
+
     let pid = launch.dir.join("task/work/pid");
     wait_for("the daemon", || fs::read_to_string(&pid).is_ok_and(|text| text.ends_with('\n')));
     let daemon = Process::from_pid(fs::read_to_string(&pid).unwrap().trim().parse().unwrap()).unwrap();
     freezer.freeze(&[daemon.pid]);
+
+    // The task exits, but its frozen daemon cannot be killed.
     fs::write(launch.dir.join("task/work/go"), "").unwrap();
     wait_for("the exit record", || launch.dir.join(EXIT_FILE).exists());
     assert!(has_survivors(&launch.dir));

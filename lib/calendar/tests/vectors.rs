@@ -26,10 +26,12 @@ fn check(vector: &Value) -> Result<(), String> {
     };
     let dst = if text("dst") == "literal" { Dst::Literal } else { Dst::Vixie };
     let when = Recurrence { timezone: text("tz"), dst, ..Recurrence::new(pattern) };
+
     let expected: Vec<String> =
         vector["expect"].as_array().unwrap().iter().map(|at| at.as_str().unwrap().to_owned()).collect();
     let rejected = vector["reject"] == true;
     let complete = vector["complete"] == true;
+
     let found = CompiledSchedule::new(&when, OWNER).map(|plan| {
         let after: jiff::Timestamp = text("after").parse().unwrap();
         let mut after = Timestamp(after.as_millisecond().try_into().unwrap());

@@ -70,6 +70,7 @@ fn errors_include_field_path() {
         "tasks[1].retry.backoff.factor"
     );
     assert_eq!(error_path(|spec| spec.tasks[1].timeout = Some(time::duration(u64::MAX))), "tasks[1].timeout");
+
     let too_frequent = |spec: &mut v1::JobSpec| {
         let mut schedule = job_spec::schedule_to_proto(&fixtures::every(Millis(1000), Overlap::Skip));
         let when = schedule.when.as_mut().unwrap();
@@ -116,6 +117,7 @@ fn rejects_what_the_parser_rejects() {
     let container =
         v1::ContainerProgram { image: "a".into(), work_dir: "/proc/1".into(), ..Default::default() };
     let keep_user = v1::SecurityOptions { user: Some(u32::MAX), ..Default::default() };
+
     assert!(checked(|spec| spec.tasks[0].stop_grace = Some(time::duration(3_600_000))).is_ok());
     let paths = [
         path_in_task(&|task| task.stop_grace = Some(time::duration(3_600_001))),
@@ -130,7 +132,9 @@ fn rejects_what_the_parser_rejects() {
     let fields = "stop_grace on_disconnect.stop_after env env resources.memory retry.max_attempts \
                   container.work_dir security.user";
     assert_eq!(paths.join(" ").replace("tasks[0].", ""), fields);
+
     assert_eq!(error_path(|spec| spec.kind = v1::JobKind::Service.into()), "kind");
+
     let kind = v1::ParamKind::Integer.into();
     let default_value = Some("x".to_owned());
     let invalid = v1::Param { name: "p".into(), kind, default_value, ..Default::default() };

@@ -182,9 +182,11 @@ async fn groups_decide_access_and_the_audit_log_names_the_user() {
     let keys = config.data_dir.join(config::KEYS);
     let server = Server::start(config, &tasks, &Registry::new(), &Health::new()).await.unwrap();
     while server.log().read(false).await.is_err() {}
+
     let ca_fingerprint = Some(Credentials::open(&keys).unwrap().unwrap().fingerprint().to_string());
     let servers = berth_client::Config::new([server.address().to_string()]);
     let anonymous = Client::connect(berth_client::Config { ca_fingerprint, ..servers.clone() }).unwrap();
+
     let sign_in = async |user, tenant: &str| {
         let begun = anonymous.begin_sso(REDIRECT_URI).await?;
         let redirect_uri = REDIRECT_URI.to_owned();

@@ -442,13 +442,16 @@ mod tests {
         let stolen = Vault::new(&Credentials::open(dir.path()).unwrap().unwrap()).unwrap();
         let vault = Vault::new(&keys).unwrap();
         let old = vault.encrypt("acme", "db", "geheim", &[1]);
+
         keys.update_keyring(keys.keyring().stage_secrets_key().unwrap()).unwrap();
         assert_eq!(vault.reencrypt("acme", "db", &old), None, "other servers may not have a staged key yet");
+
         keys.update_keyring(keys.keyring().activate_secrets_key()).unwrap();
         let new = vault.reencrypt("acme", "db", &old).unwrap();
         for sealed in [&old, &new] {
             assert_eq!(vault.decrypt("acme", "db", sealed).as_deref(), Some("geheim"));
         }
+
         assert_eq!(stolen.decrypt("acme", "db", &new), None);
         assert_eq!(vault.reencrypt("acme", "db", &new), None);
     }
@@ -525,6 +528,7 @@ mod tests {
                 emitted.extend(part);
                 offset += piece.len();
             }
+
             emitted.extend(mask.flush());
             let text = String::from_utf8(emitted).unwrap();
             assert_eq!(text, "password=******, gehe und ************\nxyz", "{size}");

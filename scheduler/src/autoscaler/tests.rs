@@ -45,6 +45,7 @@ async fn webhook_call_is_signed_and_must_report_off() {
     let secret = "A".repeat(32);
     let section =
         format!("kind = 'webhook'\nurl = 'http://{address}/'\nprivate = true\nsecret = 'whsec_{secret}'");
+
     for (status, body, expected) in [(202, "", Some(Accepted)), (200, "off\n", Some(Off)), (404, "off", None)]
     {
         let receiver = async {
@@ -53,10 +54,12 @@ async fn webhook_call_is_signed_and_must_report_off() {
             while !request.ends_with(b"}}") {
                 assert!(stream.read_buf(&mut request).await.unwrap() > 0);
             }
+
             let reply = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
             stream.write_all(reply.as_bytes()).await.unwrap();
             String::from_utf8(request).unwrap()
         };
+
         let (response, request) = tokio::join!(invoke(section.clone()), receiver);
         assert_eq!(response.ok(), expected);
         for part in

@@ -76,7 +76,11 @@ mod tests {
         let mut state = State::new();
         let mut evaluator = ConditionEvaluator::default();
         simulate(&mut state, Command::replace_tenants(tenants, false), Timestamp(1));
-        for (tenant, text) in [("evil", format!("{:1000}", "task.index < 0")), ("good", "true".into())] {
+
+        // Parsing is charged by length, so padding makes a condition expensive. This one is evaluated for
+        // each of the 100 tasks, whereas `true` is evaluated once for the whole array.
+        let expensive_false = format!("{:1000}", "task.index < 0");
+        for (tenant, text) in [("evil", expensive_false), ("good", "true".into())] {
             let mut task = TaskSpec { count: Count::Fixed(100), ..test_task("a", &[]) };
             task.flow.condition = Some(Predicate::parse(&text).unwrap());
             let spec = Some(Arc::new(JobSpec { tenant: tenant.into(), ..test_job("j", vec![task]) }));
@@ -89,12 +93,21 @@ mod tests {
             };
             simulate(&mut state, Command::Submit(submit), Timestamp(1));
         }
-        let mut verdicts = |now| {
+
+        // `True` is a result of `good`, and `False` one of `evil`. The results are never applied, so the same
+        // conditions stay pending, and each call charges the tenants' shares again.
+        let mut evaluate_at = |now| {
             Vec::from_iter(evaluator.evaluate(&state, Millis(now)).into_iter().map(|result| result.verdict))
         };
-        assert!(verdicts(0).len() < 100);
-        assert!((0..10).all(|_| verdicts(0)[0] == Verdict::True));
-        assert_eq!(verdicts(0), [Verdict::True]);
-        assert!(verdicts(1_000).contains(&Verdict::False), "the share is restored over time");
+        assert!(evaluate_at(0).len() < 100, "the conditions of `evil` do not fit in one command");
+
+        // Use up the share of `evil` while the clock stands still.
+        for _ in 0..10 {
+            let verdicts = evaluate_at(0);
+            assert_eq!(verdicts[0], Verdict::True, "`good` has used less, so it goes first");
+        }
+
+        assert_eq!(evaluate_at(0), [Verdict::True], "only `good` has some of its share left");
+        assert!(evaluate_at(1_000).contains(&Verdict::False), "the share is restored over time");
     }
 }

@@ -127,8 +127,10 @@ mod tests {
         cluster.advance_all();
         let (&(_, run), _) = cluster.state.tables().service_instances().iter().next().unwrap();
         let attempt = cluster.place(cluster.task(run, 0, 0), own).unwrap();
+
         let mut reports = HealthReports::default();
         let mut now = 0;
+
         // Sends a report every millisecond for a second, and returns the number of log entries.
         let mut entries = |node, message: fn(u64) -> String| {
             let proposals = (0..1_000).filter_map(|_| {
@@ -143,6 +145,7 @@ mod tests {
             });
             proposals.count()
         };
+
         assert_eq!(entries(other, |now| now.to_string()), 0);
         assert_eq!(entries(own, |_| "long".repeat(100)), 1);
         assert_eq!(entries(own, |now| now.to_string()), 10);

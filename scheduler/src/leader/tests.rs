@@ -292,11 +292,14 @@ fn rejects_wrong_cluster_and_duplicate_name() {
 fn node_is_lost_when_lease_expires() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
+
     for _ in 0..10 {
         cluster.advance(1000);
         cluster.send(1, from_agent::Message::Heartbeat(agent::Heartbeat::default()));
     }
     assert_eq!(cluster.node_state(), NodeState::Ready);
+
+    // The lease ends 5 seconds after the last heartbeat.
     cluster.advance(4999);
     assert_eq!(cluster.node_state(), NodeState::Ready);
     cluster.advance(1);
@@ -419,6 +422,7 @@ fn changed_facts_renew_session_in_either_input_order() {
         cluster.view_first = view_first;
         cluster.hello(1, |_| {});
         cluster.sent.clear();
+
         cluster.send(1, changed_facts());
         assert_eq!(cluster.rejection(1), None);
         let [(_, welcome), (_, desired)] = &cluster.sent[..] else { panic!("{:?}", cluster.sent) };
@@ -434,6 +438,8 @@ fn renewing_session_uses_old_epoch_until_welcome() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
     cluster.sent.clear();
+
+    // Apply the proposal by hand, so that the leader gets its outcome but not yet the new view.
     let message = agent::FromAgent { message: Some(changed_facts()) };
     let input = Input::Message(ConnectionId(1), Box::new(message));
     let outputs = cluster.leader.handle(input, cluster.now);
@@ -441,6 +447,7 @@ fn renewing_session_uses_old_epoch_until_welcome() {
     let request = proposer.clone().request((**command).clone());
     let outcome = cluster.apply(request);
     cluster.handle(Input::Outcome(*ticket, Ok(outcome)));
+
     cluster.send(1, from_agent::Message::Heartbeat(agent::Heartbeat::default()));
     // The agent sent these reports before learning its new epoch, and will resend them.
     cluster.send(1, from_agent::Message::Reports(agent::Reports { epoch: 1, reports: vec![] }));
@@ -623,10 +630,14 @@ fn event_gap_closes_sessions_of_lost_nodes() {
 fn event_gap_preserves_proposals_in_flight() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
+
+    // The lease expires, and the resulting proposal is left unanswered.
     cluster.advance(4_900);
     cluster.skip(100);
     let outputs = cluster.leader.handle(Input::Tick, cluster.now);
     assert!(matches!(&outputs[..], [Output::Propose(..)]), "the node is being declared lost: {outputs:?}");
+
+    // An unrelated change reaches the leader after a gap in the events.
     let tenant = berth_types::command::TenantSpec {
         name: "t".into(),
         weight: 1,
@@ -637,6 +648,7 @@ fn event_gap_preserves_proposals_in_flight() {
     let outputs = cluster.leader.handle(cluster.view_after_gap(), cluster.now);
     let again = outputs.iter().any(|output| matches!(output, Output::Propose(..)));
     assert!(!again, "{outputs:?}");
+
     cluster.send(1, from_agent::Message::Heartbeat(agent::Heartbeat::default()));
     assert_eq!(cluster.rejection(1), Some(Code::StaleEpoch), "it is still being declared lost");
 }
@@ -743,13 +755,17 @@ fn node_reconnecting_in_time_keeps_its_task() {
 fn maintenance_window_suspends_disconnect_timeout() {
     let mut cluster = Cluster::with_disconnect_timeout();
     cluster.set_maintenance(Some(100_000));
+
     cluster.send(1, from_agent::Message::Heartbeat(agent::Heartbeat::default()));
     let announced = cluster.sent.iter().any(|(_, message)| {
         matches!(&message.message, Some(to_agent::Message::HeartbeatAck(ack)) if ack.maintenance_ms == 100_000)
     });
     assert!(announced, "{:?}", cluster.sent);
+
     cluster.advance(100_000);
     assert_eq!((cluster.lost, cluster.live()), (1, 1));
+
+    // The timeout of 30 seconds counts from the end of the window.
     cluster.advance(29_000);
     assert_eq!(cluster.live(), 1);
     cluster.advance(2_000);
@@ -817,6 +833,7 @@ fn maintenance_causes_no_delay_if_agent_saw_its_end_or_missed_its_start() {
             cluster.advance(6_000);
             cluster.set_maintenance(Some(7_200_000));
         }
+
         cluster.advance(40_000);
         assert_eq!(cluster.live(), 0, "knew: {knew}");
     }
@@ -826,15 +843,19 @@ fn maintenance_causes_no_delay_if_agent_saw_its_end_or_missed_its_start() {
 fn rejects_removed_node_until_admitted() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
+
     let drain = Some(berth_types::command::DrainRequest { stop_after: None, force: false });
     cluster.apply_now(Command::DrainNode { node: "n1".into(), drain });
     cluster.apply_now(Command::RemoveNode { node: "n1".into(), dead: false });
     cluster.handle(Input::View(Arc::new(cluster.view.clone())));
     assert_eq!(cluster.rejection(1), Some(Code::Removed));
+
     cluster.hello(2, |_| {});
     assert_eq!(cluster.rejection(2), Some(Code::Removed));
+
     cluster.hello(3, |hello| hello.journal = vec![2; 16].into());
     assert_eq!(cluster.rejection(3), None, "another host may take the name");
+
     cluster.handle(Input::Closed(ConnectionId(3)));
     cluster.advance(5_000);
     cluster.apply_now(Command::AdmitNode { node: "n1".into() });
@@ -892,12 +913,17 @@ fn agents_receive_server_addresses_on_change() {
 fn node_has_few_reports_in_flight_even_across_sessions() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
+
     let report = |cluster: &mut Cluster| report_proposed(&cluster.leader.handle(report_input(), cluster.now));
     let tickets: Vec<_> = (0..100).filter_map(|_| report(&mut cluster)).collect();
     assert_eq!(tickets.len(), node_load::REPORTS_MAX);
+
+    // Reconnecting does not reset the limit.
     cluster.handle(Input::Closed(ConnectionId(1)));
     cluster.hello(1, |hello| hello.epoch = 1);
     assert!(report(&mut cluster).is_none());
+
+    // The outcome of one proposal makes room for another.
     cluster.handle(Input::Outcome(tickets[0], Err(BUSY)));
     cluster.skip(100);
     assert!(report_proposed(&cluster.leader.handle(Input::Tick, cluster.now)).is_some());

@@ -158,6 +158,7 @@ mod tests {
         let job = spec.name.clone();
         let submit = Submit { tenant, job, spec: Some(Arc::new(spec)), ..Submit::default() };
         let command = Command::Submit(submit);
+
         let actor = "ann".to_owned();
         let from = String::new();
         let request = Request { key: None, actor, origin: Origin::Client, command, from };

@@ -54,6 +54,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             DeleteScope::Subtree => audit_event(name, "erase tenant", name, ["with its subtree".to_owned()]),
         },
         Command::ReleaseTenantName { name } => audit_event(name, "release tenant name", name, []),
+
         Command::Submit(submit) => return submitted(state, submit),
         Command::StopJob { tenant, job } => as_work_event(audit_event(tenant, "stop job", job, [])),
         Command::DeleteJob { tenant, job } => as_work_event(audit_event(tenant, "delete job", job, [])),
@@ -67,6 +68,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             let (action, detail) = describe_service_action(action);
             as_work_event(audit_event(tenant, action, service, detail))
         }
+
         Command::KillRun { run } => run_event(state, "cancel run", *run, Some("force".to_owned())),
         Command::CancelRun { run, skip_finally } => {
             run_event(state, "cancel run", *run, skip_finally.then(|| "skip finally".to_owned()))
@@ -88,6 +90,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
                 [format!("task {}{index}", decision.task)].into_iter().chain(quoted_note(&decision.comment));
             as_work_event(run_event(state, action, decision.run, lines))
         }
+
         Command::SetSemaphore { tenant, name, permits, .. } => {
             let permits = permits.map(|permits| format!("permits: {permits}"));
             as_work_event(audit_event(tenant, "set semaphore", name, permits))
@@ -95,6 +98,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::DeleteSemaphore { tenant, name } => {
             as_work_event(audit_event(tenant, "delete semaphore", name, []))
         }
+
         Command::Backfill(backfill) => {
             let count = [format!("{} runs", backfill.logical_dates.len())];
             as_work_event(audit_event(&backfill.tenant, "backfill", &backfill.job, count))
@@ -110,6 +114,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             let tenant = &state.tenant(batch.tenant).name;
             as_work_event(audit_event(tenant, &action, &batch.job, [format!("batch {id}")]))
         }
+
         Command::DrainNode { node, drain: Some(drain) } => {
             audit_event("", "drain node", node, drain.force.then(|| "force".to_owned()))
         }
@@ -123,6 +128,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             audit_event("", "apply pool", &spec.name, pool_diff(state, spec, mask))
         }
         Command::DeletePool { pool } => cluster_event("delete pool", pool),
+
         Command::SetMaintenance { duration: Some(duration) } => {
             audit_event("", "start maintenance", "", [duration.to_string()])
         }
@@ -158,6 +164,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
                 changed("first", before.first, ids.first).chain(changed("count", before.count, ids.count));
             audit_event("", "set user ids", "", lines)
         }
+
         Command::SetCalendar { tenant, name, .. } => {
             as_work_event(audit_event(tenant, "set calendar", name, []))
         }
@@ -167,6 +174,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::DeleteVolume { tenant, volume } => {
             as_work_event(audit_event(tenant, "delete volume", volume, []))
         }
+
         Command::CreateToken(token) => {
             let end = token.lifetime.map(|lifetime| format!("expires after {lifetime}"));
             let lines = [format!("role {}", token.role)].into_iter().chain(end);
@@ -182,6 +190,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             let created = tokens_created_by(state, tenant, name).into_iter();
             audit_event(tenant, "revoke token", name, created.map(|(_, name)| format!("{verb} {name}")))
         }
+
         Command::ConfirmSkip { index } => {
             // Only the first confirmation of a skipped entry is audited.
             let skipped = state.tables().skipped_entries().get(index)?;

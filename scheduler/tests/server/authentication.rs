@@ -53,8 +53,10 @@ impl Fixture {
         let socket = Some(dir.path().join("socket"));
         let config = Config { insecure: false, socket, ..standalone_config(dir.path().join("data")) };
         let server = Server::start(config, &tasks, &registry, &Health::new()).await.unwrap();
+
         let fixture = Fixture { running: Running { tasks, server }, registry, dir };
         leader(std::slice::from_ref(&fixture.running)).await;
+
         for name in ["acme", "other"] {
             let tenants = vec![v1::TenantSpec { name: name.into(), ..Default::default() }];
             let request = v1::ApplyTenantsRequest { tenants, ..Default::default() };

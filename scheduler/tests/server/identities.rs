@@ -144,11 +144,13 @@ async fn removed_node_loses_its_streams_and_every_method() {
     let keys = cluster.join(&cluster.join_token().await, "n1").await.unwrap();
     let mut agent = cluster.agent(&keys, "n1").await;
     let mut logs = cluster.log_stream(&keys, "n1").await.unwrap();
+
     let drain = Some(DrainRequest { stop_after: None, force: false });
     cluster.execute(Command::DrainNode { node: "n1".into(), drain }).await;
     cluster.execute(Command::RemoveNode { node: "n1".into(), dead: false }).await;
     wait_until_closed(&mut agent.inbound).await;
     wait_until_closed(&mut logs).await;
+
     let caller = cluster.caller(None, Some(&keys));
     for (method, _) in METHODS {
         assert_eq!(error_code(call(caller.clone(), method).await), ErrorCode::Revoked, "{method}");
@@ -165,16 +167,19 @@ async fn removed_member_loses_its_streams_and_every_method() {
     let removed = (cluster.leader + 1) % 3;
     let follower = (cluster.leader + 2) % 3;
     let keys = cluster.server_keys(removed);
+
     let mut watches = Vec::new();
     for server in [cluster.leader, follower] {
         let mut runs = RunsClient::new(cluster.channel_to(server, Some(&keys)));
         watches.push(runs.watch(v1::WatchRunsRequest::default()).await.unwrap().into_inner());
     }
+
     let id = cluster.servers[removed].server.log().node().identity().member;
     OperatorClient::new(cluster.operator()).remove_member(v1::RemoveMemberRequest { id }).await.unwrap();
     for watch in &mut watches {
         wait_until_closed(watch).await;
     }
+
     let caller = cluster.caller(None, Some(&keys));
     for (method, _) in METHODS {
         assert_eq!(error_code(call(caller.clone(), method).await), ErrorCode::Token, "{method}");

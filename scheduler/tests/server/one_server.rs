@@ -229,16 +229,19 @@ fn check_metrics(text: &str) {
         );
         assert!(text.contains(&format!("# HELP {name} ")), "{name} has no help");
     }
+
     let value = |name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.unwrap_or_else(|| panic!("{name} in:\n{text}")).parse::<f64>().unwrap()
     };
+
     assert!(value("berth_raft_fsync_seconds_count") >= 1.0);
     assert!(value("berth_raft_fsync_seconds_sum") > 0.0);
     assert_eq!(value("berth_raft_leader_changes_total"), 1.0);
     for lag in ["persist_lag_writes", "apply_lag_entries", "apply_lag_bytes", "in_flight_proposals"] {
         value(&format!("berth_raft_{lag}"));
     }
+
     assert_eq!(value("berth_scheduler_scheduling_lag_seconds_count"), 2.0, "two tasks have no dependencies");
     assert_eq!(value("berth_scheduler_leading_servers"), 1.0);
     assert_eq!(value("berth_scheduler_timer_lag_seconds"), 0.0);
@@ -274,6 +277,7 @@ async fn job_runs_from_submission_to_completion() {
     let mut runs = RunsClient::new(cluster.channel.clone());
     let request = v1::WatchRunsRequest { run: submitted.run.clone(), ..Default::default() };
     let mut watch = runs.watch(request).await.unwrap().into_inner();
+
     let ended = |view: &v1::RunView| view.state() == v1::RunState::Ended;
     let view = tokio::time::timeout(DEADLINE, async {
         loop {
@@ -296,6 +300,7 @@ async fn job_runs_from_submission_to_completion() {
         }
     });
     let view = view.await.unwrap();
+
     assert_eq!(view.tasks_succeeded, 2);
     check_metrics(&cluster.registry.encode());
     assert_eq!(view.reason.unwrap().kind(), v1::end_reason::Kind::Succeeded);

@@ -71,22 +71,26 @@ async fn leader_without_quorum_reports_unknown_outcome_in_time() {
     let mut servers = start_all(&configs).await;
     let at = leader(&servers).await;
     let Running { tasks, server } = servers.remove(at);
+
     for follower in &servers {
         follower.tasks.begin_shutdown();
     }
     for follower in servers {
         tokio::time::timeout(DEADLINE, follower.server.join()).await.unwrap().unwrap();
     }
+
     let tenant = Command::apply_tenant(TenantSpec {
         name: "t".into(),
         weight: 1,
         limit: [].into(),
         notify: Vec::new(),
     });
+
     let started = Instant::now();
     let error = write(&server, Some(RequestId(1)), tenant).await.unwrap_err();
     assert_eq!((error.error(), error.code.as_str()), (ErrorCode::OutcomeUnknown, "E904"), "{error:?}");
     assert!(started.elapsed() < CLIENT_TIMEOUT, "after {:?}", started.elapsed());
+
     tasks.begin_shutdown();
     tokio::time::timeout(DEADLINE, server.join()).await.unwrap().unwrap();
 }
@@ -187,6 +191,7 @@ async fn assert_diverged_member_stops(is_leader: bool) {
     corrupt_log(&configs[at].data_dir);
     let diverged = Running::start(configs[at].clone()).await;
     let healthy = servers;
+
     if is_leader {
         let id = diverged.server.log().node().identity().member;
         catch_up(&diverged, applied(&healthy[0])).await;
@@ -198,6 +203,7 @@ async fn assert_diverged_member_stops(is_leader: bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
+
     write_until_compared(&healthy[0]).await;
 
     // The member whose hash is in the minority stops, and leaves a marker file that prevents a restart.

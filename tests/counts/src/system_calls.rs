@@ -79,12 +79,14 @@ fn trace(tasks: &str) -> Result<BTreeMap<String, f64>> {
     let spec = dir.path().join("job.yaml");
     let log = dir.path().join("log");
     fs::write(&spec, format!("apiVersion: berth/v1\nkind: Job\nname: counts\ntasks:\n{tasks}"))?;
+
     let mut strace = Command::new("strace");
     let counted = Vec::from_iter(OPERATIONS.iter().flat_map(|(_, calls)| calls.iter().copied()));
     strace.args(["--follow-forks", "--trace", &counted.join(","), "--output"]).arg(&log);
     strace.arg(env::current_exe()?.with_file_name("berth")).args(["dev", "--run"]).arg(spec);
     let output = strace.output().context("cannot run strace")?;
     ensure!(output.status.success(), "the job failed: {}", String::from_utf8_lossy(&output.stderr));
+
     let mut made = BTreeMap::new();
     for line in fs::read_to_string(log)?.lines() {
         if line.contains(PERIODIC) {

@@ -46,6 +46,8 @@ pub(crate) enum Fault {
     MemberRemoval,
 }
 
+/// The faults that every scenario schedules. Depending on the options, `schedule_chaos` adds the others:
+/// [`Fault::HealthChange`], [`Fault::Shutdown`] and the [`SEVERE_FAULTS`].
 pub(crate) const FAULTS: [Fault; 9] = [
     Fault::ServerCrash,
     Fault::Partition,
@@ -301,12 +303,14 @@ impl Simulation {
 
     /// Asks every server that considers itself the leader to hand over to a peer.
     fn transfer_leadership(&mut self) {
-        let leaders = (1..=self.options.servers()).filter(|id| {
-            let up = self.servers[usize::try_from(id - 1).expect("server IDs are small")].up.as_ref();
-            up.is_some_and(|running| running.leader.is_some())
-        });
+        let mut leaders = Vec::new();
+        for id in 1..=self.options.servers() {
+            if self.server(id).up.as_ref().is_some_and(|running| running.leader.is_some()) {
+                leaders.push(id);
+            }
+        }
 
-        for id in leaders.collect::<Vec<_>>() {
+        for id in leaders {
             if let Some(running) = self.server(id).up.as_mut() {
                 let held = running.member.buffered_proposals();
                 running.member.step(Input::Transfer { request: 0, to: None });
@@ -375,9 +379,12 @@ impl Simulation {
         } else {
             let server = self.faults.pick_server();
             let duration = if self.options.has_severe_faults() {
+                // Stretch the pause to at most 10.5 seconds, so that it outlasts a lease more often.
+                let long_pause_ms = duration * 3 / 2;
+
                 // End the pause soon after the chaos phase at the latest. `heal_faults` cannot cut it short,
                 // because the server's events have already been rescheduled for its end.
-                (duration * 3 / 2).min(self.chaos_until.saturating_sub(self.now) + SHORT_PAUSE_MS)
+                long_pause_ms.min(self.chaos_until.saturating_sub(self.now) + SHORT_PAUSE_MS)
             } else {
                 duration.min(SHORT_PAUSE_MS)
             };
@@ -419,7 +426,8 @@ impl Simulation {
         }
     }
 
-    /// Heals all faults.
+    /// Stops injecting faults, and heals those in progress. Crashed processes restart at their scheduled
+    /// times, and events that a pause has postponed stay postponed.
     pub(crate) fn heal_faults(&mut self) {
         self.quiet = true;
         self.network.heal_all();
@@ -431,6 +439,9 @@ impl Simulation {
             let server = self.server(id);
             server.stalled_until = 0;
             server.paused_until = 0;
+
+            // A power failure that is already armed happens now, so that it cannot interrupt the recovery.
+            // Lying disks keep their faults, because they are an injected bug that the checks must detect.
             if server.doomed && server.up.is_some() {
                 self.power_off_server(id);
             } else if !lies {

@@ -74,6 +74,7 @@ impl Output {
         let mut output = Output::default();
         let mut running = BTreeSet::new();
         for line in log.lines() {
+            // Other output may precede an event on the same line.
             let event = line.find(EVENT_START).and_then(|at| {
                 serde_json::from_str::<Event>(&line[at..]).ok().map(|event| (&line[..at], event))
             });
@@ -81,9 +82,11 @@ impl Output {
                 output.add_line(line);
                 continue;
             };
+
             if !before.is_empty() {
                 output.add_line(before);
             }
+
             output.is_libtest = true;
             match (event.subject.as_str(), event.event.as_str()) {
                 ("test", "started") => drop(running.insert(event.name)),
@@ -95,6 +98,8 @@ impl Output {
                 _ => {}
             }
         }
+
+        // A test that started but never reported a result counts as failed.
         for name in running {
             output.add_line(&format!("{name} did not finish"));
             output.tests.push(Test {

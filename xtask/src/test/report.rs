@@ -84,10 +84,12 @@ impl<'a> Report<'a> {
             }
         }
         println!("{:<7} {:>7}  {job}", overall(&tests), format_duration(duration));
+
         let progress = self.steps.get_mut(step.name).expect("every step is announced");
         progress.tests.extend(tests);
         progress.duration += duration;
         progress.pending_jobs -= 1;
+
         if progress.pending_jobs == 0 {
             if progress.tests.is_empty() {
                 let reason = "ran no test; check its filters".to_owned();
@@ -98,6 +100,7 @@ impl<'a> Report<'a> {
                     reason,
                 });
             }
+
             let recorded =
                 self.history.record(step, overall(&progress.tests), progress.duration, progress.skips());
             if let Err(error) = recorded {

@@ -48,9 +48,11 @@ fn requests_wait_for_the_first_instance_and_for_a_replacement() {
         wait_until(|| app.requests() > 20);
         received += app.drain_and_stop();
     }
+
     let last = cluster.near.serve();
     cluster.route(Http, &[&last.endpoint]);
     let sent = load.finish();
+
     assert_eq!(sent, received + last.requests());
     assert_eq!(sent, cluster.near.counters().requests_total + cluster.far.counters().requests_total);
     wait_until(|| cluster.near.counters().active == 0);
@@ -121,8 +123,10 @@ fn a_drain_counts_balanced_connections_and_spares_direct_ones() {
     let caller = cluster.near.add_task(TENANT);
     cluster.route(Tcp, &[&app.endpoint]);
     cluster.near.edit(|table| table.services[0].fallback = vec![unready.endpoint.clone()]);
+
     let mut balanced = [(); 2].map(|()| cluster.near.connect(&caller));
     assert!(balanced.iter_mut().all(|wire| wire.post("ready")));
+
     assert_eq!(cluster.far.client.drain(app.endpoint.attempt).unwrap(), 2);
     balanced[0].post("still open");
     cluster.near.connect(&caller).post("fallback");
@@ -186,11 +190,13 @@ fn a_replaced_proxy_keeps_its_tcp_connections() {
     cluster.route(Tcp, &[&app.endpoint]);
     let mut wire = cluster.near.connect_published();
     wire.post("before");
+
     let old = [cluster.near.replace(), cluster.far.replace()];
     cluster.route(Tcp, &[]);
     wire.post("after");
     assert_eq!(cluster.near.counters().active, 1);
     assert_eq!(cluster.far.client.drain(app.endpoint.attempt).unwrap(), 1);
+
     drop(wire);
     wait_until(|| old.iter().all(|node| node.running.is_finished()));
 }

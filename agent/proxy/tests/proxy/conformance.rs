@@ -111,12 +111,14 @@ fn curl_tells_complete_responses_from_truncated_ones() {
         ("\r\nhalf", false, true),
         ("\r\nhalf", true, false),
     ];
+
     on_every_path(|path| {
         for options in [&["--http1.0"][..], &["--http1.0", "-HConnection: keep-alive"], &["--http1.1"]] {
             for (rest, resets, is_complete) in cases {
                 let mut curl = Command::new("curl");
                 curl.args(["-s", "--noproxy", "*"]).args(options).arg(format!("http://{}/", path.entry));
                 let curl = curl.stdout(Stdio::piped()).spawn().unwrap();
+
                 let mut server = Wire::accept(&path.listener);
                 server.head();
                 server.send(&format!("HTTP/1.1 200 OK\r\nConnection: close\r\n{rest}"));
@@ -125,6 +127,7 @@ fn curl_tells_complete_responses_from_truncated_ones() {
                 } else {
                     drop(server);
                 }
+
                 let output = curl.wait_with_output().unwrap();
                 assert_eq!(output.status.success(), is_complete, "{options:?} {rest:?} {resets}");
                 assert_eq!(output.stdout, b"half", "{options:?} {rest:?} {resets}");
@@ -289,15 +292,18 @@ fn upgrades_pass_early_bytes_half_closes_and_resets() {
             assert_eq!(server.read_through("\n"), "early\n");
             (client, server)
         };
+
         let (mut client, mut server) = upgrade();
         client.half_close();
         assert_eq!(server.rest().unwrap(), "");
         server.send("bye");
         drop(server);
         assert_eq!(client.rest().unwrap(), "bye");
+
         let (mut client, server) = upgrade();
         server.reset();
         assert_eq!(client.rest().unwrap_err().kind(), ErrorKind::ConnectionReset);
+
         let (client, mut server) = upgrade();
         client.reset();
         assert_eq!(server.rest().unwrap_err().kind(), ErrorKind::ConnectionReset);

@@ -86,16 +86,20 @@ fn every_connection_to_a_port_with_the_proxy_protocol_names_its_client() {
             let start = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c";
             let expected =
                 [&start[..], &from, &to.ip().octets(), &port.to_be_bytes(), &to.port().to_be_bytes()];
+
             let mut server = Wire::accept(&listener);
             let mut header = [0; 28];
             server.0.read_exact(&mut header).unwrap();
             assert_eq!(header[..], expected.concat());
+
             client.send("data\n");
             assert_eq!(server.read_through("\n"), "data\n");
         };
+
         cluster.route(Tcp, &[&endpoint]);
         check(cluster.near.connect_published(), [127, 0, 0, 1]);
         check(cluster.near.connect(&caller), caller.virtual_ip.unwrap().octets());
+
         cluster.route_direct(TENANT, None, &endpoint);
         check(cluster.near.connect(&caller), caller.virtual_ip.unwrap().octets());
     }

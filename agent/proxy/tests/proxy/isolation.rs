@@ -25,15 +25,18 @@ fn names_are_visible_only_in_their_tenant_and_run() {
     let app = cluster.near.serve();
     cluster.route(Http, &[&app.endpoint]);
     near.edit(|table| table.services[0].run = Some(1));
+
     let other_run = Task { run: 2, ..near.add_task(TENANT) };
     near.client.add_task(other_run.clone()).unwrap();
     let finished = near.add_task(TENANT);
     near.client.remove_task(finished.attempt).unwrap();
     let unknown = Task { address: Some(new_address()), ..finished.clone() };
+
     for mut wire in [near.add_task("other"), other_run, finished, unknown].map(|task| near.connect(&task)) {
         assert!(!wire.is_answered());
     }
     assert_eq!(app.requests(), 0);
+
     assert!(near.connect(&near.add_task(TENANT)).is_answered());
 }
 
@@ -85,9 +88,11 @@ fn a_task_on_the_host_network_exposes_only_its_own_ports() {
     let to = (cluster.near.address, neighbor.local_addr().unwrap().port()).into();
     cluster.near.config.redirect_listen = Some(to);
     cluster.near.replace();
+
     let task = Task { address: None, ..cluster.far.add_task(TENANT) };
     cluster.far.client.add_task(task.clone()).unwrap();
     cluster.route_direct(TENANT, None, &Endpoint { attempt: task.attempt, node: "far".into() });
+
     let from = cluster.near.add_task(TENANT).address.unwrap();
     assert!(!Wire::open(from, to).is_answered());
     assert!(neighbor.accept().is_err());
@@ -194,6 +199,7 @@ fn a_tenant_at_its_limit_affects_neither_others_nor_its_published_ports() {
         other.ports[0].publish = None;
         table.services.push(other);
     });
+
     let caller = near.add_task(TENANT);
     let other = near.add_task("other");
     let _flood = [(); CONNECTIONS_MAX + 1].map(|()| near.connect(&other));
@@ -272,12 +278,14 @@ fn a_tenant_that_does_not_read_holds_only_its_share_of_memory() {
     let near = &cluster.near;
     let (sink, listener) = near.listen();
     cluster.route(Tcp, &[&sink]);
+
     let quiet = near.add_task("quiet");
     let quiet_listener = TcpListener::bind((quiet.address.unwrap(), PORT)).unwrap();
     near.edit(|table| {
         let ready = vec![Endpoint { attempt: quiet.attempt, node: "near".into() }];
         table.services.push(Service { tenant: "quiet".into(), ready, ..table.services[0].clone() });
     });
+
     let mut quiet_client = near.connect(&quiet);
     let mut quiet_server = Wire::accept(&quiet_listener);
 

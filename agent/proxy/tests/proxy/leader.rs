@@ -62,10 +62,13 @@ fn a_later_term_ends_http_requests_in_progress() {
     let new = cluster.far.serve();
     cluster.route(Http, &[]);
     elect(&cluster.near, 1, Some(&old));
+
+    // The old leader receives the request but never responds.
     let mut client = cluster.near.connect_published();
     client.send("POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 0\r\n\r\n");
     let mut server = Wire::accept(&listener);
     server.head();
+
     elect(&cluster.near, 2, Some(&new.endpoint));
     assert!(client.head().starts_with("http/1.1 502"));
     assert_eq!(new.requests(), 0);

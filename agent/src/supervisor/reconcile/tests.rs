@@ -193,9 +193,12 @@ fn attempt_over_disk_limit_is_stopped_once() {
     let mut attempts = Attempts::default();
     attempts.insert(AttemptHandle(1), Attempt { launch: Some(Box::new(launch)), ..running(1) });
     attempts.insert(AttemptHandle(2), running(2));
+
+    // Attempt 2 has no limit, so even its 1 TiB is allowed.
     let over = |attempts: &Attempts, bytes| {
         over_disk_limit(attempts, &[(AttemptHandle(1), bytes), (AttemptHandle(2), 1 << 40)].into())
     };
+
     assert_eq!(over(&attempts, 100), []);
     let stopped = over(&attempts, 101);
     assert!(
@@ -205,6 +208,7 @@ fn attempt_over_disk_limit_is_stopped_once() {
         ),
         "{stopped:?}"
     );
+
     attempts.update(AttemptHandle(1), |attempt| attempt.stopping = true);
     assert_eq!(over(&attempts, 101), []);
 }

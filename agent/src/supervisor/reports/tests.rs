@@ -73,12 +73,15 @@ fn only_busy_node_delays_reports() {
     reports.on_welcome(0);
     reports.push(AttemptHandle(1), ended());
     assert_eq!(reports.delayed_until(BUSY_THRESHOLD), None, "the first report is sent immediately");
+
     reports.next_batch(NOW);
     reports.acknowledge(1);
     assert_eq!(reports.delayed_until(BUSY_THRESHOLD), None, "nothing is queued");
+
     reports.push(AttemptHandle(2), ended());
     assert_eq!(reports.delayed_until(BUSY_THRESHOLD), Some(NOW + BUSY_BATCH_INTERVAL));
     assert_eq!(reports.delayed_until(BUSY_THRESHOLD - 1), None);
+
     reports.next_batch(NOW);
     reports.retry();
     reports.push(AttemptHandle(3), ended());

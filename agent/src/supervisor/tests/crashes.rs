@@ -92,6 +92,7 @@ fn detects_disk_that_skips_fsync() {
         harness.start_agent(disk).unwrap();
         harness.welcome().unwrap();
         harness.send_desired(true, vec![start(1)]).unwrap();
+
         let mut disk = harness.kill_agent();
         disk.power_loss(seed);
         harness.reboot();
@@ -99,6 +100,7 @@ fn detects_disk_that_skips_fsync() {
             assert!(matches!(error, journal::Error::Corrupt { .. }), "{error}");
             return false;
         }
+
         converge(&mut harness, &[1]).unwrap();
         harness.world.starts(AttemptHandle(1)) > 1
     });
@@ -112,12 +114,14 @@ fn restart_adopts_running_attempts_and_reports_finished_ones() {
     long.program =
         crate::protocol::Program::Fake { runs_for: Millis(9_000), exit_code: 4, output: "x=1".into() };
     harness.send_desired(false, vec![start(1), start_with(2, long.clone())]).unwrap();
+
     let disk = harness.kill_agent();
     harness.advance(2_000).unwrap();
     harness.start_agent(disk).unwrap();
     harness.welcome().unwrap();
     harness.send_desired(true, vec![start_with(2, long)]).unwrap();
     assert_eq!(harness.results(), [(1, EndReason::Succeeded)]);
+
     harness.advance(8_000).unwrap();
     assert_eq!(harness.results()[1..], [(2, EndReason::FailedExit(4))]);
     assert_eq!(harness.world.history().len(), 2);
@@ -130,11 +134,13 @@ fn restart_resends_unacknowledged_result() {
     harness.auto_ack = false;
     harness.advance(1_500).unwrap();
     assert_eq!(harness.results().len(), 1);
+
     let disk = harness.kill_agent();
     harness.reports.clear();
     harness.auto_ack = true;
     harness.start_agent(disk).unwrap();
     harness.welcome().unwrap();
+
     assert_eq!(harness.results(), [(1, EndReason::Succeeded)]);
     assert_eq!(harness.reports[0].sequence, harness.reported);
 }
@@ -205,13 +211,16 @@ fn nothing_starts_under_unpersisted_term() {
     harness.send_desired(false, vec![start(1)]).unwrap();
     harness.advance(1_500).unwrap();
     harness.forget(1).unwrap();
+
     harness.disk().set_full(true);
     harness.input(Input::Disconnected(harness.session.unwrap())).unwrap();
     (harness.session, harness.term) = (None, 2);
     harness.welcome().unwrap();
     assert!(harness.supervisor().stats().connected, "the session is open despite the full disk");
+
     harness.send_desired(true, vec![start(2)]).unwrap();
     assert!(matches!(&harness.results()[..], [_, (2, EndReason::StartFailed(_))]), "{:?}", harness.results());
+
     // Old directories are still removed, because that frees space.
     harness.advance(25 * 3600 * 1000).unwrap();
     assert_eq!(harness.supervisor().stats().forgotten, 0);

@@ -110,6 +110,7 @@ fn fenced_stopped_and_disconnected_instances_are_not_restarted() {
             harness.start_agent(disk).unwrap();
         },
     ];
+
     for (number, case) in cases.into_iter().enumerate() {
         let mut harness = with_service(Some(Millis(20_000)));
         case(&mut harness);

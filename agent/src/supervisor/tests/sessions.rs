@@ -32,14 +32,17 @@ fn rejects_other_cluster_stale_term_and_other_registration() {
         (harness.term, harness.epoch) = (2, 2);
         harness.welcome().unwrap();
         harness.send_desired(true, vec![]).unwrap();
+
         let mut fence = Fence { cluster: CLUSTER, cluster_epoch: 0, term: 2, epoch: NodeEpoch(2) };
         change(&mut fence);
         let generation = EntryId { term: 9, index: 99 };
         let desired = Desired { generation, set: vec![start(1)], ..Desired::default() };
+
         let session = harness.session.unwrap();
         harness
             .input(Input::Message(session, ToAgent::Fenced(fence, LeaderMessage::Desired(desired))))
             .unwrap();
+
         assert_eq!(harness.world.starts(AttemptHandle(1)), 0);
         let stats = harness.supervisor().stats();
         assert_eq!((stats.rejected, stats.connected), (1, false));
@@ -100,8 +103,10 @@ fn batches_reports_and_resends_after_reconnect() {
     harness.send_desired(false, vec![start(1), start(2), start(3)]).unwrap();
     let first = harness.reports.clone();
     assert_eq!(first.len(), 1, "the first report is sent immediately");
+
     harness.advance(1_200).unwrap();
     assert_eq!(harness.reports, first);
+
     harness.input(Input::Disconnected(harness.session.unwrap())).unwrap();
     harness.auto_ack = true;
     harness.reports.clear();
@@ -185,14 +190,17 @@ fn disconnect_timeout_uses_last_contact_after_immediate_crash() {
     let mut harness = Harness::connected();
     let mut launch = long_launch();
     launch.disconnect_timeout = Some(Millis(10_000));
+
     harness.advance(3_600_000).unwrap();
     harness.send_desired(false, vec![start_with(1, launch)]).unwrap();
     let contact = harness.supervisor().session.contact();
     assert_eq!(harness.world.contact().unwrap().at_ms, contact.0);
+
     let disk = harness.kill_agent();
     harness.advance(8_000).unwrap();
     harness.start_agent(disk).unwrap();
     assert_eq!(harness.world.running().len(), 1);
+
     harness.advance(2_000).unwrap();
     assert_eq!(harness.world.running(), []);
 }
@@ -311,6 +319,7 @@ fn session_survives_reregistration() {
     let mut harness = Harness::connected();
     harness.auto_ack = false;
     harness.send_desired(false, vec![start(1)]).unwrap();
+
     let reports = |harness: &Harness| {
         let sent = harness.sent.iter().filter_map(|message| match message {
             FromAgent::Reports { epoch, .. } => Some(*epoch),
@@ -318,8 +327,11 @@ fn session_survives_reregistration() {
         });
         sent.collect::<Vec<_>>()
     };
+
     let before = reports(&harness);
     assert!(!before.is_empty(), "the start is reported");
+
+    // The leader welcomes the agent again in the same session, under a new epoch.
     harness.epoch += 1;
     let welcome = LeaderMessage::Welcome {
         lease: Millis(5_000),
@@ -330,6 +342,7 @@ fn session_survives_reregistration() {
     };
     let payload = harness.fenced(welcome);
     harness.input(Input::Message(harness.session.unwrap(), payload)).unwrap();
+
     let stats = harness.supervisor().stats();
     assert_eq!((stats.rejected, stats.connected), (0, true));
     let again = reports(&harness);

@@ -156,24 +156,30 @@ impl Server {
         flag("server.socket", "--socket", self.socket);
         flag("server.peer_listen", "--peer-listen", self.peer_listen);
         flag("server.metrics_listen", "--metrics-listen", self.metrics_listen);
+
         flag("server.ui_listen", "--ui-listen", self.ui_listen);
         flag("server.ui_url", "--ui-url", self.ui_url);
         flag("server.ui_certificate", "--ui-certificate", self.ui_certificate);
         flag("server.ui_key", "--ui-key", self.ui_key);
+
         flag("server.grpc_certificate", "--grpc-certificate", self.grpc_certificate);
         flag("server.grpc_key", "--grpc-key", self.grpc_key);
+
         flag("server.advertise", "--advertise", self.advertise);
         flag("server.id", "--id", self.id.map(|id| id.to_string()));
         flag("server.join", "--join", self.join);
         flag("server.standby", "--standby", self.standby.then(|| "true".to_owned()));
         flag("server.election_timeout", "--election-timeout", self.election_timeout);
+
         flag("server.channels", "--channels", self.channels);
         flag("server.providers", "--providers", self.providers);
         flag("server.init_tls", "--init-tls", self.init_tls.then(|| "true".to_owned()));
         flag("server.insecure", "--insecure", self.insecure.then(|| "true".to_owned()));
+
         for member in self.members {
             flag("server.members", "--member", Some(member));
         }
+
         flags
     }
 }

@@ -116,6 +116,7 @@ fn checks_metrics_of_each_server() {
 #[test]
 fn lost_node_is_a_problem_unless_drained() {
     let with = |other| checks(|survey| survey.nodes = Some(vec![node("a"), other]));
+
     let drained = NodeView { drain: Some(DrainView::default()), ..lost("b") };
     assert_eq!(with(drained.clone()), "node_drained");
     assert_eq!(with(NodeView { runs: 1, ..drained.clone() }), "runs_stranded node_drained");
@@ -125,11 +126,14 @@ fn lost_node_is_a_problem_unless_drained() {
         with(NodeView { attempts: 1, state: NodeState::Ready.into(), ..drained.clone() }),
         "node_draining"
     );
+
     let certificate = Some(CertificateView { revoked: true, ..CertificateView::default() });
     assert_eq!(with(NodeView { attempts: 1, certificate, ..drained.clone() }), "node_revoked");
     assert_eq!(with(NodeView { attempts: 1, ..drained }), "node_lost node_drained");
+
     assert_eq!(with(NodeView { unhealthy: Some(UnhealthyView::default()), ..node("b") }), "node_unhealthy");
     assert_eq!(with(NodeView { over_quota_tenants: 1, ..node("b") }), "tenant_over_disk_quota");
+
     let reporting = |name: &str, value: &str| {
         let facts = NodeFacts { attributes: [(name.into(), value.into())].into(), ..NodeFacts::default() };
         NodeView { facts: Some(facts), ..node("b") }
@@ -137,6 +141,7 @@ fn lost_node_is_a_problem_unless_drained() {
     assert_eq!(with(reporting("berth.unreachable_nodes", "gone,b")), "proxy_unreachable");
     assert_eq!(with(reporting("berth.occupied_ports", "443")), "port_occupied");
     assert_eq!(with(reporting("berth.saturated_ports", "443")), "port_saturated");
+
     let weak = ExecutorStatus { ready: true, missing: vec![1], ..ExecutorStatus::default() };
     let facts = NodeFacts { executors: vec![ExecutorStatus::default(), weak], ..NodeFacts::default() };
     assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "executor_off weak_isolation");

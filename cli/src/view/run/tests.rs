@@ -98,11 +98,13 @@ fn shows_failure_reason_and_log_tail() {
     run.state = RunState::Ended.into();
     run.reason = exit(3);
     run.ended_at = Some(time::timestamp(NOW - 60_000));
+
     let upstream = EndReason { kind: end_reason::Kind::UpstreamFailed.into(), ..EndReason::default() };
     run.steps = vec![
         StepView { failed: 1, first_failure: exit(3), ..step("load", StepState::Failed, Some(1), 0) },
         StepView { first_failure: Some(upstream), ..step("publish", StepState::Failed, Some(4), 0) },
     ];
+
     let attempt = AttemptView {
         number: 2,
         node: "node-1".into(),
@@ -116,6 +118,7 @@ fn shows_failure_reason_and_log_tail() {
         attempts: vec![attempt],
         ..TaskView::default()
     };
+
     let stdout = Some(vec!["loading 3 files".into()]);
     let stderr = Some(vec!["no such table: orders".into(), "\x1b[31mgiving up".into()]);
     let large = TaskView {

@@ -123,11 +123,13 @@ fn v2_without_cgroup_kill_freezes_signals_and_thaws() {
     let cgroups = CgroupSet { unified: Some(kernel.0.path().to_owned()), v1: BTreeMap::new() };
     let (mut sleeper, pid) = spawn_sleeper();
     let killing = thread::spawn(move || cgroups.kill(Duration::ZERO));
+
     kernel.expect_read("cgroup.events", "populated 1\n");
     assert_eq!(kernel.expect_write("cgroup.freeze"), "1");
     kernel.expect_read("cgroup.procs", &pid);
     assert_eq!(kernel.expect_write("cgroup.freeze"), "0");
     assert!(!sleeper.wait().unwrap().success());
+
     kernel.expect_read("cgroup.events", "populated 1\n");
     assert!(!killing.join().unwrap().unwrap(), "the cgroup is still reported as populated");
 }

@@ -83,14 +83,17 @@ fn rotates_at_line_boundary_and_keeps_start_and_end() {
     for part in text.as_bytes().chunks(7) {
         log.write(part);
     }
+
     let kept = segments(dir.path(), Stream::Stdout).unwrap();
     assert_eq!(kept.len(), 3);
     assert!(kept.iter().all(|segment| segment.length <= 100));
+
     let (bytes, gaps, _) = read_all(dir.path(), 0);
     assert_eq!(gaps + u64::try_from(bytes.len()).unwrap(), u64::try_from(text.len()).unwrap());
     let (start, end) = bytes.split_at(usize::try_from(kept[0].length).unwrap());
     assert!(text.as_bytes().starts_with(start) && text.as_bytes().ends_with(end));
     assert_eq!(log.lost(), gaps);
+
     for segment in &kept {
         let data = fs::read(Segment::path(dir.path(), Stream::Stdout, segment.number)).unwrap();
         assert!(data.starts_with(b"line"));

@@ -107,10 +107,12 @@ mod tests {
         let mut socket = ProgressSocket::new(bind(dir.path()).unwrap(), dir.path(), SecretValues::default());
         let task = UnixDatagram::unbound().unwrap();
         task.connect(dir.path().join(PROGRESS_SOCKET)).unwrap();
+
         let long = [b'x'; DATAGRAM_MAX + 1];
         for datagram in [&b"{\"done\":4}\n{\"total\":9}"[..], b"\xff", b"{", &long, b"READY=1\nSTATUS=up"] {
             task.send(datagram).unwrap();
         }
+
         socket.receive();
         socket.save(true);
         let progress = Progress::load(dir.path()).unwrap();

@@ -16,10 +16,13 @@ fn parses_all_update_formats() {
     assert_eq!(update("42%  cleaning"), expected);
     assert_eq!(Update::parse(&format!("{}\n", expected.to_json())).unwrap(), [expected]);
     assert_eq!(update("7").total, None);
+
     let status = Update::parse("READY=1\nSTATUS=half way\n").unwrap();
     assert_eq!(status, [Update { note: Some("half way".into()), ..Update::default() }]);
+
     let float = Update::parse(r#"{"done": 1.9, "metrics": {"rejected": 3}}"#).unwrap();
     assert_eq!((float[0].done, &float[0].metrics[0].1[..]), (Some(1), "3"));
+
     for invalid in [r#"{"done": -1}"#, "{}", r#"{"note": 3}"#, "{", r#"{"other": 1}"#] {
         assert!(Update::parse(invalid).is_err(), "{invalid}");
     }

@@ -167,7 +167,7 @@ impl<'a> Init<'a> {
         let prepare = || {
             let redirected =
                 stdin.map_or(Ok(()), dup2_stdin).and(dup2_stdout(stdout)).and(dup2_stderr(stderr));
-            redirected.map_err(|errno| (Step::Fork, errno))?;
+            redirected.map_err(|errno| (Step::Session, errno))?;
             super::enter_as_user(&args.work_dir, self.security)
         };
 

@@ -112,6 +112,7 @@ pub(crate) trait ImageFiles {
                         Some(Entry::Absent) => Entry::Absent,
                         Some(_) => Entry::Other,
                     };
+
                     if let Entry::Link(target) = entry {
                         next = target.join(next);
                         detours.push(child);
@@ -121,6 +122,7 @@ pub(crate) trait ImageFiles {
                     }
                 }
             }
+
             rest = next;
         }
 

@@ -128,13 +128,17 @@ mod tests {
                 .output()
                 .unwrap()
         };
+
         let script = "echo 'pwd; echo $1' > greet; chmod +x greet; touch plain";
         assert!(enter(&dir, &["sh", "-c", script]).status.success());
         assert_eq!(enter(&dir, &["./greet", "a"]).stdout, format!("{}\na\n", dir.display()).into_bytes());
         assert_eq!(enter(&dir, &["sh", "-c", "umask"]).stdout, b"0027\n");
+
+        // As in a shell, 127 means that the command was not found, and 126 that it cannot be executed.
         assert_eq!(enter(&dir, &["greet"]).status.code(), Some(127));
         assert_eq!(enter(&dir, &[&"x".repeat(5_000)]).status.code(), Some(127));
         assert_eq!(enter(&dir, &["./plain"]).status.code(), Some(126));
+
         let failed = enter(&dir.join("plain"), &["sh"]);
         assert!(String::from_utf8_lossy(&failed.stderr).contains("plain: not a directory"), "{failed:?}");
     }

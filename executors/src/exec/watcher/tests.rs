@@ -71,6 +71,7 @@ fn reported_start_counts_even_without_run_record() {
         .spawn()
         .unwrap();
     let pid = i32::try_from(shim.id()).unwrap();
+
     let attempt = AttemptHandle(1);
     handle.send(Request::Expect { attempt, name: "a".into(), dir, stopped: Arc::default() });
     let spawned = Spawned {
@@ -80,6 +81,7 @@ fn reported_start_counts_even_without_run_record() {
         reusable: None,
     };
     handle.send(Request::Spawned { attempt, spawned });
+
     let timeout = Duration::from_secs(20);
     let at = Timestamp(5);
     assert_eq!(events.recv_timeout(timeout), Ok(Event::Started { attempt, at, ports: Vec::new() }));
@@ -89,6 +91,7 @@ fn reported_start_counts_even_without_run_record() {
         }
         other => panic!("{other:?}"),
     }
+
     drop(handle);
     watching.join().unwrap();
 }

@@ -236,24 +236,28 @@ proptest! {
         for (at, size) in sizes.iter().enumerate() {
             source.add(&format!("d{}/f{at}", at % 3), content(at as u64, *size));
         }
+
         let options = Options { concurrency: at_once, ..Options::default() };
         let mut changed_bytes = 0;
         for (at, calls_left) in crash_points.iter().enumerate() {
             let (result, counts) = copy(&source, &sink, *calls_left, &options);
             prop_assert!(result.is_ok() || result.unwrap_err().kind == Kind::Stopped);
             prop_assert!(counts.done_bytes.load(Relaxed) <= counts.bytes.load(Relaxed));
+
             if let Some((file, size)) = changes.get(at) {
                 let file = file % sizes.len();
                 source.add(&format!("d{}/f{file}", file % 3), content(1000 + at as u64, *size));
                 changed_bytes += (*size + sizes[file]) as u64;
             }
         }
+
         let (result, counts) = copy(&source, &sink, i64::MAX, &options);
         let summary = result.unwrap();
         prop_assert_eq!(source.contents(), sink.contents());
         prop_assert_eq!(summary.files, sizes.len() as u64);
         prop_assert_eq!(counts.done_bytes.load(Relaxed), counts.bytes.load(Relaxed));
         prop_assert_eq!(counts.done_files.load(Relaxed), sizes.len() as u64);
+
         // Each crash wastes at most the data that was in flight.
         let once: u64 = source.contents().values().map(|bytes| bytes.len() as u64).sum();
 

@@ -34,14 +34,20 @@ impl<'a> ExportedRows<'a> {
     ) -> Result<ExportedRows<'a>, Error> {
         let fields = export::fields(columns, &spec.options.csv.columns, format)?;
 
-        // An empty export has skipped nothing, and the delimiter is known even if a name contains another one.
+        // Use a separate report, so that an empty export does not count as a file that the transfer skipped.
         let mut options = ReadOptions { report: Report::default(), ..ReadOptions::new(spec) };
         if format.is_json() {
+            // The reader rejects JSON if any CSV option is set.
             options.csv.delimiter = None;
         } else {
+            // The reader would otherwise guess the delimiter, and could split a single column named `a;b`.
             options.csv.delimiter = Some(Dialect::new(&options.csv, format).delimiter);
+            // An export has a header by default, even if its names look like values.
             options.csv.header.get_or_insert(true);
         }
+
+        // For the export, this option selected columns. For the reader, it would replace the names in the
+        // header, which are checked below.
         options.csv.columns.clear();
 
         let name = format!("export.{}", format.extension());
@@ -78,6 +84,8 @@ impl<'a> ExportedRows<'a> {
             Some(Record::Malformed { error, .. }) => return Err(error),
         };
 
+        // The export writes a value unchanged if it cannot convert it to Base64, so text that is not Base64 is
+        // kept for the comparison with the table.
         let decode = |(field, value): (&Field, Option<String>)| match field.annotation {
             Some(EdmType::Binary) => value.map(|text| edm::from_base64(&text).unwrap_or(text)),
             _ => value,
@@ -92,13 +100,15 @@ fn json_values(fields: &[Field], object: &Object) -> Result<Row, String> {
     let read = |Field { column, .. }: &Field| -> Result<Option<String>, String> {
         let Some(value) = members.get(&column.name) else { return Ok(None) };
         let value = json::read_value(column, value)?;
-        Ok(if column.kind.is_time() { value.map(|text| timestamp(&text)) } else { value })
+        Ok(if column.kind.is_time() { value.map(|text| to_sql_timestamp(&text)) } else { value })
     };
     fields.iter().map(read).collect()
 }
 
-/// Undoes the ISO 8601 spelling. Some timestamps, such as MySQL's zero date, can only be compared as text.
-fn timestamp(text: &str) -> String {
-    let short = text.strip_suffix(":00").filter(|rest| rest.ends_with("+00"));
-    short.unwrap_or(text).replacen('T', " ", 1)
+/// Undoes the ISO 8601 spelling: `2026-01-31T08:00:00+00:00` becomes `2026-01-31 08:00:00+00`.
+///
+/// The spelling matters because some timestamps, such as MySQL's zero date, can only be compared as text.
+fn to_sql_timestamp(text: &str) -> String {
+    let with_short_offset = text.strip_suffix(":00").filter(|rest| rest.ends_with("+00"));
+    with_short_offset.unwrap_or(text).replacen('T', " ", 1)
 }

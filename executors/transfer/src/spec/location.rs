@@ -334,11 +334,13 @@ mod tests {
         };
         let error = |text: &str| Location::parse(text).err().unwrap().message;
         let of = |scheme, path: &str| (scheme, "lake".to_owned(), path.to_owned());
+
         assert_eq!(store("az://lake/raw/a/b.csv"), of("az", "raw/a/b.csv"));
         assert_eq!(store("s3://lake/raw"), of("s3", "raw/"), "a container is a directory");
         assert_eq!(store("az://lake"), of("az", "/"), "a file name is never used as the container");
         assert_eq!(store("sftp://lake/in"), of("sftp", "in"));
         assert_eq!(store("sftp://lake//data/"), of("sftp", "/data/"));
+
         assert!(
             matches!(Location::parse("/data/x:y"), Ok(Location::File(path)) if path == Path::new("/data/x:y"))
         );

@@ -179,8 +179,11 @@ mod tests {
             inserted.dedup();
             (result, rejected.count, inserted.len())
         };
+
+        // Ten of the 100 rows end in a seven.
         assert!(try_with(9).0.unwrap_err().message.contains("more than 9 rows"));
         assert_eq!(try_with(10), (Ok(90), 10, 90));
+
         let left = fs::read_to_string(home.path().join(FILE)).unwrap();
         assert!(left.starts_with("id,reason\n7,no sevens\n17,") && left.lines().count() == 11, "{left}");
     }

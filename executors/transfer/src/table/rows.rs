@@ -216,13 +216,16 @@ mod tests {
         ];
         let mut text = Vec::new();
         rows.iter().for_each(|row| write(&mut text, row.iter().map(Option::as_deref)));
+
         let mut reader = Reader::new(&text[..]);
         for row in &rows {
             assert_eq!(reader.next().unwrap().as_ref(), Some(row));
         }
         assert_eq!(reader.next().unwrap(), None);
+
         assert!(Reader::new(&b"\xff\n"[..]).next().is_err());
         assert!(Reader::new("a,\"b".as_bytes()).next().is_err());
+
         let mut short = Reader::new("a,b\n1,2\n3\n".as_bytes());
         short.read_header().unwrap();
         assert!(short.next_checked().unwrap().is_some());

@@ -57,19 +57,24 @@ impl CorruptingProxy {
                 bytes[bytes.len() - 100] ^= 1;
             }
         };
+
         thread::spawn(move || -> Result<()> {
             loop {
                 let mut stream = BufReader::new(listener.accept()?.0);
+
+                // The head ends with an empty line, which is the two bytes of CRLF.
                 let mut head = String::new();
                 while stream.read_line(&mut head)? > 2 {}
                 let mut body = vec![0; header(&head, "content-length").unwrap_or("0").parse()?];
                 stream.read_exact(&mut body)?;
+
                 corrupt(&mut body);
                 let mut response = serve(&head, &body)?;
                 corrupt(&mut response);
                 stream.get_mut().write_all(&response)?;
             }
         });
+
         let connection = format!("kind=s3\naccount=acme\nendpoint={}\n\nsecret", proxy.url);
         fs::write(proxy.home.path().join("s3.connection"), connection)?;
         Ok(proxy)

@@ -74,14 +74,19 @@ fn round_trips_common_types_between_databases() -> Result<()> {
     databases.maria("CREATE TABLE back LIKE wide")?;
     databases.copy("from pg://crm/from_maria\nto mysql://shop/back\n", exit::OK, &complete)?;
     databases.copy("from mysql://shop/wide\nto mysql://shop/shop.same\n", exit::OK, &complete)?;
+
+    // The table that the copy created has the same column definitions as the original.
     let columns = "SELECT group_concat(column_name, ' ', column_type, ' ', ifnull(collation_name, ''), is_nullable, column_key ORDER BY ordinal_position) \
                    FROM information_schema.columns WHERE table_schema = 'shop' AND table_name = ";
     ensure!(databases.maria(&format!("{columns}'wide'"))? == databases.maria(&format!("{columns}'same'"))?);
+
+    // `<=>` treats two NULLs as equal, so the join counts the rows that match in every column.
     let names = databases.maria("SELECT group_concat('a.', column_name, ' <=> b.', column_name SEPARATOR ' AND ') FROM information_schema.columns WHERE table_schema = 'shop' AND table_name = 'same'")?;
     for other in ["back", "same"] {
         let same = databases.maria(&format!("SELECT count(*) FROM wide a JOIN {other} b ON {names}"))?;
         ensure!(same == ROWS, "{other}: {same}");
     }
+
     databases.copy("from pg://crm/wide\nto mysql://shop/from_pg\nonly verify\n", exit::OK, "verified")?;
     databases.copy("from mysql://shop/from_pg\nto pg://crm/back\nonly verify\n", exit::OK, "verified")
 }
@@ -223,15 +228,19 @@ fn killed_transfer_leaves_old_rows() -> Result<()> {
 fn stopped_transfer_does_not_drain_source() -> Result<()> {
     let Some(databases) = Databases::start()? else { return Ok(()) };
     databases.pg("CREATE TABLE numbers (n bigint)")?;
+
     let spec = "from mysql://shop\nto pg://crm/numbers\nquery SELECT seq AS n FROM seq_1_to_1000000000\n";
     let mut copy = databases.command(spec)?.spawn()?;
     let started = wait_for("the first rows", || {
         let processed = databases.pg("SELECT sum(tuples_processed) FROM pg_stat_progress_copy");
         processed.ok()?.parse::<u64>().ok().filter(|count| *count > 0)
     });
+
+    // The results of both waits are checked after the kill, so that a timeout leaves no process behind.
     kill(Pid::from_raw(copy.id().try_into()?), Signal::SIGTERM)?;
     let status = wait_for("the transfer to exit", || copy.try_wait().ok()?);
     copy.kill()?;
+
     started?;
     ensure!(status?.code() == Some(exit::STOPPED));
     ensure!(databases.pg("SELECT count(*) FROM numbers")? == "0");

@@ -20,6 +20,7 @@ fn rows_keep_their_values_in_files() -> Result<()> {
     let Some(stores) = TableStores::start()? else { return Ok(()) };
     stores.psql("CREATE TABLE t (id int, item text)")?;
     stores.mariadb("CREATE TABLE t (id int, item text) CHARSET utf8mb4")?;
+
     every_database_reads_a_file_alike(&stores).context("reading")?;
     malformed_files_change_nothing(&stores).context("malformed files")?;
     bad_rows_skips_malformed_records(&stores).context("bad_rows")?;

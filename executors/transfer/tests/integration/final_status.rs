@@ -41,6 +41,7 @@ fn transfer_reports_summary() -> Result<()> {
     let shown = home.path().display();
     fs::create_dir_all(home.path().join("in"))?;
     fs::create_dir(&dir)?;
+
     let expect_status = |spec: &str, code: i32, expected: &str| -> Result<()> {
         documents::write(&dir, &documents::transfer(spec)?)?;
         let (status, message) = run(&dir)?;
@@ -55,14 +56,18 @@ fn transfer_reports_summary() -> Result<()> {
         );
         Ok(())
     };
+
     let spec = format!("from {shown}/in/\nto {shown}/out/\n");
     expect_status(&spec, exit::NOT_FOUND, "allow_empty")?;
     expect_status(&format!("{spec}allow_empty true\n"), exit::OK, "nothing to copy")?;
+
     fs::write(home.path().join("in/a"), "1")?;
     expect_status(&spec, exit::OK, "1 file")?;
     expect_status(&spec, exit::OK, "already up to date")?;
+
     fs::write(home.path().join("in/b"), "1")?;
     expect_status(&spec, exit::OK, "1 of 2 files were new")?;
+
     expect_status(&format!("from {shown}/none\nto {shown}/out/\n"), exit::NOT_FOUND, "cannot read")?;
 
     // Mirroring now deletes one of two files, which exceeds a limit of 10 percent but not one of 50.
@@ -103,17 +108,20 @@ fn remote_job_reports_final_state() -> Result<()> {
             let mut stream = BufReader::new(stream.unwrap());
             let mut head = String::new();
             while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).unwrap() > 0 {}
+
             let text = r#"{"id":7,"state":"KILLED"}"#;
             let head =
                 format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", text.len());
             stream.get_mut().write_all((head + text).as_bytes()).unwrap();
         }
     });
+
     let dir = tempfile::tempdir()?;
     let url = format!("http://{address}/");
     let options = json!({ "submit": url, "status": url, "succeeded": ["DONE"], "failed": ["KILLED"] });
     let document = json!({ "remote": { "options": options, "attempt": { "key": "k" } } });
     fs::write(dir.path().join(Document::FILE), document.to_string())?;
+
     let (status, message) = run(dir.path())?;
     ensure!(status == 1 && message["note"] == "job 7 finished: KILLED", "{status}, {message}");
     Ok(())

@@ -215,6 +215,7 @@ fn killed_download_resumes_within_the_file() -> Result<()> {
         // Keep the connection open until the client is killed.
         io::copy(stream, &mut io::sink()).map(drop)
     })?;
+
     let workspace = Workspace::new()?;
     let mut child = workspace.command(&site.spec())?.stderr(Stdio::null()).spawn()?;
     let recorded = wait_for("recorded parts", || {
@@ -226,6 +227,8 @@ fn killed_download_resumes_within_the_file() -> Result<()> {
     child.wait()?;
     recorded?;
     ensure!(!workspace.path("out/x.bin").exists());
+
+    // The second run requests only the bytes that the first did not receive.
     workspace.run(&site.spec())?.expect(exit::OK, "1 copied")?;
     ensure!(workspace.read("out/x.bin")? == *body);
     assert_eq!(site.requests().last().and_then(Request::range_start), Some(SENT));

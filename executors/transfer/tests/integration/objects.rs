@@ -189,12 +189,16 @@ fn keeps_time_and_mode_of_files(fixture: &Fixture<'_>) -> Result<()> {
     let file = File::open(fixture.workspace.write("old/a.html", "<p>")?)?;
     file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(1_000_000_000_500))?;
     file.set_permissions(Permissions::from_mode(0o600))?;
+
     fixture.copy("old/", "$RAW/old/", "verify read_back")?;
     ensure_headers(&fixture.store.get("raw/old/a.html")?, &["Content-Type: text/html"])?;
+
+    // Another client, rclone, must see the file's modification time on the object.
     let listed: serde_json::Value =
         serde_json::from_str(&fixture.store.rclone(&["lsjson", "store:raw/old"])?)?;
     let time: jiff::Timestamp = listed[0]["ModTime"].as_str().context("no time")?.parse()?;
     ensure!(time.as_millisecond() == 1_000_000_000_500, "{listed}");
+
     fixture.copy("$RAW/old/", "old-again/", "verify read_back")?;
     let found = fs::metadata(fixture.workspace.path("old-again/a.html"))?;
     ensure!((found.mtime(), found.mode() & 0o777) == (1_000_000_000, 0o600), "{found:?}");

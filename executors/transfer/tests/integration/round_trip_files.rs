@@ -57,19 +57,23 @@ impl Trip<'_> {
     fn run(&self) -> Result<()> {
         let original = format!("original/{}/", self.seed);
         tree::write(&self.tree, &self.stores.workspace.path(&original))?;
+
         // SeaweedFS stores a backslash as a slash, which fails the transfer as a whole.
         let has_backslash = self.tree.keys().any(|path| path.to_string_lossy().contains('\\'));
         let stores = || Store::ALL.into_iter().filter(|store| !has_backslash || *store != Store::S3);
+
         for first in stores() {
             let dir = format!("{}/{first:?}/", self.seed);
             let start = first.location(&dir);
             let uploaded = self.hop(&original, &start, "verify read_back\n")?;
             self.check_stored(first, Path::new(&dir))?;
+
             for second in stores() {
                 let next = second.location(&format!("{}/{first:?}-{second:?}/", self.seed));
                 let messages = self.hop(&start, &next, "")?;
                 self.come_back(&next, "", &format!("{uploaded}{messages}"))?;
             }
+
             for format in ["tar", "zip"] {
                 let archive = first.location(&format!("{}/{first:?}.{format}", self.seed));
                 let packed = copy(self.stores, &start, &archive, "archive pack\n")?;

@@ -110,8 +110,11 @@ impl Trip<'_> {
             // MariaDB holds an array as JSON, which `{1,2}` is not.
             self.table.remove(|sql_type| sql_type.ends_with("[]"));
         }
+
         let name = &self.name;
         self.stores.psql(&format!("{}; CREATE TABLE {name}back (LIKE {name})", self.table.create(name)))?;
+
+        // Copy the table through both stops of the route, and back into PostgreSQL.
         let [first, second] = self.route;
         let mut from = Stop::Postgres;
         let mut from_name = name.clone();
@@ -120,6 +123,7 @@ impl Trip<'_> {
             if suffix == "second" && from != Stop::Postgres {
                 self.create_empty(to, &to_name)?;
             }
+
             let drop = if from == Stop::Azure { "drop Timestamp\n" } else { "" };
             let options = [from.options(), to.options(), drop].concat();
             let run = self.stores.copy(&from.location(&from_name), &to.location(&to_name), &options)?;
@@ -130,6 +134,7 @@ impl Trip<'_> {
             }
             (from, from_name) = (to, to_name);
         }
+
         let differences = self.stores.psql(&self.table.differences(name, &from_name))?;
         ensure!(differences.is_empty(), "values changed (column, sent, received):\n{differences}");
         Ok(())

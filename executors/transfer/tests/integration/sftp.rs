@@ -208,6 +208,7 @@ impl Proxy {
         let stall_at = u64::MAX.into();
         let cut_at = u64::MAX.into();
         let proxy = Arc::new(Proxy { port, sent: 0.into(), stall_at, cut_at });
+
         let shared = proxy.clone();
         thread::spawn(move || -> std::io::Result<()> {
             loop {
@@ -280,10 +281,13 @@ fn rejects_unknown_host_key_and_tries_a_wrong_key_once() -> Result<()> {
     let Some(sshd) = Sshd::start()? else { return Ok(()) };
     let workspace = workspace_for(&sshd)?;
     workspace.test_connection("server")?.expect(exit::OK, "")?;
+
     for host_key in ["", "SHA256:AAAA"] {
         workspace.connect("server", &sshd.connection()?.replace(&sshd.host_key()?, host_key))?;
         workspace.run(DOWNLOAD)?.expect(exit::ACCESS_DENIED, &format!("--host-key {}", sshd.host_key()?))?;
     }
+
+    // Replace the connection's private key with one that the server does not know.
     stdout_of(
         Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(workspace.path("key")),
     )?;
@@ -291,6 +295,7 @@ fn rejects_unknown_host_key_and_tries_a_wrong_key_once() -> Result<()> {
     let settings = connection.split("\n\n").next().unwrap_or_default();
     workspace.connect("server", &format!("{settings}\n\n{}", fs::read_to_string(workspace.path("key"))?))?;
     workspace.run(DOWNLOAD)?.expect(exit::ACCESS_DENIED, "private key")?;
+
     let log = sshd.log()?;
     ensure!(log.matches("by authenticating user").count() <= 1, "{log}");
     Ok(())

@@ -29,6 +29,7 @@ async fn shutdown_cancels_and_waits_for_tasks() {
         let _ = done.send(());
     });
     assert_eq!(tasks.names(), ["test.patient"]);
+
     tasks.shutdown(TIMEOUT).await.unwrap();
     seen.await.unwrap();
     assert!(tasks.names().is_empty());

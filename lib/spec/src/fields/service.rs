@@ -36,8 +36,8 @@ fn inherited_fields(layout: &Layout, scope: Scope) -> Vec<Field> {
 /// Returns the layout of a document with `kind: Service`.
 pub(crate) fn document_layout() -> Layout {
     static FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
-        let mut task = inherited_fields(&TaskFields::LAYOUT, Scope::Service);
-        for field in &mut task {
+        let mut from_task = inherited_fields(&TaskFields::LAYOUT, Scope::Service);
+        for field in &mut from_task {
             field.doc = match field.name {
                 "volumes" => &[
                     "Persistent volumes to mount. `\"data-${instance.index}:/data\"` gives each instance its own, which",
@@ -50,8 +50,9 @@ pub(crate) fn document_layout() -> Layout {
                 _ => field.doc,
             };
         }
-        let job = inherited_fields(&JobFields::LAYOUT, Scope::Service);
-        [&job[..], ProcessFields::LAYOUT.fields, ServiceFields::LAYOUT.fields, &task[..]].concat()
+
+        let from_job = inherited_fields(&JobFields::LAYOUT, Scope::Service);
+        [&from_job[..], ProcessFields::LAYOUT.fields, ServiceFields::LAYOUT.fields, &from_task[..]].concat()
     });
     Layout { fields: FIELDS.as_slice(), ..ServiceFields::LAYOUT }
 }
@@ -59,9 +60,10 @@ pub(crate) fn document_layout() -> Layout {
 /// Returns the layout of an entry of `services`.
 pub(crate) fn entry_layout() -> Layout {
     static FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
-        let step = inherited_fields(&TaskFields::LAYOUT, Scope::RunService);
-        let task = inherited_fields(&TaskFields::LAYOUT, Scope::Service);
-        [&step[..], ProcessFields::LAYOUT.fields, &task[..]].concat()
+        // An entry is part of a job, so it has task fields that a document lacks, such as `after` and `if`.
+        let entry_only = inherited_fields(&TaskFields::LAYOUT, Scope::RunService);
+        let shared_with_document = inherited_fields(&TaskFields::LAYOUT, Scope::Service);
+        [&entry_only[..], ProcessFields::LAYOUT.fields, &shared_with_document[..]].concat()
     });
     Layout { fields: FIELDS.as_slice(), ..ProcessFields::LAYOUT }
 }
@@ -87,7 +89,8 @@ pub(crate) fn misuse_hint(key: &str, layout: &Layout) -> Option<String> {
     Some(match key {
         "retry" => "a service is restarted whenever it exits; `restart` sets the delay".to_owned(),
         "tasks" if is_document => "a service has one task; move its fields to the top level".to_owned(),
-        "when" if is_entry => return None,
+        // A document has `replicas`, and an entry of `services` has `count`. The key is one that the layout
+        // lacks, so the other one is right.
         "count" => "use `replicas`".to_owned(),
         "replicas" => "use `count`".to_owned(),
         _ if is_in(ServiceFields::LAYOUT) => format!("`{key}` applies only to `kind: Service`; remove it"),

@@ -91,11 +91,13 @@ fn c19_quota_reason_shows_usage_and_limit() {
         limit,
         notify: Vec::new(),
     }));
+
     let task = TaskSpec { count: Count::Fixed(3), ..test_task("a", &[]) };
     let run = cluster.run(JobSpec { tenant: "acme".into(), ..test_job("j", vec![task]) });
     for index in 0..2 {
         cluster.place(cluster.task(run, 0, index), node).unwrap();
     }
+
     insta::assert_snapshot!(wait_reason(&cluster, run, 0), @"quota: tenant acme uses 2 of its 2500m cpu; requested 1");
     let third = task_wait_reason(&cluster.state, cluster.task(run, 0, 2)).unwrap();
     assert_eq!(third.as_str(), "quota");
@@ -107,6 +109,7 @@ fn p6_groups_nodes_by_blocker() {
     let mut cluster = Cluster::new();
     let run = cluster.run(test_job("j", vec![container(cpu(500, test_task("a", &[])))]));
     insta::assert_snapshot!(wait_reason(&cluster, run, 0), @"placement: the cluster has no nodes");
+
     cluster.node("n1");
     lose(&mut cluster, "n1");
     cluster.node("n2");
@@ -116,6 +119,7 @@ fn p6_groups_nodes_by_blocker() {
         wait_reason(&cluster, run, 0),
         @"placement: 3 nodes: 1 lost, 1 lacks container, 1 has 200m cpu free (500m requested)"
     );
+
     add_container(&mut cluster, "n4", true);
     occupy(&mut cluster, "n4", 3600);
     add_container(&mut cluster, "n5", false);
@@ -130,6 +134,7 @@ fn p6_groups_nodes_by_blocker() {
         wait_reason(&cluster, run, 0),
         @"placement: 6 nodes: 1 lost, 1 draining, 1 lacks container, 1 cannot use container now (connection timed out), 2 have at most 400m cpu free (500m requested)"
     );
+
     add_container(&mut cluster, "n7", true);
     insta::assert_snapshot!(
         wait_reason(&cluster, run, 0),
@@ -145,12 +150,14 @@ fn enforces_and_reports_constraints() {
         node.facts.attributes = [("class".to_owned(), class.to_owned())].into();
         add(&mut cluster, node);
     }
+
     let constraints = ["class == db", "gpu"].map(|text| Constraint::parse(text).unwrap()).to_vec();
     let run = cluster.run(test_job("j", vec![TaskSpec { constraints, ..test_task("a", &[]) }]));
     insta::assert_snapshot!(
         wait_reason(&cluster, run, 0),
         @"placement: 3 nodes: 2 do not meet `class == db`, 1 does not meet `gpu`"
     );
+
     let task = cluster.task(run, 0, 0);
     let mut planner = Planner::new(&cluster.state);
     assert_eq!(planner.pass(&cluster.state, 10), []);
@@ -174,6 +181,7 @@ fn disk_quota_excludes_only_tasks_that_write() {
     add(&mut cluster, full);
     let run = cluster.run(job);
     insta::assert_snapshot!(wait_reason(&cluster, run, 0), @"placement: 1 node: 1 over disk quota (2Gi of 1Gi used)");
+
     let node_of = |cluster: &Cluster, position| {
         let mut placements = Planner::new(&cluster.state).pass(&cluster.state, 10).into_iter();
         placements
@@ -181,6 +189,7 @@ fn disk_quota_excludes_only_tasks_that_write() {
             .map(|placement| placement.node)
     };
     assert_eq!((node_of(&cluster, 0), node_of(&cluster, 1)), (None, cluster.state.node_named("n1")));
+
     let other = cluster.node("n2");
     assert_eq!(node_of(&cluster, 0), Some(other));
 }
@@ -193,6 +202,7 @@ fn volume_pins_tasks_until_deleted() {
     let volumes =
         vec![VolumeMount { name: "data".into(), path: "/data".into(), read_only: false, shared: false }];
     let with_volume = TaskSpec { volumes, ..test_task("a", &[]) };
+
     let first = cluster.run(test_job("j", vec![with_volume.clone()]));
     let mut planner = Planner::new(&cluster.state);
     let placements = planner.pass(&cluster.state, 10);
@@ -260,14 +270,18 @@ fn first_task_is_placed_with_downstream_volumes() {
         let creator = cluster.run(test_job("maker", vec![using("data", test_task("a", &[]))]));
         let attempt = cluster.place(cluster.task(creator, 0, 0), node).unwrap();
         cluster.end(attempt, EndReason::Succeeded);
+
+        // The first task mounts no volume, but goes to the node whose volume the second one needs.
         let run = cluster.run(nightly());
         let mut planner = Planner::new(&cluster.state);
         let placements = planner.pass(&cluster.state, 10);
         assert_eq!(placements.iter().map(|placed| placed.node).collect::<Vec<_>>(), [node]);
+
         let first = cluster.place(cluster.task(run, 0, 0), node).unwrap();
         cluster.end(first, EndReason::Succeeded);
         let second = cluster.place(cluster.task(run, 1, 0), node).unwrap();
         cluster.end(second, EndReason::Succeeded);
+
         let remove = Command::DeleteVolume { tenant: "default".into(), volume: "data".into() };
         assert_eq!(cluster.execute(remove), Reply::Done);
     }
@@ -278,11 +292,13 @@ fn unused_volume_is_released() {
     let mut cluster = Cluster::new();
     add(&mut cluster, test_node("n1"));
     let node = cluster.state.node_named("n1").unwrap();
+
     let volume_count = |cluster: &Cluster| cluster.state.tables().volumes().len();
     let place = |cluster: &mut Cluster, job: &str| {
         let run = cluster.run(test_job(job, vec![using("data", test_task("a", &[]))]));
         cluster.place(cluster.task(run, 0, 0), node).unwrap()
     };
+
     let fail_to_start = |cluster: &mut Cluster, attempt| {
         let reason = EndReason::StartFailed("image not found".into());
         let usage = Usage::default();
@@ -304,12 +320,14 @@ fn unused_volume_is_released() {
             },
         );
     };
+
     let one = place(&mut cluster, "one");
     let two = place(&mut cluster, "two");
     fail_to_start(&mut cluster, one);
     assert_eq!(volume_count(&cluster), 1, "another attempt is about to use it");
     fail_to_start(&mut cluster, two);
     assert_eq!(volume_count(&cluster), 0);
+
     let one = place(&mut cluster, "three");
     let two = place(&mut cluster, "four");
     cluster.end(one, EndReason::Succeeded);
@@ -341,6 +359,7 @@ fn oversized_task_reports_largest_node() {
         wait_reason(&cluster, run, 0),
         @"placement: never fits: it requests 8 cpu, but the largest node has 4"
     );
+
     let mut task = test_task("a", &[]);
     task.resources.insert("gpu".into(), 1000);
     let run = cluster.run(test_job("k", vec![task]));
@@ -348,6 +367,8 @@ fn oversized_task_reports_largest_node() {
         wait_reason(&cluster, run, 0),
         @"placement: never fits: it requests 1 gpu, but no node has any"
     );
+
+    // One node has enough CPU and the other enough memory, but neither has both.
     let mut thin = test_node("n2");
     thin.facts.capacity = [("cpu".into(), 16_000), ("memory".into(), 1 << 30)].into();
     add(&mut cluster, thin);
@@ -390,10 +411,12 @@ fn counts_nodes_without_shared_directory() {
     add(&mut cluster, shared);
     cluster.node("n2");
     cluster.node("n3");
+
     let tasks = vec![with_files(test_task("a", &[])), with_files(cpu(3500, test_task("b", &[])))];
     let run = cluster.run(test_job("j", tasks));
     let node = cluster.state.node_named("n1").unwrap();
     cluster.place(cluster.task(run, 0, 0), node).unwrap();
+
     insta::assert_snapshot!(
         wait_reason(&cluster, run, 1),
         @"placement: 3 nodes: 2 lack the shared directory nfs that holds the task's files, 1 has 3 cpu free (3500m requested)"
@@ -419,13 +442,16 @@ fn counts_tasks_ahead_by_priority() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     let tenant = cluster.state.tenant_named("default").unwrap();
+
     let array = TaskSpec { count: Count::Fixed(5), ..test_task("a", &[]) };
     let run = cluster.run(JobSpec { priority: 50, ..test_job("usual", vec![array]) });
     cluster.run(JobSpec { priority: 90, ..test_job("urgent", vec![test_task("a", &[])]) });
     cluster.run(JobSpec { priority: 10, ..test_job("idle", vec![test_task("a", &[])]) });
+
     let ahead_of =
         |cluster: &Cluster| [10, 50, 90, 100].map(|priority| tasks_ahead(&cluster.state, tenant, priority));
     assert_eq!(ahead_of(&cluster), [7, 6, 1, 0]);
+
     cluster.place(cluster.task(run, 0, 0), node).unwrap();
     assert_eq!(ahead_of(&cluster), [6, 5, 1, 0], "running tasks are not queued");
 }
@@ -440,6 +466,7 @@ fn detects_unschedulable_tasks_before_submission() {
         limit,
         notify: Vec::new(),
     }));
+
     let mut hungry = test_task("hungry", &[]);
     hungry.resources.insert("memory".into(), 1 << 30);
     let mut graphic = test_task("graphic", &[]);
@@ -455,7 +482,9 @@ fn detects_unschedulable_tasks_before_submission() {
         task.resources.entry("memory".into()).or_insert(1 << 20);
     }
     let spec = JobSpec { tenant: "acme".into(), ..test_job("j", tasks) };
+
     assert_eq!(unschedulable_tasks(&cluster.state, &spec).len(), 1, "without nodes only limits count");
+
     cluster.node("n1");
     let texts: Vec<String> =
         unschedulable_tasks(&cluster.state, &spec).iter().map(UnschedulableTask::to_string).collect();

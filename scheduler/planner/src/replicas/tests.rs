@@ -50,12 +50,14 @@ impl TestService {
         for second in 0..seconds {
             self.cluster.sleep(INTERVAL);
             self.run_node();
+
             let state = &self.cluster.state;
             let time = self.cluster.now;
             if let Some(node) = self.reporter {
                 let report = self.report(load(second));
                 self.scaler.record(state, node, report, Millis(time.0));
             }
+
             let decisions = self.scaler.decide(state, &mut calendar, Some(time), Millis(time.0));
             if !decisions.is_empty() {
                 let before = self.replicas();

@@ -282,11 +282,14 @@ fn lost_instance_tasks_wait_for_provider_confirmation() {
     let (mut pool, node, run) = TestPool::with_instance();
     let attempt = pool.cluster.place(pool.cluster.task(run, 0, 0), node).unwrap();
     assert_eq!(pool.respond(Status, ProviderResponse::Off), Up, "a connected node cannot be terminated");
+
+    // Neither an inconclusive answer nor the passing of time ends the attempt on the lost node.
     pool.lose(node);
     pool.respond(Status, ProviderResponse::Accepted);
     pool.respond(Status, ProviderResponse::Failed("no network".into()));
     assert_eq!((pool.after(START_TIMEOUT), pool.due()), (vec![Up], Some(Status)));
     assert!(pool.cluster.state.attempt(attempt).is_live());
+
     pool.respond(Status, ProviderResponse::Off);
     assert!(!pool.cluster.state.attempt(attempt).is_live());
     assert_eq!(pool.due(), Some(Remove));
@@ -322,12 +325,15 @@ fn task_fits_if_new_instance_would() {
     let mut small = test_node("small");
     small.facts.capacity.insert("cpu".into(), 3000);
     pool.cluster.execute(Command::RegisterNode(small));
+
     let run = pool.submit(1, 4);
     let spec = pool.cluster.state.spec(pool.cluster.state.run(run).spec).clone();
+
     assert_eq!(explain::unschedulable_tasks(&pool.cluster.state, &spec), []);
     let why = explain::explain_step(&pool.cluster.state, pool.cluster.step(run, 0)).unwrap();
     assert_eq!(why.advice, ["wait for a new instance in pool `p`"]);
     assert!(outlook(&pool.cluster.state, &[], ClassHandle(0)).unwrap().contains("failing"));
+
     assert_eq!(pool.after(Millis(0)), [Requested]);
 
     pool.cluster.execute(apply_pool("p", 0, 0));
@@ -373,11 +379,13 @@ fn crashing_instance_holds_its_node_unless_it_is_per_node() {
         pool.after(Millis(0));
         let node = pool.register(4);
         pool.cluster.execute(apply_pool("p", 0, 1));
+
         pool.cluster
             .execute(web("default", &format!("replicas: {replicas}\nrestart: {{ initial: 1h, max: 1h }}")));
         let state = &pool.cluster.state;
         pool.cluster.execute(Command::Place(Planner::new(state).pass(state, 1)));
         pool.after(Millis(0));
+
         let attempt = pool.cluster.state.index().attempts_on(node).next().unwrap();
         pool.cluster.end(attempt, EndReason::FailedExit(1));
         assert_eq!((pool.after(COOL_DOWN), pool.after(COOL_DOWN)), (vec![expected], vec![expected]));

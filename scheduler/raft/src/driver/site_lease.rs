@@ -178,6 +178,7 @@ mod tests {
         run(&mut cluster, 20_000);
         let id = (1..=3).find(|id| cluster.member(*id).status().role == Role::Leader).unwrap();
         let leader = cluster.member(id);
+
         leader.step(Input::Propose { request: 1, term: leader.status().term, data: "x".into() });
         leader.turn().unwrap();
         leader.step(Input::Read { request: 2 });
@@ -187,6 +188,8 @@ mod tests {
         });
         leader.step(Input::Change { request: 4, change: ChangeRequest::Remove { id: STANDBY } });
         leader.turn().unwrap();
+
+        // The first three requests fail. The removal has no response yet.
         let responses = leader.take_responses();
         assert!(
             matches!(
@@ -199,6 +202,7 @@ mod tests {
             ),
             "{responses:?}"
         );
+
         cluster.heal_and_check();
         assert_eq!(cluster.member(id).status().membership.fence_after(), None);
     }

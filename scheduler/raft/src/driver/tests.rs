@@ -125,6 +125,7 @@ fn offer(cluster: &mut Cluster, leader: u64, to: u64, manifest: &Manifest) -> Me
     message.from = leader;
     message.to = to;
     message.term = cluster.member(leader).status().term;
+
     let snapshot = message.mut_snapshot();
     snapshot.set_data(manifest.encode().into());
     let metadata = snapshot.mut_metadata();
@@ -171,10 +172,13 @@ fn defers_newer_snapshot_during_install() {
     let mut newer = manifest.clone();
     newer.header.entry.index += 1_000;
     let offered = offer(&mut cluster, leader, 3, &newer);
+
     let member = cluster.member(3);
     member.step(Input::Message(offered));
     member.turn().unwrap();
     assert_eq!(member.next_chunk(), None);
+
+    // The newer snapshot is fetched only once the install has finished.
     member.settle(&mut ()).unwrap();
     assert!(!member.driver.is_installing());
     assert_eq!(member.next_chunk(), Some((leader, newer.header.entry, 0)));
@@ -200,14 +204,17 @@ fn rebuilds_missing_snapshot() {
     let peer = leader % 3 + 1;
     let member = cluster.member(leader);
     let index = member.driver.raw.store().advertised_snapshot().unwrap().index;
+
     member.step(Input::SnapshotMissing { peer, index: index - 1 });
     assert_eq!(
         member.driver.raw.store().advertised_snapshot().unwrap().index,
         index,
         "a different snapshot was reported missing"
     );
+
     member.step(Input::SnapshotMissing { peer, index });
     assert_eq!(member.driver.raw.store().advertised_snapshot(), None);
+
     member.turn().unwrap();
     member.settle(&mut ()).unwrap();
     assert!(member.driver.raw.store().advertised_snapshot().unwrap().index > index);
@@ -217,6 +224,7 @@ fn rebuilds_missing_snapshot() {
 fn promotes_caught_up_learner() {
     let mut cluster = Cluster::new(4, 3);
     cluster.run(20_000, &NO_FAULTS, true);
+
     cluster.change(ChangeRequest::Add { address: "member-4:1".into() });
     cluster.run(200, &NO_FAULTS, true);
     let id = match cluster.changes.pop() {
@@ -224,11 +232,13 @@ fn promotes_caught_up_learner() {
         other => panic!("{other:?}"),
     };
     assert_eq!(id, 4);
+
     cluster.join(4);
     cluster.run(5_000, &NO_FAULTS, true);
     let (leader, _) = cluster.leader().unwrap();
     let membership = cluster.member(leader).status().membership.clone();
     assert_eq!(membership.get(4).unwrap().suffrage, Suffrage::Voter);
+
     cluster.heal_and_check();
     assert!(cluster.member(4).applied().index > 0);
 }
@@ -245,11 +255,14 @@ fn membership_changes_are_idempotent() {
             other => panic!("{other:?}"),
         }
     };
+
     let add = || ChangeRequest::Add { address: "member-4:1".into() };
     assert_eq!(request_change(add()), Ok(4));
     assert_eq!(request_change(add()), Ok(4), "re-adding a learner is idempotent");
+
     assert_eq!(request_change(ChangeRequest::Remove { id: 4 }), Ok(4));
     assert_eq!(request_change(ChangeRequest::Remove { id: 4 }), Ok(4));
+
     assert_eq!(request_change(ChangeRequest::Remove { id: 9 }), Err(ChangeError::NoSuchMember { id: 9 }));
     assert_eq!(
         request_change(ChangeRequest::Add { address: "member-1:1".into() }),
@@ -263,17 +276,20 @@ fn adds_and_removes_members_under_faults() {
     for seed in 40..40 + seed_count(1, 6, 6) {
         let mut cluster = Cluster::new(seed, 3);
         cluster.run(5_000, &NO_FAULTS, true);
+
         cluster.change(ChangeRequest::Add { address: "member-4:1".into() });
         cluster.run(1_000, &NO_FAULTS, true);
         cluster.join(4);
         cluster.run(30_000, &FAULTS, true);
         cluster.run(10_000, &NO_FAULTS, true);
+
         let (leader, _) = cluster.leader().unwrap();
         let removed = if leader == 1 { 2 } else { 1 };
         cluster.changes.clear();
         cluster.change(ChangeRequest::Remove { id: removed });
         cluster.run(1_000, &NO_FAULTS, true);
         assert!(matches!(cluster.changes.pop(), Some(Response::Change { result: Ok(_), .. })));
+
         cluster.run(20_000, &FAULTS, true);
         cluster.heal_and_check();
     }
@@ -287,20 +303,24 @@ fn rejects_removal_that_breaks_quorum() {
     cluster.run(3_000, &NO_FAULTS, true);
     let (leader, _) = cluster.leader().unwrap();
     let others: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
+
     cluster.crash(others[0], 60_000);
     cluster.run(2_000, &NO_FAULTS, true);
+
     cluster.change(ChangeRequest::Remove { id: others[1] });
     cluster.run(500, &NO_FAULTS, true);
     assert!(matches!(
         cluster.changes.pop(),
         Some(Response::Change { result: Err(ChangeError::NoLiveQuorum { .. }), .. })
     ));
+
     cluster.change(ChangeRequest::Remove { id: leader });
     cluster.run(500, &NO_FAULTS, true);
     assert!(matches!(
         cluster.changes.pop(),
         Some(Response::Change { result: Err(ChangeError::IsLeader { .. }), .. })
     ));
+
     cluster.change(ChangeRequest::Remove { id: others[0] });
     cluster.run(500, &NO_FAULTS, true);
     assert!(matches!(cluster.changes.pop(), Some(Response::Change { result: Ok(_), .. })));
@@ -327,6 +347,7 @@ fn rejects_proposal_before_queuing() {
     cluster.run(3_000, &NO_FAULTS, false);
     let (leader, term) = cluster.leader().unwrap();
     let follower = (1..=3).find(|id| *id != leader).unwrap();
+
     let propose_rejected = |cluster: &mut Cluster, at, term, bytes: usize| {
         let member = cluster.member(at);
         member.step(Input::Propose { request: 1, term, data: vec![1; bytes].into() });
@@ -336,6 +357,7 @@ fn rejects_proposal_before_queuing() {
             other => panic!("{other:?}"),
         }
     };
+
     assert_eq!(
         propose_rejected(&mut cluster, follower, term, 1),
         ProposeError::NotLeader { leader: Some(leader) }
@@ -344,6 +366,7 @@ fn rejects_proposal_before_queuing() {
         propose_rejected(&mut cluster, leader, term - 1, 1),
         ProposeError::NotLeader { leader: Some(leader) }
     );
+
     let max = 1 << 20;
     assert_eq!(
         propose_rejected(&mut cluster, leader, term, max + 1),
@@ -397,12 +420,14 @@ fn adding_members_under_faults_loses_no_writes() {
         let mut cluster = Cluster::new(seed, if seed % 3 == 0 { 5 } else { 3 });
         cluster.run(30_000, &FAULTS, true);
         cluster.run(3_000, &NO_FAULTS, true);
+
         let new_member = cluster.hosts.len() as u64 + 1;
         cluster.change(ChangeRequest::Add { address: format!("member-{new_member}:1") });
         cluster.run(1_000, &NO_FAULTS, true);
         if matches!(cluster.changes.pop(), Some(Response::Change { result: Ok(_), .. })) {
             cluster.join(new_member);
         }
+
         cluster.run(30_000, &FAULTS, true);
         cluster.heal_and_check();
     }

@@ -109,6 +109,7 @@ impl<M: StateMachine> Applier<M> {
         for entry in entries {
             assert_eq!(entry.index, self.applied.index + 1, "committed entries must be contiguous");
             let id = EntryId { term: entry.term, index: entry.index };
+
             match entry.get_entry_type() {
                 EntryType::EntryNormal if entry.data.is_empty() => {
                     self.machine.on_term_start(id);
@@ -125,10 +126,12 @@ impl<M: StateMachine> Applier<M> {
                             format!("log entry {} contains an unknown kind of membership change", id.index);
                         return Err(TooOldError(message));
                     };
+
                     let accepted = Arc::make_mut(&mut self.membership).apply(&change);
                     done.changes.push((id, change, accepted));
                 }
             }
+
             self.applied = id;
         }
 

@@ -172,6 +172,7 @@ impl<O: Send + 'static> EventLoop<O> {
                 return;
             }
         };
+
         self.batcher.step(&mut self.driver, input);
     }
 

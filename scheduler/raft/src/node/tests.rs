@@ -205,20 +205,25 @@ async fn failover_preserves_writes() {
     for number in 0..50 {
         propose(&running, &format!("before {number}")).await;
     }
+
     let leader = running.iter().position(|m| m.as_ref().unwrap().is_leader()).unwrap();
     running[leader].take().unwrap().stop().await.unwrap();
     for number in 0..50 {
         propose(&running, &format!("after {number}")).await;
     }
+
+    // Restart the old leader, which has missed the last 50 writes.
     let member = u64::try_from(leader).unwrap() + 1;
     let listener = members.rebind(member).await;
     running[leader] = Some(members.start_with(member, listener, StartMode::Existing).unwrap());
+
     let last = propose(&running, "last").await;
     for member in running.iter().flatten() {
         wait(|| member.handle.status().borrow().leader.is_some()).await;
         assert!(member.handle.read_index().await.unwrap() >= last);
         assert!(member.handle.applied().borrow().index >= last);
     }
+
     stop_all(running).await;
 }
 
@@ -241,14 +246,18 @@ async fn forwarded_request_fails_on_timeout_or_leader_change() {
     let leader = running.iter().flatten().find(|m| m.is_leader()).unwrap();
     let follower = running.iter().flatten().find(|m| !m.is_leader()).unwrap();
     wait(|| follower.handle.status().borrow().leader.is_some()).await;
+
     let ask = || tokio::time::timeout(Duration::from_secs(20), follower.handle.forward(NEVER.into()));
     let result = ask().await.expect("the request times out");
     assert!(matches!(result, Err(transport::Error::NoResponse { .. })), "{result:?}");
+
+    // A change of leader fails the request without waiting for its timeout.
     let started_at = Instant::now();
     let (result, transferred) = tokio::join!(ask(), leader.handle.transfer_leadership(None));
     transferred.unwrap();
     assert!(matches!(result.unwrap(), Err(transport::Error::NoResponse { .. })));
     assert!(started_at.elapsed() < Duration::from_secs(3), "took {:?}", started_at.elapsed());
+
     stop_all(running).await;
 }
 
@@ -260,18 +269,22 @@ async fn joining_member_gets_snapshot_and_is_promoted() {
     for number in 0..200 {
         propose(&running, &format!("{number}")).await;
     }
+
     let leader = running.iter().flatten().find(|m| m.is_leader()).unwrap();
     let address = members.addresses[3].clone();
     let done = leader.handle.change_membership(ChangeRequest::Add { address }).await.unwrap();
     assert_eq!(done.id, 4);
+
     let listener = members.rebind(4).await;
     let mode = StartMode::Join { identity: members.identity(4, 400) };
     running.push(Some(members.start_with(4, listener, mode).unwrap()));
+
     let newest = running[3].as_ref().unwrap();
     let mut status = newest.handle.status();
     let voter = status
         .wait_for(|status| status.membership.get(4).is_some_and(|member| member.suffrage == Suffrage::Voter));
     tokio::time::timeout(Duration::from_secs(20), voter).await.unwrap().unwrap();
+
     let last = propose(&running, "last").await;
     newest.handle.wait_applied(last).await.unwrap();
     stop_all(running).await;
@@ -444,10 +457,12 @@ async fn rejects_member_with_rolled_back_log() {
 async fn removed_member_is_notified_and_stops() {
     let (_members, mut running) = start_three().await;
     propose(&running, "one").await;
+
     let victim = running.iter().position(|m| !m.as_ref().unwrap().is_leader()).unwrap();
     let id = u64::try_from(victim).unwrap() + 1;
     let leader = running.iter().flatten().find(|m| m.is_leader()).unwrap();
     leader.handle.change_membership(ChangeRequest::Remove { id }).await.unwrap();
+
     let removed = running[victim].take().unwrap();
     let result = tokio::time::timeout(Duration::from_secs(20), removed.node.join()).await.unwrap();
     assert!(
@@ -458,6 +473,7 @@ async fn removed_member_is_notified_and_stops() {
         ),
         "{result:?}"
     );
+
     propose(&running, "two").await;
     stop_all(running).await;
 }
@@ -471,6 +487,7 @@ async fn wiped_majority_cannot_form_empty_cluster() {
     for member in running.drain(..) {
         member.unwrap().stop().await.unwrap();
     }
+
     let mut again = Vec::new();
     for member in [2, 3] {
         std::fs::remove_dir_all(members.path(member)).unwrap();
@@ -479,9 +496,11 @@ async fn wiped_majority_cannot_form_empty_cluster() {
         let mode = StartMode::Bootstrap { identity, membership: members.membership() };
         again.push(members.start_with(member, listener, mode).unwrap());
     }
+
     let mut status = again[0].handle.status();
     let elected = status.wait_for(|status| status.leader.is_some());
     assert!(tokio::time::timeout(Duration::from_secs(4), elected).await.is_err(), "they elected a leader");
+
     let first = members.start(1, members.rebind(1).await);
     for member in again {
         let result = tokio::time::timeout(Duration::from_secs(20), member.node.join()).await.unwrap();
@@ -490,6 +509,7 @@ async fn wiped_majority_cannot_form_empty_cluster() {
             "{result:?}"
         );
     }
+
     first.stop().await.unwrap();
 }
 

@@ -240,9 +240,11 @@ mod tests {
         let limit = REQUESTS_BYTES_MAX >> 20;
         let responses: Vec<_> = (0..limit).map(|_| requests.try_enqueue(large.clone()).unwrap()).collect();
         assert!(requests.try_enqueue(large.clone()).is_none());
+
         let first = receiver.recv().await.unwrap();
         let (_, responders) = gather(first, &mut receiver);
         assert!(requests.try_enqueue(large.clone()).is_none(), "requests in flight count too");
+
         drop(responders);
         assert!(requests.try_enqueue(large).is_some());
         drop(responses);

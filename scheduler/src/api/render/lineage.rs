@@ -86,6 +86,7 @@ pub(in crate::api) fn graph(state: &State, scope: &Scope, graph: &Graph) -> v1::
     // Render the closest windows first, so that they get their URIs before the size limit is reached.
     let mut shown: Vec<(Vertex, i32)> = shown.into_iter().collect();
     shown.sort_by_key(|(vertex, depth)| (depth.abs(), *vertex));
+
     let mut remaining_bytes = URI_BYTES_MAX;
     let mut views = Vec::with_capacity(shown.len());
     for (vertex, depth) in shown {
@@ -93,6 +94,7 @@ pub(in crate::api) fn graph(state: &State, scope: &Scope, graph: &Graph) -> v1::
         if is_own(&vertex) {
             view.reason = status_reason(state, vertex).unwrap_or_default();
         }
+
         if is_own(&vertex) && remaining_bytes > 0 {
             add_uris(state, vertex, &mut view);
             let bytes = view.outputs.iter().chain(&view.external_inputs).map(String::len).sum();
@@ -100,6 +102,7 @@ pub(in crate::api) fn graph(state: &State, scope: &Scope, graph: &Graph) -> v1::
         }
         views.push((vertex, view));
     }
+
     views.sort_by_key(|(vertex, view)| (view.depth, *vertex));
 
     // Edges refer to windows by their position in the reply.

@@ -359,13 +359,17 @@ mod tests {
         let (mut cluster, views) = cluster();
         cluster.start(1);
         cluster.start(2);
+
         let mut watch = watch(views, None);
         assert!(matches!(watch.next().await, Some(Message::Snapshot(_))));
+
+        // The second run is canceled before its snapshot is read, so the snapshot shows it as ended.
         let second = cluster.machine.state().index().active_runs().iter().map(|(_, run)| *run).max().unwrap();
         let run = cluster.machine.state().run(second).id;
         cluster.apply(Command::CancelRun { run, skip_finally: false });
         let Some(Message::Snapshot(snapshot)) = watch.next().await else { panic!("expected a second run") };
         assert_eq!(snapshot.run.unwrap().state(), v1::RunState::Ended);
+
         assert!(matches!(watch.next().await, Some(Message::Mark(_))));
         let Some(Message::Event(event)) = watch.next().await else { panic!("expected the run's result") };
         assert_eq!(event.run, run.to_string());

@@ -87,6 +87,8 @@ mod tests {
         let tasks = Tasks::new();
         let gate = Arc::new(RwLock::new(()));
         let started = Arc::new(AtomicUsize::new(0));
+
+        // Each hostile request blocks its thread until this lock is released.
         let closed = gate.write().unwrap();
         let hostile = [&evil, &a, &b].into_iter().cycle().take(99).map(|account| {
             let gate = Arc::clone(&gate);
@@ -96,6 +98,7 @@ mod tests {
                 drop(gate.read());
             })
         });
+
         let others = async {
             while started.load(Ordering::Relaxed) < 2 {
                 tokio::task::yield_now().await;
@@ -105,6 +108,7 @@ mod tests {
             assert_eq!(started.load(Ordering::Relaxed), 2);
             drop(closed);
         };
+
         tokio::join!(join_all(hostile), others);
         assert_eq!(started.load(Ordering::Relaxed), 99);
     }

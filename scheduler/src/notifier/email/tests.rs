@@ -62,6 +62,8 @@ async fn send(smtp: &str, to: &str, extensions: &str) -> (Result<(), Error>, Str
         "kind = \"email\"\nsmtp = \"{smtp}\"\nfrom = \"Berth <berth@example.org>\"\nto = {to}\nprivate = true"
     );
     let mail = Email::read(&toml::from_str(&section).unwrap()).unwrap();
+
+    // With `smtps`, TLS starts before the greeting. Otherwise, it starts only after `STARTTLS`.
     let serve = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut received = String::new();
@@ -71,6 +73,7 @@ async fn send(smtp: &str, to: &str, extensions: &str) -> (Result<(), Error>, Str
             serve_smtp(stream, extensions, &mut received).await;
             return received;
         }
+
         stream.write_all(b"220 ready\r\n").await.unwrap();
         let stream = serve_smtp(stream, extensions, &mut received).await;
         if received.ends_with("STARTTLS\r\n") {
@@ -78,6 +81,7 @@ async fn send(smtp: &str, to: &str, extensions: &str) -> (Result<(), Error>, Str
         }
         received
     };
+
     let run = RunId(1);
     let at = Timestamp(1_000);
     let reason = EndReason::StartFailed("no such file:\nété".into());
@@ -102,6 +106,7 @@ async fn send(smtp: &str, to: &str, extensions: &str) -> (Result<(), Error>, Str
         excerpt: None,
         ui_url: None,
     };
+
     tokio::join!(mail.send(&message), serve)
 }
 

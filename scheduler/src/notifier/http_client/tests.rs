@@ -71,12 +71,14 @@ async fn private_address_requires_opt_in() {
 async fn https_requires_trusted_certificate() {
     let mut trusted = RootCertStore::empty();
     trusted.add(CertificateDer::from_pem_slice(CA_CERTIFICATE).unwrap()).unwrap();
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url: Uri = format!("https://localhost:{}/", listener.local_addr().unwrap().port()).parse().unwrap();
     let accept = async || {
         let (stream, _) = listener.accept().await.unwrap();
         acceptor().accept(stream).await
     };
+
     let received = async { receive(accept().await.unwrap(), OK).await };
     let client = HttpClient::with_roots(trusted);
     let (sent, request) = tokio::join!(client.send(test_request(&url)), received);

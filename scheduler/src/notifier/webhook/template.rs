@@ -170,6 +170,8 @@ mod tests {
             let body = render(&template, "nightly");
             let text = body.pointer(pointer).unwrap().as_str().unwrap();
             assert!(text.contains("acme/nightly is late") && text.contains("berth run show"), "{body}");
+
+            // A long job name with a code fence and mentions must not break out of the message's code block.
             let body = render(&template, &long);
             let text = body.pointer(pointer).unwrap().as_str().unwrap();
             assert!(text.chars().count() < 2_000 && text.contains("berth run show"), "{name}: {text}");
@@ -177,6 +179,7 @@ mod tests {
             assert!(name == "teams" || fences == 2, "{text}");
             assert!(name != "slack" || !text.contains('<'), "{text}");
         }
+
         assert!(Template::built_in("hidden").unwrap_err().contains("slack, mattermost, discord, teams"));
     }
 

@@ -51,15 +51,18 @@ const AFFECTED: [&str; 4] = [BAD_HOUR, "a/clean 2026-03-01T05", "a/daily 2026-03
 fn repair_rebuilds_only_downstream_windows_once_in_order() {
     let mut lake = one_day();
     lake.fill("a/raw 2026-03-02T00..2026-03-02T01");
+
     lake.cluster.sleep(Millis::from_secs(400 * 86_400));
     lake.cluster.advance_all();
     lake.cluster.restore();
     assert!(lake.cluster.state.tables.runs().is_empty(), "the run history has expired");
+
     let plan = RepairPlan::new(&lake.cluster.state, &Lake::request(BAD_HOUR), lake.cluster.now).unwrap();
     assert_eq!(
         Vec::from_iter(plan.windows.keys().map(|window| window_name(&lake.cluster.state, *window))),
         AFFECTED
     );
+
     let id = lake.repair(Lake::request(BAD_HOUR));
     assert_eq!(lake.run_all(), AFFECTED);
     assert_eq!((lake.state_of(id), lake.stale()), (BatchState::Succeeded, Vec::new()));
@@ -165,13 +168,17 @@ fn repair_limits_parallelism_and_can_pause_resume_and_cancel() {
     let id = lake.repair(Lake::request("a/raw 2026-03-01T00..2026-03-01T04"));
     let control =
         |lake: &mut Lake, control| lake.cluster.execute(Command::ControlBatch { id, action: control });
+
     control(&mut lake, BatchAction::Pause);
     assert_eq!((lake.run_all().len(), lake.state_of(id)), (3, BatchState::Paused));
+
     control(&mut lake, BatchAction::Resume);
     lake.end(lake.active()[0], EndReason::FailedExit(1));
     assert_eq!((lake.run_all().len(), lake.state_of(id)), (5, BatchState::Failed));
+
     control(&mut lake, BatchAction::Resume);
     assert_eq!(lake.active().len(), 1);
+
     control(&mut lake, BatchAction::Cancel);
     assert_eq!((lake.run_all().len(), lake.state_of(id), lake.stale().len()), (0, BatchState::Cancelled, 4));
     assert!(lake.notifications().contains(&"b/report stale".to_owned()));
@@ -210,8 +217,11 @@ fn lineage_records_run_and_data_version_read() {
     let raw = lake.window(BAD_HOUR);
     let clean = lake.window(AFFECTED[1]);
     let first = materializations(&lake.cluster.state, raw)[0];
+
+    // Rebuilding the raw hour replaces the version that the clean hour has read.
     lake.start(BAD_HOUR);
     lake.run_all();
+
     let state = &lake.cluster.state;
     let graph = Graph::around(state, &[Vertex::latest(state, clean)]);
     let (input, _) = graph.vertices.iter().find(|(_, depth)| **depth == -1).unwrap();
@@ -221,6 +231,7 @@ fn lineage_records_run_and_data_version_read() {
             && first.data_version.to_string().starts_with('v')
     );
     assert_eq!(graph.vertices.len(), 4);
+
     let stages = [raw.dataset, clean.dataset];
     assert_eq!(subject::of_runs(state, &stages, &(first.run..=first.run)), [*input]);
     assert_eq!(

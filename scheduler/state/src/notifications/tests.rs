@@ -79,10 +79,12 @@ fn reports_every_failure_and_resolves_only_what_a_channel_received() {
     let node = cluster.node("n1");
     let on = vec![NotificationTrigger::EveryFailure, NotificationTrigger::Resolved];
     let notify = Some(vec![Notify { channel: "all".into(), on }, Notify::always("ops")]);
+
     let finish = |cluster: &mut Cluster, run, reason| {
         let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
         cluster.end(attempt, reason);
     };
+
     let runs = [EndReason::FailedExit(1), EndReason::FailedExit(2), EndReason::Succeeded].map(|reason| {
         cluster.sleep(HOUR);
         let run = cluster.run(JobSpec { notify: notify.clone(), ..notifying(None) });
@@ -131,9 +133,11 @@ fn notifies_first_failure_and_recovery_with_failure_count() {
     let node = cluster.node("n1");
     let spec = notifying(Some("ops"));
     assert_eq!(cluster.run_to(spec.clone(), node, EndReason::Succeeded), 0);
+
     for reason in [EndReason::FailedExit(1), EndReason::OomKilled, EndReason::FailedExit(1)] {
         assert_eq!(cluster.run_to(spec.clone(), node, reason), 1);
     }
+
     let run = cluster.run(spec.clone());
     cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(
@@ -141,10 +145,13 @@ fn notifies_first_failure_and_recovery_with_failure_count() {
         [(NotificationTrigger::Failed, 1)],
         "a cancelled run is neither a failure nor a success"
     );
+
     cluster.run_to(spec.clone(), node, EndReason::Succeeded);
     cluster.run_to(spec.clone(), node, EndReason::Succeeded);
     assert_eq!(cluster.sent(), [(NotificationTrigger::Failed, 1), (NotificationTrigger::Recovered, 3)]);
+
     assert_eq!(cluster.run_to(spec, node, EndReason::FailedExit(1)), 3, "a new failure streak is reported");
+
     let first = cluster.state.tables().notifications().get(&NotificationHandle(0)).unwrap();
     assert_eq!((&*first.tenant, &*first.job), ("default", "j"));
     assert!(
@@ -160,8 +167,10 @@ fn channels_default_to_tenant_and_empty_list_disables() {
     let notify = vec![Notify { channel: "acme".into(), on: vec![NotificationTrigger::Failed] }];
     let tenant = TenantSpec { name: "default".into(), weight: 1, limit: [].into(), notify };
     cluster.execute(Command::apply_tenant(tenant));
+
     let named = |name: &str, spec: JobSpec| JobSpec { name: name.into(), ..spec };
     let silent = JobSpec { notify: Some(Vec::new()), ..notifying(None) };
+
     assert_eq!(cluster.run_to(named("silent", silent), node, EndReason::OomKilled), 0);
     assert_eq!(cluster.run_to(named("own", notifying(Some("own"))), node, EndReason::OomKilled), 1);
     assert_eq!(cluster.run_to(named("left", notifying(None)), node, EndReason::OomKilled), 2);
@@ -170,6 +179,7 @@ fn channels_default_to_tenant_and_empty_list_disables() {
         2,
         "the channel is not subscribed to recoveries"
     );
+
     let channels: Vec<&str> = cluster
         .state
         .tables()
@@ -188,6 +198,7 @@ fn delivery_backs_off_and_is_abandoned_after_one_day() {
     let notification = NotificationHandle(0);
     let created = cluster.now;
     assert_eq!(cluster.state.index().notifications_due(cluster.now).collect::<Vec<_>>(), [notification]);
+
     let mut waits = Vec::new();
     let abandoned = loop {
         match cluster.record_delivery(notification, failed()) {
@@ -201,9 +212,12 @@ fn delivery_backs_off_and_is_abandoned_after_one_day() {
             NotificationState::Delivered { .. } => panic!("it was not delivered"),
         }
     };
+
     assert_eq!(waits[..4], [5, 10, 20, 40].map(Millis::from_secs));
     assert_eq!(waits.iter().max(), Some(&HOUR));
     assert!((Millis(24 * HOUR.0)..Millis(25 * HOUR.0)).contains(&abandoned.since(created)));
+
+    // A late delivery result does not revive an abandoned notification.
     assert_eq!(
         cluster.record_delivery(notification, DeliveryResult::Delivered),
         NotificationState::Abandoned { at: abandoned }
@@ -229,6 +243,7 @@ fn full_outbox_evicts_delivered_first_and_never_blocks_runs() {
     let mut cluster = Cluster::new();
     cluster.state.limits.notifications = 2;
     let node = cluster.node("n1");
+
     let fail = |cluster: &mut Cluster, name: &str| {
         let spec = JobSpec { name: name.into(), ..notifying(Some("ops")) };
         cluster.run_to(spec, node, EndReason::OomKilled);
@@ -240,10 +255,13 @@ fn full_outbox_evicts_delivered_first_and_never_blocks_runs() {
             .map(|(_, notification)| notification.job.clone())
             .collect::<Vec<_>>()
     };
+
     assert_eq!(fail(&mut cluster, "a"), ["a"]);
     assert_eq!(fail(&mut cluster, "b"), ["a", "b"]);
+
     cluster.record_delivery(NotificationHandle(1), DeliveryResult::Delivered);
     assert_eq!(fail(&mut cluster, "c"), ["a", "c"]);
+
     cluster.record_delivery(NotificationHandle(0), failed());
     assert_eq!(fail(&mut cluster, "d"), ["c", "d"], "the notification with the longest backoff is evicted");
 }
@@ -292,11 +310,14 @@ fn retrying_old_run_does_not_count_as_recovery() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     let spec = notifying(Some("ops"));
+
     let old = cluster.run(spec.clone());
     let attempt = cluster.place(cluster.task(old, 0, 0), node).unwrap();
     cluster.end(attempt, EndReason::FailedExit(1));
     cluster.sleep(HOUR);
     assert_eq!(cluster.run_to(spec.clone(), node, EndReason::FailedExit(1)), 1);
+
+    // The older run succeeds on a retry, but the latest run has still failed.
     let run = cluster.state.run(old).id;
     cluster.execute(Command::RetryRun(RetryRun {
         run,
@@ -308,6 +329,7 @@ fn retrying_old_run_does_not_count_as_recovery() {
     let attempt = cluster.place(cluster.task(old, 0, 0), node).unwrap();
     cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(cluster.sent(), [(NotificationTrigger::Failed, 1)]);
+
     cluster.run_to(spec, node, EndReason::Succeeded);
     assert_eq!(cluster.sent(), [(NotificationTrigger::Failed, 1), (NotificationTrigger::Recovered, 2)]);
 }

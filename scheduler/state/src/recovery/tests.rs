@@ -79,17 +79,22 @@ fn run_ends_after_losing_files_and_node_of_late_adoption() {
         .cluster
         .run(test_job("j", vec![TaskSpec { count: Count::Fixed(2), env, ..test_task("a", &[]) }]));
     original.save();
+
     original.start(run, 0, 0, 1);
     let adopted = original.start(run, 0, 1, 1);
+
+    // Node 1 reports only after the first resume, when index 0 has already been placed on node 0.
     let mut restored = original.restore(&[0]).resumed();
     restored.place(restored.task(run, 0, 0), NodeHandle(0)).unwrap();
     original.report_attempts(&mut restored, 1);
     let mut restored = restored.resumed();
+
     for node in [0, 1] {
         assert!(restored.state.attempt(adopted).is_live());
         restored.lose(NodeHandle(node));
         restored.execute(Command::RemoveNode { node: format!("n{node}"), dead: true });
     }
+
     restored.advance_all();
     assert!(restored.result_of(run).is_some());
 }
@@ -99,9 +104,11 @@ fn run_created_after_backup_keeps_id_uid_and_attempts() {
     let mut original = OriginalCluster::new();
     original.cluster.execute(submit(fan_out(), None));
     original.save();
+
     let run = original.cluster.run(fan_out());
     original.finish(run, (0, 0), 1, OK);
     let live = [original.start(run, 1, 0, 0), original.start(run, 1, 1, 1)];
+
     let mut restored = original.restore(&[0, 1]);
     let other = restored.run(single("other"));
     let forecast = forecast::plan_resume(
@@ -112,6 +119,7 @@ fn run_created_after_backup_keeps_id_uid_and_attempts() {
         false,
     );
     assert_eq!((forecast.running, forecast.ended, forecast.pending_runs.len()), (2, 1, 1));
+
     let mut restored = restored.resumed();
     assert_ne!(restored.state.run(other).user, original.cluster.state.run(run).user);
     for attempt in live {
@@ -129,11 +137,14 @@ fn user_of_a_run_scoped_service_shows_that_it_was_ready() {
     let mut original = OriginalCluster::new();
     let run = original.cluster.run(spec);
     original.save();
+
     let service = original.start(run, 0, 0, 0);
     original.cluster.report(service, AttemptUpdate::Started { at: original.cluster.now, ports: Vec::new() });
     let user = original.start(run, 1, 0, 1);
+
     let mut restored = original.restore(&[0, 1]).resumed();
     assert!(restored.is_stoppable(service) && restored.state.step(restored.step(run, 0)).was_ready);
+
     restored.end(user, OK);
     restored.end(service, BAD);
     assert_eq!(restored.result_of(run), Some(OK));
@@ -208,6 +219,7 @@ fn skipped_times_are_recorded_even_if_a_later_one_was_recovered() {
         schedule.as_mut().unwrap().catch_up.missed = Missed::Latest;
         original.cluster.execute(submit(JobSpec { schedule, ..single("tick") }, None));
         original.save();
+
         let times = [1, 0, 1, 0, 0].map(|node| {
             original.cluster.sleep(HOUR);
             original.cluster.fire_all();
@@ -215,11 +227,13 @@ fn skipped_times_are_recorded_even_if_a_later_one_was_recovered() {
             original.finish(run, (0, 0), node, OK);
             original.cluster.state.run(run).logical_date
         });
+
         let mut restored = original.restore(&[0]).resumed();
         if is_stopped {
             restored.execute(Command::StopJob { tenant: "default".into(), job: "tick".into() });
         }
         restored.fire_all();
+
         let outcomes = restored.state.tables().outcomes().iter();
         let skips = outcomes.filter(|(_, outcome)| matches!(outcome.kind, OutcomeKind::Skipped(_)));
         assert_eq!(Vec::from_iter(skips.map(|((_, at), skip)| (*at, skip.count))), [(times[2], 2)]);
@@ -318,10 +332,12 @@ fn adopts_items_that_overtook_others() {
     load.flow.condition = berth_types::job_spec::Predicate::parse("true").ok();
     let run = original.cluster.run(test_job("j", vec![array("fetch", &[]), load]));
     original.save();
+
     original.start(run, 0, 0, 0);
     original.finish(run, (0, 1), 0, OK);
     original.cluster.resolve_conditions();
     original.finish(run, (1, 1), 0, OK);
+
     let restored = original.restore(&[0]).resumed();
     let [fetch, load] = [0, 1].map(|position| restored.state.step(restored.step(run, position)));
     assert_eq!((fetch.live, fetch.ready(), load.succeeded, load.blocked), (1, 1, 1, 2));
@@ -332,9 +348,12 @@ fn does_not_rerun_task_whose_downstream_already_started() {
     let mut original = OriginalCluster::new();
     let run = original.cluster.run(fan_out());
     original.save();
+
+    // The upstream task runs on node 1, which does not report after the restore.
     original.finish(run, (0, 0), 1, OK);
     original.finish(run, (1, 0), 0, OK);
     let live = original.start(run, 1, 1, 0);
+
     let mut restored = original.restore(&[0]).resumed();
     let first = restored.state.step(restored.step(run, 0));
     assert!(first.state == StepState::Succeeded && first.mark.is_some());
@@ -342,6 +361,7 @@ fn does_not_rerun_task_whose_downstream_already_started() {
         assignment::resolve(&restored.state, live, assignment::date_in_utc).is_ok(),
         "the node must not stop the attempt"
     );
+
     restored.end(live, OK);
     assert_eq!(restored.result_of(run), Some(OK));
 }
@@ -353,11 +373,14 @@ fn run_retried_after_backup_keeps_latest_result() {
         let run = original.cluster.run(test_job("j", vec![test_task("a", &[]), test_task("b", &[])]));
         original.finish(run, (0, 0), 0, BAD);
         original.save();
+
+        // A second backup, if there is one, holds the run after it has failed.
         original.cluster.sleep(HOUR);
         original.finish(run, (1, 0), 0, OK);
         if was_finished {
             original.save();
         }
+
         let id = original.cluster.state.run(run).id;
         original.cluster.execute(Command::RetryRun(RetryRun {
             run: id,
@@ -367,6 +390,7 @@ fn run_retried_after_backup_keeps_latest_result() {
             repair: None,
         }));
         original.finish(run, (0, 0), 1, OK);
+
         assert_eq!(original.restore(&[0, 1]).resumed().result_of(run), Some(OK));
     }
 }
@@ -378,14 +402,17 @@ fn replays_the_retry_of_a_run_that_ended_with_a_false_condition() {
 tasks:
   - { name: g, count: 2, tasks: [{ name: a, fake: {} }, { name: b, after: [a], trigger_rule: all_done, fake: {} }] }
   - { name: c, after: [g], if: run.day == 31, fake: {} }";
+
     let mut original = OriginalCluster::new();
     let handle = original.cluster.run(parse_job("j", fields));
     original.save();
+
     for (task, reason) in [((1, 0), OK), ((1, 1), BAD), ((2, 0), OK), ((2, 1), OK)] {
         original.finish(handle, task, 0, reason);
     }
     original.cluster.resolve_conditions();
     original.cluster.sleep(HOUR);
+
     let run = original.cluster.state.run(handle).id;
     let retry = RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
     original.cluster.execute(Command::RetryRun(retry));
@@ -393,6 +420,7 @@ tasks:
     original.finish(handle, (2, 1), 0, OK);
     original.cluster.resolve_conditions();
     original.cluster.sleep(HOUR);
+
     assert_eq!(original.restore(&[0, 1]).resumed().result_of(handle), Some(OK));
 }
 
@@ -421,6 +449,7 @@ fn replays_cancel_retry_and_mark_from_after_backup() {
             original.cluster.run(test_job("j", vec![test_task("a", &[]), test_task("b", &[0]), last]));
         let run = original.cluster.state.run(handle).id;
         original.save();
+
         if case == "cancel" {
             let attempt = original.start(handle, 0, 0, 0);
             original.cluster.execute(Command::CancelRun { run, skip_finally: false });
@@ -446,6 +475,8 @@ fn replays_cancel_retry_and_mark_from_after_backup() {
             });
             original.start(handle, u16::from(case == "mark"), 0, 1);
         }
+
+        // Every step must come back with the same state and the same number of live attempts.
         let restored = original.restore(&[0, 1]).resumed();
         let [was, is] = [&original.cluster, &restored].map(|cluster| {
             [0, 1, 2]
@@ -508,16 +539,20 @@ proptest! {
                 original.save();
             }
         }
+
+        // Drop some journal entries, and restore without the late node.
         original.journals.retain(|attempt, _| attempt.0 % gaps != 1);
         let mut restored = original.restore(&Vec::from_iter((0..12).filter(|node| *node != late)));
         for (job, _) in original.cluster.state.tables().jobs().iter().filter(|(_, job)| !job.deleted) {
             restored.execute(submit(original.cluster.state.spec_of(job), None));
         }
+
         restored.state.limits.transitions = 5;
         let traces = restored.state.tables().recovered().clone();
         let mut restored = restored.resumed();
         original.report_attempts(&mut restored, late);
         let mut restored = restored.resumed();
+
         restored.state.limits = original.cluster.state.limits;
         let first_new = restored.state.tables().header.next.attempt;
         // Clear the restore state. Otherwise, the new hosts that `settle` registers would also have to report
@@ -569,9 +604,11 @@ fn one_node_cannot_fill_the_state_with_recovered_attempts() {
     let mut original = OriginalCluster::new();
     original.cluster.execute(Command::SetStateMemory { bytes: 1 << 20 });
     original.save();
+
     let run = original.cluster.run(single("j"));
     let attempt = original.start(run, 0, 0, 0);
     let mut restored = original.restore(&[]);
+
     let mut report = |node: u32, number: u32| {
         let mut recovered = original.journals[&attempt].1.clone();
         recovered.attempt.0 += u64::from(number);
@@ -582,6 +619,7 @@ fn one_node_cannot_fill_the_state_with_recovered_attempts() {
         let batch = RecoveredAttempts { node, epoch, attempts: vec![recovered], volumes: None };
         restored.execute(Command::RecordRecoveredAttempts(batch)) == Reply::Done
     };
+
     assert_eq!((0..8).filter(|number| report(0, *number)).count(), 4);
     assert!(report(1, 8), "other nodes still have room");
 }

@@ -169,6 +169,7 @@ impl State {
                 let step = self.step(task.step);
                 let run = self.run(step.run).id;
                 let spec = self.task_spec(step);
+
                 let index = if spec.count == Count::Single {
                     String::new()
                 } else {
@@ -176,6 +177,7 @@ impl State {
                 };
                 let role = spec.approval()?.role;
                 let name = &spec.name;
+
                 Some(WaitReason::Approval {
                     what: format!(
                         "a user with the {role} role must approve or reject it: `berth run approve {run} {name}{index}`"
@@ -193,6 +195,7 @@ impl State {
                     Some(hold) => format!("has not started: {hold}"),
                     None => "must finish".to_owned(),
                 };
+
                 Some(WaitReason::ChildRun {
                     what: format!("run {run} of job {} {status}", self.job(child.job).name),
                 })

@@ -229,6 +229,7 @@ fn record_retry(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, reopened: u
             run.interval = None;
             run.retry_pending = false;
         }
+
         run.spec = plan.spec;
         run.version = plan.version;
         run.steps_open += u16::try_from(reopened).expect("a run has at most 5,000 steps");

@@ -32,8 +32,11 @@ pub(crate) fn service_pin<'a>(state: &'a State, run: RunHandle, name: &str) -> O
     let (key, instance) = find_instance(state, run)?;
     let pin = state.tables.release_images().get(&key)?.get(name)?;
 
-    // An instance from before a restart may have been assigned the expired digest, so its report must not renew the pin.
-    if pin.expired && instance.restart.is_none() {
+    // Restarting a service expires its pins. A new instance then gets no pin, and resolves the name again. An
+    // instance that awaits replacement still gets the expired pin: it may have been assigned the old digest,
+    // and its report would otherwise pin that digest for the new instances too.
+    let awaits_replacement = instance.restart.is_some();
+    if pin.expired && !awaits_replacement {
         return None;
     }
     Some(pin)
@@ -46,6 +49,7 @@ pub(crate) fn pin_service_image(
     report: &ImageReport,
 ) -> Result<Option<ImagePin>, Rejection> {
     if let Some(pin) = service_pin(cx.state, run, &report.name) {
+        // A run ignores its own expired pins, so its copy must be valid even if the service's has expired.
         return Ok(Some(ImagePin { expired: false, ..pin.clone() }));
     }
 
@@ -82,7 +86,9 @@ pub(super) fn trim_images(cx: &mut Change<'_>, job: JobHandle, replaced: &JobSpe
 
     for spec in specs.iter().map(Arc::as_ref).chain([replaced]) {
         unused.remove(&(job, release_fingerprint(spec)));
-        cx.spend_on_reads(usize::try_from(SpecRecord::memory_of(spec) / SPEC_BYTES_PER_READ).unwrap_or(0));
+
+        let fingerprint_cost_in_reads = SpecRecord::memory_of(spec) / SPEC_BYTES_PER_READ;
+        cx.spend_on_reads(usize::try_from(fingerprint_cost_in_reads).unwrap_or(0));
     }
     for key in unused {
         tables::release_images::remove(cx.state, &key);

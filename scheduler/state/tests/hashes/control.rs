@@ -29,16 +29,19 @@ pub(crate) fn add(hashes: &mut Hashes) {
     add_semaphores(hashes);
     let run = RunId(1);
     let task = TaskHandle(2);
+
     let approval = |on_timeout| {
         Control::Approval(Approval { message: Template::literal("ok?"), role: Role::Admin, on_timeout })
     };
     hashes.add_all("approval", &ApprovalTimeout::ALL.map(approval).map(ProgramSpec::Control));
+
     let params = vec![("p".into(), Template::literal("v"))];
     hashes.add(
         "child-job",
         &Control::Job(ChildJob { name: "j".into(), params, outputs_from: Some("t".into()), detached: true }),
     );
     hashes.add("delay", &Control::Delay(berth_types::time::Millis(1)));
+
     let inputs = [
         ControlInput::Message("ok?".into()),
         ControlInput::Params([("p".into(), "v".into())].into()),
@@ -50,6 +53,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         "control-start",
         &Command::StartControlTasks(inputs.map(|input| ControlStart { task, retried: 3, input }).into()),
     );
+
     hashes.add(
         "approval-decision",
         &Command::DecideApproval(DecideApproval {
@@ -60,6 +64,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
             comment: "c".into(),
         }),
     );
+
     let child = |how| ControlSubject::Child { run, stop: Some((EndReason::TimedOut, how)) };
     let decision = Some(Decision { by: "ann".into(), comment: "c".into() });
     let subjects = [
@@ -76,6 +81,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         subject,
     };
     hashes.add_all("control-attempt", &subjects.map(attempt));
+
     hashes.add_all(
         "control-reason",
         &[EndReason::Rejected("ann".into()), EndReason::ChildFailed("run".into())],
@@ -83,6 +89,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("control-timer", &Timer::ControlTimeout(task));
     hashes.add("child-work", &WorkItem::SyncChild(task));
     hashes.add("child-cause", &RunCause::Parent { run, root: RootCause::Backfill });
+
     hashes.add("approval-trigger", &NotificationTrigger::ApprovalRequested);
     hashes.add(
         "approval-event",

@@ -21,6 +21,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let certificate = NodeCertificate { serial, expires: Timestamp(3), authority: 4 };
     let attributes = [("zone".into(), "a".into())].into();
     let binding = Some(NodeBinding { pool: "p".into(), attributes, tenants: ["acme".into()].into() });
+
     hashes.add(
         "node-identity",
         &NodeIdentity {
@@ -36,6 +37,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("join-terms", &JoinTerms { node: Some("n".into()), binding: binding.clone() });
     hashes.add("bound-facts", &NodeFacts { tenants: ["acme".into()].into(), ..NodeFacts::default() });
     hashes.add("joined", &Reply::Joined { serial });
+
     let join = NodeJoin {
         expires: Timestamp(1),
         authority: 2,
@@ -56,6 +58,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         "change-identity",
         &changes.map(|change| Command::ChangeIdentity { node: "n".into(), change }),
     );
+
     let ciphertext = Bytes(vec![1, 2]);
     let value = ReencryptedValue { tenant: "acme".into(), name: "db".into(), replaces: 3, ciphertext };
     hashes.add("reencrypt-secrets", &Command::ReencryptSecrets(vec![value]));

@@ -23,6 +23,7 @@ use crate::{Hashes, specs};
 
 pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("notification", &a_notification());
+
     let at = Timestamp(9);
     let states = [
         NotificationState::Delivered { at },
@@ -30,10 +31,12 @@ pub(crate) fn add(hashes: &mut Hashes) {
         NotificationState::Waiting { at },
     ];
     hashes.add_all("notification-state", &states);
+
     hashes.add_all("news", &events());
     hashes.add("timer deadline", &Timer::Deadline(RunHandle(1)));
     hashes.add("timer missing", &Timer::Missing { job: JobHandle(1), logical_date: Timestamp(2) });
     hashes.add("reply posted", &Reply::Enqueued { notification: NotificationHandle(1) });
+
     hashes.add("failing", &failing());
     hashes.add("job failing", &Job { failing: Some(Arc::new(failing())), ..a_job() });
     let misses = MissStreak {
@@ -46,8 +49,10 @@ pub(crate) fn add(hashes: &mut Hashes) {
         channels: vec!["ops".into()],
     };
     hashes.add("job misses", &Job { misses: Some(Arc::new(misses)), ..a_job() });
+
     hashes.add("tenant notify", &Tenant { notify: specs::notify(), ..a_tenant() });
     hashes.add("counters notification", &Counters { notification: 1, ..Counters::default() });
+
     let mut tables = Tables::new();
     Fixture(&mut tables).notifications().insert(NotificationHandle(1), Arc::new(a_notification()));
     hashes.0.insert("tables notifications".into(), tables.hash());

@@ -31,6 +31,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         start_timeout: Millis(4),
     };
     let spec = PoolSpec { name: "p".into(), packing: Packing::Spread, scaling: Some(scaling) };
+
     hashes.add(
         "pool",
         &Pool {
@@ -44,12 +45,14 @@ pub(crate) fn add(hashes: &mut Hashes) {
             }),
         },
     );
+
     hashes.add(
         "apply-pool",
         &Command::ApplyPool { spec: PoolSpec { packing: Packing::BinPack, ..spec }, mask: UpdateMask::all() },
     );
     hashes.add("delete-pool", &Command::DeletePool { pool: "p".into() });
     hashes.add("unknown-pool", &Rejection::UnknownPool("p".into()));
+
     let instance = |state| Instance {
         pool: "p".into(),
         provider: "cloud".into(),
@@ -61,6 +64,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         error: Some("error".into()),
     };
     hashes.add_all("machine", &[Requested, Starting, Up, Terminating, Off].map(instance));
+
     let responded = |call, response| Scale::Responded { instance: "m".into(), call, response };
     let changes = vec![
         Scale::Grow { pool: "p".into(), expected: 1, count: 2, reason: "why".into() },

@@ -33,10 +33,12 @@ pub(crate) fn add(hashes: &mut Hashes) {
     };
     hashes.add_all("restore", &[Waiting, Adopting, Resumed, AdoptingLate].map(restore));
     hashes.add_all("node-traces", &[RecoveryState::Adopted, RecoveryState::Missing, RecoveryState::Received]);
+
     let request = Some(RequestId(2));
     let confirmed = Some(Timestamp(4));
     hashes.add("skipped-entry", &SkippedEntry { fingerprint: 1, request, hold: Millis(3), confirmed });
     hashes.add("confirm-skip", &Command::ConfirmSkip { index: 1 });
+
     let params = [("day".to_owned(), "monday".to_owned())].into();
     let origin = RunOrigin {
         cause: RunCause::After(RootCause::Schedule),
@@ -50,6 +52,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         ad_hoc: true,
         timezone: Some(String::from("Europe/Berlin").into()),
     };
+
     let recovered = RecoveredAttempt {
         attempt: AttemptHandle(8),
         labels: Labels {
@@ -66,6 +69,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         update: Some(AttemptUpdate::Started { at: Timestamp(13), ports: Vec::new() }),
         acknowledged: true,
     };
+
     let batch = RecoveredAttempts {
         node: NodeHandle(14),
         epoch: NodeEpoch(15),

@@ -20,6 +20,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let node = NodeHandle(2);
     let attempt = AttemptHandle(3);
     let at = Timestamp(4);
+
     let failure = Some(RolloutFailure { run: RunId(5), reason: "exited".into() });
     let service = Service {
         replicas: 3,
@@ -35,6 +36,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         index_order: vec![1, 0],
     };
     hashes.add("service-record", &service);
+
     let restart = Some(ReplaceCause::Schedule);
     hashes.add(
         "service-instance",
@@ -46,10 +48,12 @@ pub(crate) fn add(hashes: &mut Hashes) {
             unknown_spec: true,
         },
     );
+
     let crashes = Some(Crashes::after(None, ProcessExit::Code(3)));
     hashes.add_all("process-exit", &[ProcessExit::Code(3), ProcessExit::Signal(9), ProcessExit::OutOfMemory]);
     let status = HealthStatus { ready: true, over_memory: true, message: "slow".into(), crashes };
     hashes.add("attempt-health", &AttemptHealth { status: status.clone(), since: at, was_ready: true });
+
     hashes.add("instance-cause", &RunCause::Instance { index: 1, serial: 2 });
     hashes.add("reconcile", &WorkItem::Reconcile(job));
     hashes.add_all(

@@ -25,6 +25,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("deadline", &deadline);
     hashes.add_all("occasion", &NotificationTrigger::ALL);
     hashes.add_all("job-kind", &[JobKind::Job, JobKind::Service]);
+
     hashes.add("schedule", &a_schedule());
     hashes.add("when", &a_schedule().when);
     hashes.add_all("pattern", &patterns());
@@ -35,10 +36,12 @@ pub(crate) fn add(hashes: &mut Hashes) {
         "overlap",
         &[Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther],
     );
+
     hashes.add("task-spec", &a_task("load"));
     hashes.add_all("trigger", &Trigger::ALL);
     hashes.add_all("upon", &UpstreamResult::ALL);
     hashes.add_all("retry-cause", &FailureKind::NAMED);
+
     let retry = Retry {
         jitter: Millis(5),
         on: vec![FailureKind::Exit(75)],
@@ -46,15 +49,19 @@ pub(crate) fn add(hashes: &mut Hashes) {
         ..a_retry()
     };
     hashes.add("retry on", &retry);
+
     let limited = JobSpec { timeout: Some(Millis(7)), queue_timeout: Some(Millis(8)), ..a_job() };
     hashes.add("job-spec limits", &limited);
+
     let length_of = Count::LengthOf { task: 1, key: "parts".into() };
     hashes.add_all("count", &[Count::Single, Count::Fixed(7), length_of, Count::Each(vec!["de".into()])]);
+
     hashes.add("program exec", &ProgramSpec::Exec { command: vec![template("sleep"), template("1")] });
     hashes.add("program container", &container());
     hashes.add("program fake", &ProgramSpec::Fake(a_fake()));
     hashes.add("fake", &a_fake());
     hashes.add_all("executor", &[ExecutorKind::Exec, ExecutorKind::Container, ExecutorKind::Fake]);
+
     hashes.add_all("join", &[JoinPolicy::SameRun, JoinPolicy::Latest, JoinPolicy::Window]);
     hashes.add("param", &a_param());
     let kinds = [ParamKind::Text, ParamKind::Integer, ParamKind::Bool, ParamKind::Date];
@@ -64,6 +71,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         "on-disconnect",
         &[OnDisconnect::Replace, OnDisconnect::StopAfter(Millis(5)), OnDisconnect::KeepRunning],
     );
+
     for (name, variable) in PLAIN_VARIABLES {
         // The golden file lists this variable under its original name.
         let name = if name == "run.logical_date" { "run.nominal" } else { name };

@@ -53,6 +53,7 @@ impl Target {
             ..Default::default()
         };
         SecretsClient::new(cluster.channel.clone()).set(connection).await.unwrap();
+
         for name in ["deploy", "db"] {
             let semaphore = v1::SetSemaphoreRequest {
                 tenant: "default".into(),
@@ -62,6 +63,7 @@ impl Target {
             };
             SemaphoresClient::new(cluster.channel.clone()).set(semaphore).await.unwrap();
         }
+
         let mut target = Target { cluster, pool, hints: Hints::new(), agent };
         for (key, text) in (1..).zip(SPECS) {
             let spec = berth_spec::parse(text.as_bytes(), "corpus").unwrap().job;
@@ -110,11 +112,13 @@ impl Target {
         if fuzzer.one_in(2) {
             message::mutate(fuzzer, &mut request);
         }
+
         let mut client = tonic::client::Grpc::new(self.cluster.channel.clone());
         client.ready().await.unwrap();
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name()).parse().unwrap();
         let requests = tonic::Request::new(tokio_stream::iter([request]));
         let response = client.streaming(requests, path, ProstCodec::<DynamicMessage, ()>::default());
+
         let first = async { response.await.ok()?.into_inner().message().await.ok() };
         let _ = tokio::time::timeout(RESPONSE_WAIT, first).await;
     }

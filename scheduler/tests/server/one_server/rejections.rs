@@ -33,6 +33,7 @@ async fn submit(cluster: &Cluster, number: u8) -> Result<(), Status> {
 async fn submit_all_with_retries(change: impl FnOnce(Config) -> Config) -> u32 {
     let cluster = Arc::new(cluster_with(change).await);
     wait_for_leader(&cluster).await;
+
     let mut waiting = JoinSet::new();
     for number in 1..=JOBS {
         let cluster = Arc::clone(&cluster);
@@ -51,9 +52,11 @@ async fn submit_all_with_retries(change: impl FnOnce(Config) -> Config) -> u32 {
         });
     }
     let rejected = tokio::time::timeout(DEADLINE, waiting.join_all()).await.unwrap();
+
     let mut jobs = JobsClient::new(cluster.channel.clone());
     let list = jobs.list(ListJobsRequest { page_size: 500, ..Default::default() }).await.unwrap();
     assert_eq!(list.into_inner().jobs.len(), usize::from(JOBS), "each job is registered once");
+
     cluster.tasks.begin_shutdown();
     rejected.into_iter().sum()
 }

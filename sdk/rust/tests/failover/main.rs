@@ -181,6 +181,8 @@ async fn skips_a_frozen_server() {
 async fn detects_a_non_grpc_server() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
+
+    // This server answers every connection in HTTP/1.1, and keeps it open.
     let mut other = tokio::task::JoinSet::new();
     other.spawn(async move {
         let mut held = Vec::new();
@@ -191,6 +193,7 @@ async fn detects_a_non_grpc_server() {
             held.push(stream);
         }
     });
+
     let config = Config::new([address]).deadline(Duration::from_millis(500));
     let error = Client::connect(config).unwrap().members().await.unwrap_err();
     let Error::Unreachable { tried } = &error else { panic!("{error:?}") };

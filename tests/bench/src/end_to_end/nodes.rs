@@ -51,11 +51,13 @@ impl Nodes {
     /// Starts nodes named `node-0001` and so on, and waits until the leader has accepted `count` sessions.
     pub(crate) async fn start(count: usize, servers: &[String], token: Option<&str>) -> Result<Nodes> {
         open_files::raise()?;
+
         let dialer = match token.and_then(|token| bearer::split_token(token).1) {
             Some(ca) => berth_tls::dialer(ca.parse().ok().context("invalid token")?, None)?,
             None => Dialer::Plain,
         };
         let credentials = Credentials { dialer, bearer: Bearer::new(token)? };
+
         let mut nodes = Nodes { tasks: Tasks::new(), observed: Vec::new() };
         for number in 1..=count {
             let observed = Arc::<Observed>::default();
@@ -67,6 +69,7 @@ impl Nodes {
             });
             nodes.wait_for_sessions(number.saturating_sub(DIALING_MAX)).await?;
         }
+
         nodes.wait_for_sessions(count).await?;
         Ok(nodes)
     }

@@ -45,17 +45,20 @@ fn exit_code_reflects_run_result() {
             fs::write(cluster.path().join(file), GOOD.replace("CODE", &code.to_string()))?;
             let output = cluster.berth(&["job", "run", file, "--wait"])?;
             check_output(&output, exit, &[expected])?;
+
             let output = cluster.berth(&["job", "run", file, "--wait", "-o", "json"])?;
             check_output(&output, exit, &[])?;
             let documents = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
             let documents: Vec<Value> = documents.collect::<Result<_, _>>()?;
             let last = documents.last().context("no result was printed")?;
             ensure!(last["state"] == "ended" && last["tasks"] == 1, "{last}");
+
             let lines = &last["failed_tasks"][0]["last_lines"];
             ensure!(
                 code == 0 || (&lines["stdout"][0], &lines["stderr"][0]) == (&"out".into(), &"err".into()),
                 "{last}"
             );
+
             let run = last["id"].as_str().context("the run has no ID")?.to_owned();
             let logs = cluster.berth(&["logs", &run])?;
             check_output(&logs, exit::OK, &["out"])?;
@@ -91,13 +94,17 @@ fn check_wait_outlasts_lost_cluster(cluster: &mut Cluster) -> Result<()> {
     let command = command.args(["job", "run", "long.yaml", "--wait", "--request-timeout", "3s"]);
     let command = command.args(["--timeout", "20s"]);
     let mut waiting = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+
+    // The first line shows that the run has been submitted.
     let mut stderr_reader = BufReader::new(waiting.stderr.take().context("stderr is not piped")?);
     let mut first = String::new();
     stderr_reader.read_line(&mut first)?;
     ensure!(first.starts_with("run "), "{first}");
+
     for server in 0..cluster.servers.len() {
         cluster.kill_server(server)?;
     }
+
     let mut stderr = Vec::new();
     stderr_reader.read_to_end(&mut stderr)?;
     let output = Output { status: waiting.wait()?, stdout: Vec::new(), stderr };

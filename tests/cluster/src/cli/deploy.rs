@@ -81,6 +81,7 @@ fn another_checkout_prunes_only_the_jobs_that_are_gone() {
         }
         write(cluster, "one/jobs/dbt_project.yml", "name: {{ broken")?;
         write(cluster, "one/jobs-old/other.yaml", &spec("other", ""))?;
+
         for line in
             ["init", "add .", "commit -m jobs", "remote add origin git@example.com:a/b.git", "clone . ../two"]
         {
@@ -88,14 +89,17 @@ fn another_checkout_prunes_only_the_jobs_that_are_gone() {
         }
         git(&two, "remote set-url origin https://ci:token@example.com/a/b")?;
         write(cluster, "manual.yaml", &spec("manual", ""))?;
+
         berth(
             cluster,
             "job apply one manual.yaml",
             exit::OK,
             &["skipped 1 file with tests or without jobs: one/jobs/dbt_project.yml"],
         )?;
+
         berth(cluster, "tenant apply staging", exit::OK, &[])?;
         berth(cluster, "job apply one/jobs --tenant staging --prune", exit::OK, &[])?;
+
         berth(cluster, "job show a", exit::OK, &["example.com/a/b/jobs/a.yaml"])?;
         berth(cluster, "job versions a", exit::OK, &[&git(&one, "rev-parse HEAD")?[..12]])?;
         berth(cluster, "job apply two/jobs --prune --plan", exit::OK, &[])?;

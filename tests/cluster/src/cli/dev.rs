@@ -86,11 +86,13 @@ fn tasks_stop_when_dev_exits_or_is_killed() {
             let log = cluster.path().join(name).with_extension("log");
             let listen = ports::free().to_string();
             let socket = cluster.path().join(name).with_extension("sock");
+
             let mut command = programs::command("berth");
             command.args(["dev", "--listen", &listen]).arg("--socket").arg(&socket);
             command.env("TMPDIR", &temporary).stdout(Stdio::null());
             let mut dev = Daemon::start("berth dev", &mut command, &log)?;
             let _cleanup = CleanupGuard(temporary.clone(), dev.pid());
+
             let running = start_tasks(&address(&socket), &temporary).await?;
             // Wait for the startup banner, which is printed shortly after the cluster begins accepting jobs.
             let metrics = until("the banner", READY_TIMEOUT, async || metrics(&dev.log()?).map(Some)).await?;
@@ -169,12 +171,14 @@ fn rootless_task_is_sandboxed_and_allows_exec() {
         command.args(["--listen", &port]).arg("--socket").arg(&socket).stdout(Stdio::null());
         let listen = address(&socket);
         let _dev = Daemon::start("berth dev", &mut command, &dir.with_extension("log"))?;
+
         let client = Client::connect(Config::new([&listen]))?;
         let spec = specs::shell("look", 1, "100m", "echo mine > note; sleep 300")?;
         let run = until("a run", READY_TIMEOUT, async || {
             Ok(Some(client.submit(specs::submit(spec.clone()).start()).await?))
         });
         run.await?;
+
         let exec = |script: &str| -> Result<Output> {
             let mut command = programs::command("berth");
             let runs = command.args(["run", "list", "--server", &listen, "-o", "json"]).output()?;
@@ -183,18 +187,22 @@ fn rootless_task_is_sandboxed_and_allows_exec() {
             let mut command = programs::command("berth");
             Ok(command.args(["exec", "--server", &listen, run, "--", "sh", "-c", script]).output()?)
         };
+
         let note = until("a successful exec", READY_TIMEOUT, async || {
             let output = exec("cat note")?;
             Ok(output.status.success().then_some(output.stdout))
         });
         ensure!(note.await? == b"mine\n");
+
         let shown = programs::command("berth").args(["run", "show", "look", "--server", &listen]).output()?;
         check_output(&shown, exit::OK, &["`exec` tasks have reduced isolation on node dev", "(not root)"])?;
+
         let nodes = programs::command("berth").args(["node", "show", "dev", "--server", &listen]).output()?;
         if !String::from_utf8_lossy(&nodes.stdout).contains("sandbox (not root)") {
             skip("unprivileged user namespaces are not available");
             return Ok(());
         }
+
         let output = exec(
             "id -u; ls /proc | grep -c '^[0-9]'; ls -A /root /home /run; touch /etc/x /usr/x; \
                            grep -E '^(CapEff|NoNewPrivs|Seccomp):' /proc/self/status; unshare -U true || echo held",

@@ -133,6 +133,7 @@ fn exec_command_stops_with_its_client_or_its_task() {
         let mut exec_client = exec_client.stdin(Stdio::piped()).spawn()?;
         let mut stdin = exec_client.stdin.take().context("stdin is not piped")?;
         let writer = std::thread::spawn(move || while stdin.write_all(&[b'y'; 65_536]).is_ok() {});
+
         let is_alive = || {
             anyhow::Ok(
                 cluster.berth(&["exec", &run, "--", "sh", "-c", "kill -0 $(cat number)"])?.status.success(),
@@ -140,6 +141,7 @@ fn exec_command_stops_with_its_client_or_its_task() {
         };
         until("the command that ignores stdin to start", TIMEOUT, async || Ok(is_alive()?.then_some(())))
             .await?;
+
         exec_client.kill()?;
         exec_client.wait()?;
         until("the command to stop", TIMEOUT, async || Ok((!is_alive()?).then_some(()))).await?;

@@ -26,17 +26,21 @@ const FLOWS: &str = "import berth, greeting\n@berth.task\ndef work(): pass\n@ber
 fn uv_installs_declared_dependencies_unless_there_is_a_virtualenv() -> Result<()> {
     let Some(uv_dir) = require_variable("BERTH_TEST_UV") else { return Ok(()) };
     let uv_dir = uv_dir.display();
+
+    // Packages come only from a local directory, in which the test builds a wheel.
     let home = tempfile::tempdir()?;
     let project = home.path().join("project");
     let config = home.path().join("uv.toml");
     fs::create_dir(&project)?;
     fs::write(&config, format!("no-index = true\nfind-links = [{:?}]\n", home.path()))?;
     ensure!(Command::new("python3").args(["-c", BUILD_WHEEL]).current_dir(&home).status()?.success());
+
     let path = format!("{uv_dir}:{}", env::var("PATH")?);
     let run = |command: &mut Command| {
         command.current_dir(&project).env("PATH", &path).env_remove("VIRTUAL_ENV");
         command.env("UV_CONFIG_FILE", &config).env("UV_CACHE_DIR", home.path().join("cache")).output()
     };
+
     let validate = |exit: i32, expected: &str| {
         let files = fs::read_dir(&project)?.count();
         let output = run(programs::command("berth").args(["job", "validate", "--offline", "flows.py"]))?;

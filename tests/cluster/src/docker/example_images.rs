@@ -67,12 +67,14 @@ fn container_examples_run_on_their_images() {
         let site = programs::repository().join("examples/nginx.yaml").display().to_string();
         let started = cluster.berth(&["job", "run", &site])?;
         let run = String::from_utf8_lossy(&started.stdout).trim().to_owned();
+
         let client = cluster.client()?;
         let port = until("the port", TIMEOUT, async || {
             let tasks = client.tasks(&run, TaskFilter::default()).collect().await?;
             Ok(tasks.first().and_then(|task| task.attempts.last()?.ports.values().next().copied()))
         })
         .await?;
+
         let page = until("a response from nginx", TIMEOUT, async || {
             let mut page = String::new();
             let Ok(mut site) = TcpStream::connect(("127.0.0.1", u16::try_from(port)?)) else {
@@ -84,6 +86,7 @@ fn container_examples_run_on_their_images() {
         })
         .await?;
         ensure!(page.ends_with(&format!("This is run {run}.\n")), "{page}");
+
         ensure!(cluster.berth(&["run", "cancel", &run])?.status.success());
         cluster.berth(&["run", "wait", &run])?;
         Ok(())

@@ -86,6 +86,7 @@ fn tasks_survive_agent_kill_with_correct_exit_codes() {
         let result = client.wait(&run).await?;
         let reason = specs::end_reason(&result)?;
         ensure!(reason.to_string().contains("failed"), "{reason}");
+
         let mut exits = BTreeMap::new();
         for task in client.tasks(&run, TaskFilter::default()).collect().await? {
             ensure!(
@@ -95,6 +96,7 @@ fn tasks_survive_agent_kill_with_correct_exit_codes() {
                 task.index,
                 task.attempts
             );
+
             let reason = task.reason.context("the task has not finished")?;
             let exit = match reason.kind() {
                 Kind::Succeeded => 0,
@@ -103,6 +105,7 @@ fn tasks_survive_agent_kill_with_correct_exit_codes() {
             };
             exits.insert(i64::from(task.index), i64::from(exit));
         }
+
         ensure!(exits.len() == total && exits.iter().all(|(index, exit)| index == exit), "{exits:?}");
         println!(
             "{} tasks kept their processes, {EXIT_WHILE_DOWN} exited while the agent was down; all exit \
@@ -155,19 +158,24 @@ fn hung_docker_engine_at_startup_does_not_affect_exec_tasks() {
         let engine = HungEngine::new(cluster.path());
         engine.set_appears_ready(true);
         let agent = cluster.add_agent("a", "5")?;
+
         // The agent first starts without Docker. Restart it with the engine's socket.
         cluster.kill_agent(agent)?;
         cluster.agents[agent].docker = Some(engine.socket.clone());
         cluster.agents[agent].env.push(("BERTH_POLICY_DOCKER_ENGINE", "true".to_owned()));
         cluster.start_agent(agent)?;
+
         let data = cluster.agents[agent].data_dir.clone();
         let gate = cluster.directory("gates")?.join("gate");
         ensure!(Command::new("mkfifo").arg(&gate).status()?.success());
+
+        // The shell task blocks on opening the FIFO until a writer opens it too.
         let client = cluster.client()?;
         let script = format!(": < {}", gate.display());
         let submit = specs::submit(specs::shell("waits", 1, "100m", &script)?).start();
         let run = client.submit(submit).await?.run.context("no run was started")?;
         client.submit(specs::submit(specs::container("hangs")?).start()).await?;
+
         until("a running task and a starting container", MINUTE, async || {
             let both = attempts::running(&data)?.len() == 1 && attempts::containers(&data) == 1;
             Ok(both.then_some(()))

@@ -29,10 +29,12 @@ fn restarts_during_launch_neither_lose_nor_duplicate_tasks() {
         let agent = cluster.add_agent("a", CPU)?;
         cluster.wait_for_node("a").await?;
         let client = cluster.client()?;
+
         let start_log = cluster.directory("results")?.join("starts");
         let script = format!("echo $BERTH_TASK_INDEX $BERTH_ATTEMPT >> {}", start_log.display());
         let spec = specs::shell("busy", u32::try_from(tasks)?, "200m", &script)?;
         let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
+
         let started = || fs::read_to_string(&start_log).unwrap_or_default().lines().count();
         for restart in 0..restarts {
             // Wait for a few more tasks to start, so that the restart happens while the agent is launching
@@ -44,14 +46,17 @@ fn restarts_during_launch_neither_lose_nor_duplicate_tasks() {
                 Ok((now > before + 5 || now >= total).then_some(()))
             })
             .await?;
+
             match restart % 2 {
                 0 => cluster.kill_agent(agent)?,
                 _ => cluster.stop_agent(agent).await?,
             }
             cluster.start_agent(agent)?;
         }
+
         let result = client.wait(&run).await?;
         ensure!(result.succeeded(), "{:?}", result.reason);
+
         let starts = fs::read_to_string(&start_log)?;
         let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
         starts.lines().for_each(|attempt| *counts.entry(attempt).or_default() += 1);

@@ -68,10 +68,12 @@ fn task_on_disconnected_node_is_rescheduled_once_node_is_declared_dead() {
             cluster.berth(&["node", "show", "silent"])?.status.code() == Some(exit::NOT_FOUND),
             "the removed node rejoined without being admitted"
         );
+
         run_ok(cluster, &["node", "admit", "silent"])?;
         cluster.kill_agent(disconnected)?;
         cluster.start_agent(disconnected)?;
         cluster.wait_for_node("silent").await?;
+
         client.cancel(&run).await?;
         client.wait(&run).await?;
         Ok(())

@@ -37,14 +37,19 @@ fn member_with_lost_or_corrupt_store_must_rejoin_with_new_id() {
         cluster.kill_server(damaged)?;
         let log = cluster.servers[damaged].data_dir.join("raft-log.redb");
         let intact = fs::read(&log)?;
+
         corrupt_pages(&log, &intact)?;
         check_startup_fails(cluster, damaged, "corrupt").await?;
+
         fs::write(&log, [b'x'; 100_000])?;
         check_startup_fails(cluster, damaged, "corrupt").await?;
+
         fs::write(&log, b"")?;
         check_startup_fails(cluster, damaged, "empty").await?;
+
         fs::write(&log, &intact[..intact.len() / 2])?;
         check_startup_fails(cluster, damaged, "corrupt").await?;
+
         rejoin_with_new_id(cluster, damaged).await?;
 
         // A new leader now needs the votes of both remaining members.
@@ -146,14 +151,17 @@ async fn rejoin_with_new_id(cluster: &mut Cluster, at: usize) -> Result<()> {
     );
 
     let _ = fs::remove_dir_all(&old.data_dir);
+
     // The printed command ends with placeholders for the operator to fill in.
     let line = added["start"].as_str().and_then(|line| line.strip_prefix("berth server "));
     let (flags, placeholders) =
         line.and_then(|line| line.split_once(" --data-dir DIR")).context("no start command in the output")?;
     ensure!(placeholders == " --listen IP:PORT --metrics-listen IP:PORT", "{placeholders}");
     let flags: Vec<&str> = flags.split_whitespace().collect();
+
     cluster.servers[at].id = id;
     cluster.start_server_with(at, &flags)?;
+
     let client = cluster.client()?;
     until("the new member's promotion", PROMOTION_TIMEOUT, async || {
         let members = client.members().await?;

@@ -39,19 +39,23 @@ fn with_fixture(test: impl AsyncFnOnce(&mut Fixture) -> Result<()>) {
     with_cluster(0, async |cluster| {
         let Some(mut hosts) = Hosts::new(cluster.path())? else { return Ok(()) };
         cluster.directory("work")?;
+
         let mut servers = vec![hosts.server(1, None)?];
         hosts.wait_for_voters(1, &[1]).await?;
         for host in [2, 3] {
             servers.push(hosts.server(host, Some(&hosts.join_token(1, "server")?))?);
             hosts.wait_for_voters(1, &Vec::from_iter(1..=host.into())).await?;
         }
+
         let join_token = hosts.join_token(1, "agent")?;
         let agents = vec![hosts.agent("a", Some(&join_token))?, hosts.agent("b", Some(&join_token))?];
         hosts.wait_for_nodes(1, &["a", "b"]).await?;
+
         let mut fixture = Fixture { servers, agents, hosts, host: 1 };
         fixture
             .spec("tick", 1, "true", |spec| spec.schedule = Some(specs::every_without_gaps(Millis(2000))))?;
         fixture.run_ok("job apply tick.yaml", &[])?;
+
         let result = test(&mut fixture).await;
         result.inspect_err(|_| fixture.servers.iter().chain(&fixture.agents).for_each(Daemon::print_log_tail))
     });
@@ -171,9 +175,11 @@ fn restore_repeats_no_work_and_fences_former_servers() {
                 berth_types::job_spec::template::Template::parse("${secrets.word}").unwrap(),
             )];
         })?;
+
         fs::create_dir_all(dir.join("upload"))?;
         fs::rename(dir.join("brings.yaml"), dir.join("upload/brings.yaml"))?;
         fs::write(dir.join("upload/word"), "open-sesame")?;
+
         for line in [
             "secret set word --file upload/word",
             "job apply upload/brings.yaml --upload",
@@ -265,12 +271,15 @@ fn restore_repeats_no_work_and_fences_former_servers() {
             )?;
         }
         check_output(&fixture.berth(&format!("run wait {unknown} --timeout 1s"))?, exit::TIMED_OUT, &[])?;
+
         fixture.run_ok("operator resume --yes", &["gone", "default/stray"])?;
         check_output(&fixture.berth(&format!("run wait {unknown}"))?, exit::NOT_FOUND, &["not found"])?;
         fixture.run_ok("operator debug -", &["berth_scheduler_pending_resumes 0"])?;
+
         fixture.wait_for_starts("stopped", 1).await?;
         fixture.release_and_wait("early")?;
         fixture.release_and_wait("late")?;
+
         fixture.run_ok("job run keeps.yaml --wait", &[])?;
         fixture.run_ok("job run brings --wait", &[])?;
         fixture.check_schedule_has_no_gaps().await?;

@@ -65,6 +65,7 @@ async fn submit_all(cluster: &mut Cluster, written: &Path) -> Result<(Vec<Accept
     let leader = cluster.leader().await?;
     let next = Arc::new(AtomicUsize::new(0));
     let client = cluster.client()?;
+
     let (sender, mut receiver) = mpsc::channel(CONCURRENCY);
     let mut submitting = JoinSet::new();
     for _ in 0..CONCURRENCY {
@@ -83,6 +84,7 @@ async fn submit_all(cluster: &mut Cluster, written: &Path) -> Result<(Vec<Accept
         });
     }
     drop(sender);
+
     let mut accepted: Vec<Accepted> = Vec::new();
     let mut killed = None;
     while let Some(job) = receiver.recv().await {

@@ -324,20 +324,24 @@ impl Cluster {
         let dir = self.path().to_owned();
         let agent = &mut self.agents[at];
         let log = agent.data_dir.with_extension("log");
+
         let mut command = programs::command_at(&agent.program);
         command.args(["agent", "--metrics-listen", &agent.metrics.to_string(), "--name", &agent.name]);
         command.arg("--data-dir").arg(&agent.data_dir).stdout(Stdio::null());
         if !agent.own_disk {
             command.arg("--shared-dir").arg(shared).env("BERTH_AGENT_DISK_RESERVE", "none");
         }
+
         command.env("BERTH_SERVER", endpoints).env("BERTH_AGENT_CPU", &agent.cpu);
         command.env("BERTH_POLICY_WRITABLE_PATHS", dir);
         command.env("BERTH_AGENT_CGROUP", &agent.cgroup).env("BERTH_AGENT_EXECUTORS", "exec");
         command.envs(agent.join.iter().map(|join| ("BERTH_AGENT_JOIN", join)));
+
         if let Some(socket) = &agent.docker {
             command.env("BERTH_AGENT_EXECUTORS", "exec,container").env("BERTH_AGENT_DOCKER_SOCKET", socket);
             command.env("BERTH_POLICY_IMAGES", r#"[{ name = "berth-*" }]"#);
         }
+
         command.envs(self.daemon_env.iter().copied()).envs(agent.env.iter().cloned());
         agent.daemon = Some(Daemon::start(&format!("agent {}", agent.name), &mut command, &log)?);
         Ok(())

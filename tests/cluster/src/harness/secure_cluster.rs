@@ -36,6 +36,7 @@ impl SecureServer {
         let socket = dir.join("server.sock");
         let port = ports::free().to_string();
         let ui = ports::free().to_string();
+
         let mut command = programs::command("berth");
         command.args(["server", "--listen", &port, "--ui-listen", &ui, "--peer-listen", "127.0.0.1:0"]);
         command.args(["--metrics-listen", "127.0.0.1:0"]).arg("--socket").arg(&socket);
@@ -45,6 +46,7 @@ impl SecureServer {
             .envs(variables.iter().copied())
             .stdout(Stdio::null());
         let server = Daemon::start("the secure server", &mut command, &dir.join("server.log"))?;
+
         let socket = format!("unix:{}", socket.display());
         let secure = SecureServer { dir, socket, port, ui, daemon: server };
         until("a leader", READY_TIMEOUT, async || {

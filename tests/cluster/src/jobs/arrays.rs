@@ -94,11 +94,15 @@ fn max_parallel_limits_running_tasks() {
     with_cluster(1, async |cluster| {
         let dir = prepare(cluster, LIMITED).await?;
         check_output(&cluster.berth(&["job", "run", "job.yaml"])?, exit::OK, &[])?;
+
         let log = || fs::read_to_string(dir.join("log")).unwrap_or_default();
         until("two tasks to start", TIMEOUT, async || Ok((log().lines().count() >= 2).then_some(()))).await?;
         check_output(&cluster.berth(&["why", "j"])?, exit::OK, &["`max_parallel` of 2"])?;
+
         fs::write(dir.join("go"), "")?;
         check_output(&cluster.berth(&["run", "wait", "j"])?, exit::OK, &[])?;
+
+        // Replay the log to count the tasks that ran at the same time.
         let log = log();
         let mut running = 0;
         for line in log.lines() {

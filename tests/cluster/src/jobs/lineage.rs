@@ -113,6 +113,8 @@ fn run_ok(cluster: &Cluster, line: &str, parts: &[&str]) -> Result<()> {
 async fn prepare(cluster: &mut Cluster, first: &str, days: usize) -> Result<PathBuf> {
     let lake = cluster.directory("lake")?;
     let specs = cluster.directory("specs")?;
+
+    // Copy the example, with its paths changed to this test's directory.
     for entry in fs::read_dir(programs::repository().join("examples/lake"))? {
         let entry = entry?;
         let lake_path = lake.display().to_string();
@@ -121,18 +123,22 @@ async fn prepare(cluster: &mut Cluster, first: &str, days: usize) -> Result<Path
             fs::read_to_string(entry.path())?.replace("/srv/lake", &lake_path),
         )?;
     }
+
     let hours = (days * 24).to_string();
     ensure!(Command::new("sh").arg(specs.join("source.sh")).args([first, &hours]).status()?.success());
+
     for node in ["n1", "n2"] {
         cluster.add_agent(node, "2")?;
         cluster.wait_for_node(node).await?;
     }
+
     for tenant in TENANTS {
         let log = cluster.directory(&format!("lake/{tenant}"))?.join("built.log");
         fs::write(&log, "")?;
         fs::set_permissions(log, fs::Permissions::from_mode(0o666))?;
         run_ok(cluster, &format!("tenant apply {tenant}"), &[])?;
     }
+
     run_ok(cluster, &format!("job apply {}", specs.display()), &[])?;
     Ok(lake)
 }

@@ -138,15 +138,18 @@ fn late_run_triggers_notification_and_is_cancelled() {
         add_channel(&cluster.channels(), &receiver)?;
         cluster.add_agent("a", "1")?;
         cluster.wait_for_node("a").await?;
+
         let mut spec = specs::shell("nightly", 1, "100m", "sleep 60")?;
         spec.notify = Some(vec![Notify::always("ops")]);
         spec.deadline = Some(Deadline { after: Millis::from_secs(2), cancel: true });
         let client = cluster.client()?;
         let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
+
         let notification =
             until("the notification", RUN_TIMEOUT, async || Ok(receiver.received().first().cloned())).await?;
         let event: Value = serde_json::from_slice(&notification.body)?;
         ensure!(event["type"] == "berth.job.late" && event["data"]["run"] == run, "{event}");
+
         let reason = specs::end_reason(&client.wait(&run).await?)?.to_string();
         ensure!(reason == "cancelled(by its deadline)", "{reason}");
         Ok(())
@@ -210,10 +213,12 @@ fn tenant_channel_triggers_and_resolves_a_pagerduty_alert() {
             fs::write(secure.dir.join("j.yaml"), spec)?;
             check_output(&secure.local(&["job", "run", "j.yaml", "--wait"])?, code, &[])?;
         }
+
         until("both events", DELIVERY_TIMEOUT, async || Ok(receiver.received().get(1).map(drop))).await?;
         let event = |index: usize| serde_json::from_slice::<Value>(&receiver.received()[index].body);
         let trigger = event(0)?;
         let resolve = event(1)?;
+
         ensure!(trigger["event_action"] == "trigger" && trigger["routing_key"] == "key", "{trigger}");
         ensure!(trigger["payload"]["source"] == "default/j" && trigger["dedup_key"].is_string(), "{trigger}");
         ensure!(

@@ -56,27 +56,32 @@ impl FakeLivy {
             if headers.get("x-password").is_none_or(|value| value != "s3cret") {
                 return Err(StatusCode::UNAUTHORIZED);
             }
+
             livy.jobs.push((body["name"].as_str().unwrap_or_default().to_owned(), "running"));
             match livy.jobs.len() {
                 1 => Err(StatusCode::GATEWAY_TIMEOUT),
                 count => Ok(json!({ "id": count - 1 }).to_string()),
             }
         };
+
         let get_job = async |State(service): State<FakeLivy>, Path(name): Path<String>| {
             let mut livy = service.livy();
             let id = livy.jobs.iter().position(|job| job.0 == name).ok_or(StatusCode::NOT_FOUND)?;
             livy.polled += 1;
             Ok::<_, StatusCode>(json!({ "id": id, "name": name, "state": livy.jobs[id].1 }).to_string())
         };
+
         let delete_job = async |State(service): State<FakeLivy>, Path(name): Path<String>| {
             for job in service.livy().jobs.iter_mut().filter(|job| job.0 == name) {
                 job.1 = "killed";
             }
         };
+
         let router = Router::new()
             .route("/batches", post(submit))
             .route("/batches/{name}", get(get_job).delete(delete_job))
             .with_state(self.clone());
+
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
         Tasks::new().spawn("jobs", OnFailure::Log, async move { serve(listener, router).await });
@@ -106,8 +111,10 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
         let address = service.start().await?;
         let secure = SecureServer::start(cluster).await?;
         let _node = secure.node("a").await?;
+
         fs::write(secure.dir.join("password"), "s3cret")?;
         check_output(&secure.local(&["secret", "set", "livy", "--file", "password"])?, exit::OK, &[])?;
+
         let example = fs::read_to_string(programs::repository().join("examples/livy.yaml"))?;
         let example = example.replace("https://livy:8998", &format!("http://{address}")).replace(
             "    remote:\n",
@@ -116,6 +123,7 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
             ),
         );
         fs::write(secure.dir.join("livy.yaml"), example)?;
+
         let run = || {
             let mut command = secure.command(&secure.socket);
             command

@@ -15,12 +15,14 @@ fn removes_only_idle_directories_of_unknown_runs() {
     with_cluster(1, async |cluster| {
         let spec = specs::shell("known", 1, "10m", "true")?;
         let known = cluster.client()?.submit(specs::submit(spec).start()).await?.run.unwrap_or_default();
+
         let create_dir = |name: String, days: u64| {
             let path = cluster.shared().join(name);
             fs::create_dir_all(&path)?;
             File::open(&path)?.set_modified(SystemTime::now() - Duration::from_secs(days * 24 * 3600))?;
             anyhow::Ok(path)
         };
+
         let retained = [
             create_dir(specs::run_dir(known), 40)?,
             create_dir("user-data".into(), 40)?,
@@ -30,6 +32,7 @@ fn removes_only_idle_directories_of_unknown_runs() {
             create_dir(specs::run_dir(RunId(2)), 8)?,
             create_dir(format!("{}.1", specs::run_dir(RunId(2))), 8)?,
         ];
+
         let trash = cluster.shared().join(".berth-trash");
         cluster.add_agent("a", "4")?;
         until("the sweep to finish", Duration::from_secs(60), async || {
@@ -37,6 +40,7 @@ fn removes_only_idle_directories_of_unknown_runs() {
             Ok(is_done.then_some(()))
         })
         .await?;
+
         ensure!(retained.iter().all(|path| path.exists()), "{retained:?}");
         Ok(())
     });

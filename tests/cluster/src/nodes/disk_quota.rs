@@ -153,16 +153,19 @@ fn with_small_node(test: impl AsyncFnOnce(&mut Cluster, &Path) -> Result<()>) {
             MsFlags::empty(),
             Some("size=128m,nr_inodes=4096,mode=755"),
         )?;
+
         cluster.add_agent("a", "2")?;
         cluster.kill_agent(0)?;
         cluster.agents[0].own_disk = true;
         cluster.start_agent(0)?;
+
         let client = cluster.client()?;
         client.apply_tenant(TenantSpec { name: GREEDY.to_owned(), ..TenantSpec::default() }).await?;
         until("the node", TIMEOUT, async || {
             Ok(client.node("a").await?.facts.filter(|facts| facts.shared.is_none()))
         })
         .await?;
+
         let result = test(cluster, &disk.0).await;
         attempts::kill_all(&disk.0);
         result
@@ -180,12 +183,16 @@ async fn fill(cluster: &Cluster, disk: &Path, dir: &str) -> Result<String> {
     );
     let run = start(cluster, with_volume(job(GREEDY, &script)?, false)).await?;
     until("the task", TIMEOUT, async || Ok(gate.join("shut").exists().then_some(()))).await?;
+
     let agent = cluster.agents[0].daemon.as_ref().context("the agent is not running")?.pid();
     let free_mib = || statvfs(disk).map(|space| (space.blocks_available() * space.fragment_size()) >> 20);
+
+    // Pause the agent, so that it cannot stop the task before the disk is full.
     signal(agent, Signal::SIGSTOP)?;
     fs::remove_file(gate.join("shut"))?;
     until("a full disk", TIMEOUT, async || Ok((free_mib()? == 0).then_some(()))).await?;
     signal(agent, Signal::SIGCONT)?;
+
     check_result(cluster, &run, EndReason::DiskExceeded).await?;
     until("free disk space", TIMEOUT, async || Ok((free_mib()? >= 10).then_some(()))).await?;
     Ok(run)

@@ -51,10 +51,12 @@ fn alerts_dashboard_and_runbooks_use_only_exported_metrics() {
             "berth_scheduler_allocatable_cpu_millicores 2000",
         )
         .await?;
+
         let shown = endpoints::get(cluster.servers[0].metrics, "/metrics")?
             + &endpoints::get(cluster.agents[0].metrics, "/metrics")?;
         let exported: BTreeSet<&str> =
             shown.lines().filter_map(|line| line.split([' ', '{']).next()).collect();
+
         let mut checked = 0;
         for dir in ["packaging/monitoring", "docs/alerts"] {
             for entry in fs::read_dir(programs::repository().join(dir))? {

@@ -202,11 +202,13 @@ fn search_hides_secrets_and_other_tenants_and_limits_audit_to_admins() {
         fs::write(secure.dir.join("late.yaml"), late.replace("done' $PW", "done' $PW; exit 3"))?;
         run_ok("job run late.yaml")?;
         wait_for_hits(1, || operator("whole job:late kind:log")).await?;
+
         run_ok("secret delete pw --tenant acme --force")?;
         fs::write(secure.dir.join("value"), "another")?;
         run_ok("secret set pw --tenant acme --file value")?;
         fs::write(secure.dir.join("go"), "")?;
         wait_for_hits(1, || operator("kind:error \"exit code 3\" attempt:1")).await?;
+
         fs::write(
             secure.dir.join("after.yaml"),
             berth_spec::to_yaml(&specs::shell("after", 1, "100m", "echo later")?),
@@ -214,6 +216,8 @@ fn search_hides_secrets_and_other_tenants_and_limits_audit_to_admins() {
         run_ok("job run after.yaml")?;
         wait_for_hits(1, || operator("later kind:log")).await?;
         ensure!(json(&operator("hunter*")?)?["lines"] == 0);
+
+        // The secret is still masked when the logs are read without the node.
         node.crash()?;
         check_output(
             &secure.local(&["logs", "acme/login"])?,

@@ -103,19 +103,23 @@ fn json_logs_have_the_run_id_in_every_span() {
 
         let [server, agent] = logs(cluster)?;
         ensure!(!server.contains(PRIVATE) && !agent.contains(PRIVATE), "a value from the spec was logged");
+
         let server = json_lines_of(&server, &run);
         let agent = json_lines_of(&agent, &run);
         let request = first_span(&server, "api.request")?;
         let proposal = first_span(&server, "raft.propose")?;
         ensure!(request["method"] == "berth.v1.Jobs/Submit" && request["tenant"] == "default", "{request}");
         ensure!(request["key"].is_string() && request["key"] == proposal["key"], "{request} {proposal}");
+
         let apply = first_span(&server, "raft.apply")?;
         ensure!(apply["command"] == "Submit" && proposal["command"] == "Submit", "{proposal} {apply}");
         ensure!(apply["index"].is_u64() && apply["index"] == proposal["index"], "{proposal} {apply}");
+
         for log in [&server, &agent] {
             let session = first_span(log, "agent.session")?;
             ensure!(session["node"] == "a", "{session}");
         }
+
         let attempt = first_span(&agent, "attempt.run")?;
         ensure!(attempt["task"] == "work" && attempt["attempt.number"] == 1, "{attempt}");
         Ok(())

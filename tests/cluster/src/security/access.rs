@@ -165,6 +165,7 @@ fn secrets_reach_task_and_leak_nowhere_else() {
         let secure = SecureServer::start(cluster).await?;
         let secret = secure.dir.join("value");
         fs::write(&secret, VALUE)?;
+
         let spec = "apiVersion: berth/v1\nkind: Job\nname: login\ntasks:\n  - name: work\n    exec: { command: [sh, -c, \
                     'test -L conf.ini && grep -q \"pw=$PW;\" conf.ini && echo \"it is $PW!\"; sleep 2'] }\n    \
                     env: { PW: '${secrets.db/password}' }\n    files: { conf.ini: \"pw=${secrets.db/password};\" }\n    \
@@ -175,9 +176,11 @@ fn secrets_reach_task_and_leak_nowhere_else() {
             exit::NOT_FOUND,
             &["no secret `db/password`", "berth secret set"],
         )?;
+
         let set = ["secret", "set", "db/password", "--file", &secret.display().to_string()];
         check_output(&secure.local(&set)?, exit::OK, &[])?;
         fs::remove_file(&secret)?;
+
         let uid = nix::unistd::Uid::effective();
         let user = if uid.is_root() { "root".to_owned() } else { format!("user {uid}") };
         check_output(&secure.local(&["secret", "list"])?, exit::OK, &["db/password", &user])?;

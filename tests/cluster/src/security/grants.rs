@@ -13,6 +13,7 @@ fn only_the_named_tenant_runs_tasks_with_a_privilege() {
     if !require_root() {
         return;
     }
+
     with_cluster(0, async |cluster| {
         let secure = SecureServer::start(cluster).await?;
         let policy = [
@@ -20,6 +21,7 @@ fn only_the_named_tenant_runs_tasks_with_a_privilege() {
             ("BERTH_POLICY_USERS", r#"[{ uid = 0, tenants = ["ops"] }]"#),
         ];
         let _node = secure.node_with("n1", &policy).await?;
+
         let host_network = std::fs::read_link("/proc/self/ns/net")?.display().to_string();
         for (fields, check) in [
             ("security: { user: 0 }", "test $(id -u) = 0".to_owned()),
@@ -31,6 +33,7 @@ fn only_the_named_tenant_runs_tasks_with_a_privilege() {
                 let task = format!("{{ name: a, exec: {{ command: [sh, -c, {check:?}] }}, {fields} }}");
                 let header = "apiVersion: berth/v1\nkind: Job\nname: j";
                 std::fs::write(&path, format!("{header}\ntenant: {tenant}\ntasks: [{task}]"))?;
+
                 let output = secure.local(&["job", "run", &path.display().to_string(), "--wait"])?;
                 let is_denied = String::from_utf8_lossy(&output.stderr).contains(r#"tenants = ["web"]"#);
                 ensure!(

@@ -63,11 +63,14 @@ fn enables_tls_on_running_cluster_without_losing_work() {
         let socket = format!("unix:{}", cluster.servers[2].data_dir.with_extension("sock").display());
         let local = Client::connect(Config::new([&socket]))?;
         until("a leader", READY_TIMEOUT, async || Ok(Some(local.members().await?))).await?;
+
         let view = local.run(&run).await?;
         ensure!(view.steps[0].live == 1 && started() == "x\n", "the task did not keep running: {view:?}");
+
         let second = specs::shell("short", 1, "100m", "true")?;
         let second = local.submit(specs::submit(second).start()).await?.run.context("a run")?;
         ensure!(local.wait(&second).await?.succeeded(), "the agent lost contact");
+
         let status_output =
             cluster.command().args(["operator", "status"]).env("BERTH_SERVER", &socket).output()?;
         ensure!(!String::from_utf8_lossy(&status_output.stdout).contains("insecure"), "{status_output:?}");
@@ -81,12 +84,14 @@ fn servers_and_agents_join_over_tls_and_a_lost_server_is_replaced() {
         let Some(mut hosts) = Hosts::new(cluster.path())? else { return Ok(()) };
         let spec = specs::shell("hello", 2, "100m", "echo hello")?;
         std::fs::write(cluster.path().join("job.yaml"), berth_spec::to_yaml(&spec))?;
+
         let mut first = hosts.server(1, None)?;
         hosts.wait_for_voters(1, &[1]).await?;
         let _second = hosts.server(2, Some(&hosts.join_token(1, "server")?))?;
         hosts.wait_for_voters(1, &[1, 2]).await?;
         let _third = hosts.server(3, Some(&hosts.join_token(2, "server")?))?;
         hosts.wait_for_voters(3, &[1, 2, 3]).await?;
+
         let join_token = hosts.join_token(2, "agent")?;
         let _a = hosts.agent("a", Some(&join_token))?;
         let mut b = hosts.agent("b", Some(&join_token))?;

@@ -66,6 +66,7 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
                 attacks.spawn_on(attacker.clone().repeat(attack, worker), attacker_runtime.handle());
             }
         }
+
         let duration = Duration::from_secs(crate::size(15, 600));
         let both = async {
             tokio::try_join!(
@@ -74,6 +75,7 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
             )
         };
         let attacked = Box::pin(both).await;
+
         for daemon in [&mut secure.daemon, &mut node.daemon] {
             if attacked.is_err() {
                 daemon.print_log_tail();
@@ -82,6 +84,7 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
             let peak = peak_memory_kib(daemon.pid())?;
             ensure!(peak < DAEMON_MEMORY_KIB_MAX, "{daemon:?} has used {peak} KiB");
         }
+
         let (attacked, _) = attacked.context("during the attacks")?;
         ensure!(attacks.try_join_next().is_none(), "an attack ended early");
         report(idle, attacked);
@@ -112,17 +115,21 @@ async fn work(client: &Client, tenant: &str, monitor: &Client, duration: Duratio
     let began = Instant::now();
     let mut latencies = Vec::new();
     let epoch = monitor.node("n1").await?.epoch;
+
     while began.elapsed() < duration {
         let submitted =
             timed(&mut latencies, Box::pin(client.submit(specs::submit(spec.clone()).start()))).await?;
+
         for _ in 0..REQUESTS_PER_RUN {
             timed(&mut latencies, client.jobs(Some(tenant)).collect()).await?;
             let node = monitor.node("n1").await?;
             ensure!(node.unhealthy.is_none() && node.epoch == epoch, "{node:?}");
         }
+
         timed(&mut latencies, Box::pin(client.validate(&job_spec::to_proto(&spec)))).await?;
         timed(&mut latencies, client.set_secret(tenant, "new", "battery-staple")).await?;
         timed(&mut latencies, client.delete_secret(tenant, "new", false)).await?;
+
         let run = submitted.run.context("no run was started")?;
         let result = tokio::time::timeout(RUN_TIMEOUT, client.wait(run.as_str())).await??;
         ensure!(result.succeeded(), "run {run} ended: {:?}", result.reason);

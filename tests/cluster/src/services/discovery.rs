@@ -222,6 +222,7 @@ fn rootless_dev_publishes_ports_and_leaves_no_proxy() {
         });
         fs::write(dir.join("web.yaml"), spec.to_string())?;
         stdout_of(&mut berth("service apply web.yaml --no-wait"))?;
+
         let mut seen = BTreeSet::new();
         let url = format!("http://{published}/port");
         eventually("both instances", || {
@@ -229,6 +230,8 @@ fn rootless_dev_publishes_ports_and_leaves_no_proxy() {
             Ok(seen.len() == 2)
         })
         .await?;
+
+        // The proxy must not outlive `berth dev`.
         ensure!(proxies(dir)?.len() == 1);
         dev.kill()?;
         eventually("the proxy to exit", || Ok(proxies(dir)?.is_empty())).await

@@ -38,16 +38,20 @@ fn web_application_survives_an_update_and_a_rollback() {
             ensure!(page.starts_with(&format!("{greeting} from web-")), "{page}");
             Ok(())
         };
+
         tenant.berth("service apply web/web.yaml --upload")?;
         let load = Load::start(tenant, "a").await?;
         greets_with("Hello")?;
         ensure!(tenant.berth("exec web-0 -- curl -s http://web-2:8080/")?.contains("Hello from web-2"));
+
         let source = tenant.dir.join("web/app.py");
         fs::write(&source, fs::read_to_string(&source)?.replace("Hello", "Welcome"))?;
         tenant.berth("service apply web/web.yaml --upload")?;
         greets_with("Welcome")?;
+
         tenant.berth("service rollback web")?;
         greets_with("Hello")?;
+
         load.finish().await
     });
 }
@@ -58,6 +62,7 @@ fn nginx_terminates_tls_routes_by_host_and_sees_the_client() {
     with_tenant(Lease::shared, async |tenant| {
         let program = tenant.site.path("tools/nginx");
         stdout_of(Command::new("cp").arg(&nginx).arg(&program))?;
+
         copy_example(tenant, "ingress")?;
         let spec = tenant.dir.join("ingress/ingress.yaml");
         let text = fs::read_to_string(&spec)?
@@ -65,12 +70,15 @@ fn nginx_terminates_tls_routes_by_host_and_sees_the_client() {
             .replace("publish: 80,", &format!("publish: {},", unused_port()))
             .replace("publish: 443,", &format!("publish: {},", tenant.port));
         fs::write(&spec, text)?;
+
+        // Store a self-signed certificate and its key as secrets.
         let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=*.example.com -keyout key -out cert";
         stdout_of(Command::new("openssl").args(request.split(' ')).current_dir(&tenant.dir))?;
         for name in ["cert", "key"] {
             let file = fs::File::open(tenant.dir.join(name))?;
             stdout_of(tenant.command(&format!("secret set tls/{name}")).stdin(file))?;
         }
+
         tenant.berth("service apply ingress/shop.yaml --upload")?;
         tenant.berth("service apply ingress/blog.yaml --upload")?;
         tenant.berth("service apply ingress/ingress.yaml")?;

@@ -147,15 +147,18 @@ async fn exercise(cluster: &mut Cluster, program: &str) -> Result<()> {
     cluster.kill_server(0)?;
     cluster.start_server(0)?;
     cluster.start_agent(0)?;
+
     for (name, ..) in CHECKS {
         let service = wait_for(cluster, name, |_| true).await?;
         ensure!(service["ready"] == 0, "{service}");
         until("the agent", TIMEOUT, async || run_in(cluster, name, ["rm", "sick"]).map(Some)).await?;
     }
+
     for (name, ..) in CHECKS {
         let service = wait_for(cluster, name, |service| service["ready"] == 1).await?;
         ensure!(service["instances"][0]["restarts"] == 0 && service["history"][0].is_null(), "{service}");
     }
+
     let service = wait_for(cluster, "stuck", |service| service["ready"] == 2).await?;
     ensure!(service["history"][1].is_null(), "the restart tripped a watchdog: {service}");
     Ok(())

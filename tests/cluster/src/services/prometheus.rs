@@ -51,6 +51,7 @@ fn scrapes_only_the_instances_of_its_tenant() {
         let mut set = server.command(&server.socket);
         set.args(["secret", "set", "key", "--tenant", "acme"]).stdin(fs::File::open(server.dir.join("key"))?);
         check_output(&set.output()?, exit::OK, &[])?;
+
         let dir = cluster.directory("program")?;
         compile(&dir)?;
         let apply = |name: &str, path: &str, fields: &str| {
@@ -62,6 +63,7 @@ fn scrapes_only_the_instances_of_its_tenant() {
             check_output(&server.local(&["service", "apply", &spec, "--upload"])?, exit::OK, &[])
         };
         apply("web", "metrics", "tenant: acme\nreplicas: 3\nenv: { KEY: '${secrets.key}' }")?;
+
         let target_of = |token: &str, instance: &str| -> Result<String> {
             let groups: Vec<Value> = serde_json::from_str(&get(&discovery, token)?)?;
             let group =

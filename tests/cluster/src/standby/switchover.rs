@@ -117,6 +117,7 @@ async fn lag_grows_in_a_partition(sites: &Sites) -> Result<()> {
     sites.partition()?;
     upload(sites, "partitioned")?;
     let written = Instant::now();
+
     for host in [1, 4] {
         let age = Some(written.elapsed().as_millis());
         for standby in standbys(host)? {
@@ -124,6 +125,7 @@ async fn lag_grows_in_a_partition(sites: &Sites) -> Result<()> {
             ensure!(host == 4 || (standby["reachable"] == false && standby["lag_entries"] != 0), "{standby}");
         }
     }
+
     let client = Client::connect(Config::new([sites.hosts.socket(4)]))?;
     until("the metric", TIMEOUT, async || {
         let text = client.metrics().await?;
@@ -131,6 +133,7 @@ async fn lag_grows_in_a_partition(sites: &Sites) -> Result<()> {
         Ok((lag.context("no metric")?.parse::<u64>()? >= 2).then_some(()))
     })
     .await?;
+
     ensure!(count_copies(sites, WEST, "partitioned")? == 0);
 
     // Conversely, a lag below the upload's age promises that they have it.

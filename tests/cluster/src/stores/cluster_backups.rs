@@ -42,13 +42,16 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
         let mut server = SecureServer::start(cluster).await?;
         let dir = server.dir.clone();
         store.connect(&server, &["--local"])?;
+
         fs::create_dir(dir.join("code"))?;
         fs::write(dir.join("code/check.sh"), "test \"$PASSWORD\" = swordfish")?;
         fs::write(dir.join("code/check.yaml"), JOB)?;
         fs::write(dir.join("password"), "swordfish")?;
+
         let mut command = server.command(&server.socket);
         command.args(["secret", "set", "password"]).stdin(fs::File::open(dir.join("password"))?);
         check_output(&command.output()?, exit::OK, &[])?;
+
         run(&server, "job apply code/check.yaml --upload")?;
         server.daemon.stop().await?;
 
@@ -71,6 +74,7 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
         run(&server, &format!("cp --restore {LOCATION} fetched/"))?;
         let flags = format!("--keys keys --data-dir server --peer-listen {} --yes", ports::free());
         run(&server, &format!("operator snapshot restore fetched/berth.backup {flags}"))?;
+
         settings.push(("BERTH_SERVER_BACKUP_INTERVAL", "1s"));
         let server = SecureServer::start_with(cluster, &settings).await?;
         observe(2, || {
@@ -78,6 +82,7 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
             Ok(())
         })
         .await?;
+
         run(&server, "operator resume --yes")?;
         let _node = server.node("a").await?;
         run(&server, "job run check --wait")?;
@@ -152,8 +157,10 @@ fn incomplete_backups_expire_nothing() {
         fs::create_dir_all(to.join("generations"))?;
         fs::write(code.join("check.sh"), "true")?;
         fs::write(code.join("check.yaml"), JOB.replace("'${secrets.password}'", "none"))?;
+
         let spec = code.join("check.yaml").display().to_string();
         check_output(&cluster.berth(&["job", "apply", &spec, "--upload"])?, exit::OK, &[])?;
+
         kill_all(cluster).await?;
         start_all(cluster, &to, "1s")?;
         eventually("two backups", || Ok(manifests(&to)?.len() == 2)).await?;

@@ -181,12 +181,14 @@ fn queue_triggers_one_event_per_message_despite_agent_crashes() {
         let signature =
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &BASE64.decode(KEY)?), signed.as_bytes());
         let signature = BASE64.encode(signature).replace('+', "%2B");
+
         let curl = |path: &str, arguments: &[&str]| {
             let url =
                 format!("{endpoint}/{path}sv=2021-08-06&ss=q&srt=co&sp=rwac&se=2099-01-01&sig={signature}");
             stdout_of(Command::new("curl").args(["-isS", "--fail", &url]).args(arguments))
         };
         curl("orders?", &["-X", "PUT"])?;
+
         let seen = secure.dir.join("seen");
         let fields = format!(
             "events: {{ queue: 'azqueue://acme/orders', encoding: base64, every: 1s }}\ntasks:\n  \
@@ -195,6 +197,7 @@ fn queue_triggers_one_event_per_message_despite_agent_crashes() {
         );
         fs::write(&seen, "")?;
         fs::set_permissions(&seen, Permissions::from_mode(0o666))?;
+
         let mut node = secure.node("a").await?;
         // Dropping an agent would remove the cgroup that its successor uses.
         let mut killed = Vec::new();
@@ -211,9 +214,11 @@ fn queue_triggers_one_event_per_message_despite_agent_crashes() {
                 );
                 curl("orders/messages?", &["-H", "content-type: application/xml", "-d", &body])?;
             }
+
             node.kill_agent()?;
             killed.push(std::mem::replace(&mut node, secure.node("a").await?));
         }
+
         let lines = until("all events", TIMEOUT, async || {
             let is_empty = curl("orders?comp=metadata&", &[])?.contains("approximate-messages-count: 0");
             let mut lines: Vec<String> = fs::read_to_string(&seen)?.lines().map(str::to_owned).collect();

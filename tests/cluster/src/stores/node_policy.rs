@@ -188,10 +188,13 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
             chown(dir, Some(4711), Some(4711))?;
             fs::set_permissions(dir, Permissions::from_mode(0o700))?;
         }
+
         symlink(&private, homes.join("to-private"))?;
         symlink("/etc/shadow", homes.join("to-shadow"))?;
+
         fs::create_dir(&backup)?;
         fs::set_permissions(&backup, Permissions::from_mode(0o777))?;
+
         let homes = homes.display();
         let to = backup.display();
         let all = secure.dir.display();
@@ -205,10 +208,12 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
         let policy =
             [("BERTH_POLICY_READ_GRANTS", grants.as_str()), ("BERTH_POLICY_WRITABLE_PATHS", &writable)];
         let _node = secure.node_with("a", &policy).await?;
+
         let copy = |tenant: &str, from: &str| {
             let task = format!("transfer: {{ from: '{homes}/{from}', to: '{to}/{tenant}/' }}");
             submit(&secure, tenant, &task, &["--wait"])
         };
+
         for tenant in ["other", "greedy", "linked", "replaceable"] {
             check_output(&secure.local(&["tenant", "apply", tenant])?, exit::OK, &[])?;
         }

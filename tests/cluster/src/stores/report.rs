@@ -45,10 +45,12 @@ fn four_databases_are_aggregated_exactly() {
         let Some(tools) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(()) };
         let Some(python) = require_variable("BERTH_TEST_CLIENTS") else { return Ok(()) };
         let Some(uv) = require_variable("BERTH_TEST_UV") else { return Ok(()) };
+
         let Some(mariadb) = StoreServer::mariadb(cluster.path()).await? else { return Ok(()) };
         let Some(mongodb) = StoreServer::mongodb(cluster.path()).await? else { return Ok(()) };
         let Some(cassandra) = StoreServer::cassandra(cluster.path()).await? else { return Ok(()) };
         let postgres = StoreServer::postgres(&tools, cluster.path()).await?;
+
         let port = |server: &StoreServer| server.address.port().to_string();
         let url = format!("postgres://postgres@{}/postgres", postgres.address);
         let psql = |text: &str| stdout_of(Command::new(tools.join("psql")).args([&url, "-XAtqc", text]));

@@ -75,9 +75,11 @@ impl Stores {
         let mut search = self.search.get(&format!("/{tenant}-articles/_search?q=body:harbor&size=100"))?;
         let hits = search["hits"]["hits"].as_array_mut().context("no hits")?;
         let search = hits.iter_mut().map(|hit| hit["_source"].take()).collect();
+
         for documents in [solr["response"]["docs"].take(), Value::Array(search)] {
             let documents = documents.as_array().context("no documents")?;
             ensure!(documents.len() == articles, "{tenant} has {} documents", documents.len());
+
             for n in 0..articles {
                 let found = documents.iter().find(|document| document["title"] == format!("Article {n}"));
                 let found = found.with_context(|| format!("{tenant} lacks article {n}: {documents:?}"))?;
@@ -122,6 +124,7 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
             secure.dir.join("job.yaml"),
             spec.replace("    transfer:", "    network: host\n    transfer:"),
         )?;
+
         stores.connect(&secure, "acme", "--local")?;
         for (tenant, articles) in TENANTS {
             let mut create = Command::new(&python);
@@ -133,10 +136,12 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
                 &stores.mongodb.address.to_string(),
             ]);
             check_output(&create.output()?, exit::OK, &[])?;
+
             sql("postgres", &format!("CREATE DATABASE {tenant}"))?;
             let authors =
                 format!("SELECT n AS author_id, '{tenant}-' || n AS author FROM generate_series(0, 1) n");
             sql(tenant, &format!("CREATE TABLE authors AS {authors}"))?;
+
             berth(&["tenant", "apply", tenant])?;
             stores.connect(&secure, tenant, &format!("--tenant={tenant}"))?;
         }
@@ -151,15 +156,18 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
             anyhow::Ok((!psql("acme").args(["-c", &query]).output()?.stdout.is_empty()).then_some(()))
         };
         until("the lock", READY_TIMEOUT, async || has_lock("granted")).await?;
+
         let mut first = secure.node("a").await?;
         for (tenant, _) in TENANTS {
             berth(&["job", "run", "job.yaml", "--tenant", tenant])?;
         }
         until("a lookup to wait for the lock", TRANSFER_TIMEOUT, async || has_lock("NOT granted")).await?;
+
         first.crash()?;
         drop(session);
         lock.wait()?;
         let _second = secure.node("b").await?;
+
         // Otherwise the tasks would wait for their disconnect timeout.
         until("the node's lease to expire", TRANSFER_TIMEOUT, async || {
             Ok(secure.local(&["node", "remove", "--dead", "a"])?.status.success().then_some(()))

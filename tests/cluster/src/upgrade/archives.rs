@@ -188,14 +188,17 @@ async fn take_snapshot(cluster: &Cluster) -> Result<()> {
         providers: None,
         backup: None,
     };
+
     let tasks = Tasks::new();
     let registry = Registry::new();
     let server = Server::start(config, &tasks, &registry, &Health::new()).await?;
     let written = || !registry.encode().contains("berth_raft_stored_snapshots_total 0");
     until("a snapshot", READY_TIMEOUT, async || Ok((server.log().is_leader() && written()).then_some(())))
         .await?;
+
     tasks.begin_shutdown();
     server.join().await?;
+
     // This process may still hold locks on the files, so replace them with copies.
     for entry in fs::read_dir(&stopped.data_dir)?.collect::<Vec<_>>() {
         let file = entry?.path();

@@ -226,8 +226,10 @@ impl World {
         let live: Vec<AttemptHandle> = self.cluster.state.index().live_attempts().collect();
         let attempts: Vec<_> =
             live.into_iter().take(6).filter_map(|attempt| self.recovered(attempt)).collect();
+
         let epoch = backup.tables().header.cluster_epoch + 1;
         self.cluster.state = backup.restored(epoch);
+
         for name in NODES {
             let Some(node) = self.cluster.state.node_named(name) else { continue };
             let epoch = self.cluster.state.node(node).epoch;
@@ -235,6 +237,7 @@ impl World {
             let recovered = RecoveredAttempts { node, epoch, attempts: attempts.clone(), volumes };
             self.cluster.execute(Command::RecordRecoveredAttempts(recovered));
         }
+
         self.cluster.execute(Command::Resume { force: true, catch_up: false });
         self.cluster.execute(Command::Adopt);
     }
@@ -279,6 +282,7 @@ impl World {
         let text = self.fuzzer.pick(texts).unwrap().to_owned();
         let windows = WindowSelector { tenant: tenant.clone(), job: job.clone(), text };
         let max_parallel = self.fuzzer.number32().max(1);
+
         match self.fuzzer.below(14) {
             0 => Command::CancelRun { run, skip_finally: self.any() },
             1 => Command::KillRun { run },

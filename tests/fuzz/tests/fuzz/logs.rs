@@ -35,11 +35,14 @@ fn task_log_store_survives_extreme_offsets_and_damage() {
     for mut fuzzer in cases(60) {
         let dir = tempfile::tempdir().unwrap();
         let mut store = Store::open(dir.path(), Limits::default()).unwrap();
+
         let fragments = (0..4).map(|time_ms| {
             let text = format!("one\n{}\ntwo\n", fuzzer.number()).into_bytes();
             Fragment { offset: fuzzer.number(), time_ms, text, ..Fragment::default() }
         });
         store.add(&RetentionGroup::Output("acme".into()), Chunk::batch(fragments), 1).unwrap();
+
+        // In about half of the cases, damage the segment and reopen the store.
         let path = store.catalog().segments().next().unwrap().name.path(dir.path());
         if fuzzer.one_in(2) {
             drop(store);

@@ -101,6 +101,7 @@ impl Cluster {
     /// Places and completes a batch of queued tasks. Returns false if the queue is empty.
     fn run_tasks(&mut self, node: NodeHandle) -> bool {
         const BATCH_SIZE: usize = 8;
+
         let epoch = self.state.node(node).epoch;
         let journal = self.state.node(node).journal;
         let waiting = self.state.index().queue().iter().take(BATCH_SIZE);
@@ -108,8 +109,11 @@ impl Cluster {
         if tasks.is_empty() {
             return false;
         }
+
         let placements = tasks.iter().map(|task| Placement { task: *task, node, epoch }).collect();
         assert_eq!(self.execute(Command::Place(placements)), Reply::Placed { rejected: Vec::new() });
+
+        // Report every attempt as successful, continuing the node's sequence numbers.
         let first = self.state.node(node).reported + 1;
         let ended = |(sequence, task): (u64, &TaskHandle)| {
             let attempt: AttemptHandle = self.state.task(*task).latest;

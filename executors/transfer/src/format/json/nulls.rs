@@ -33,6 +33,8 @@ pub(crate) fn fill_unused<F: FnMut() -> io::Result<Option<Row>>>(
 
     let mut spool = BufWriter::new(SpooledTempFile::new(BUFFER_SIZE));
     write_row(&mut spool, columns.iter().map(|column| Some(column.name.as_str())))?;
+
+    // Read ahead until no column is in doubt, or the rows run out.
     let mut count = 0;
     let mut is_exhausted = false;
     while !unused.is_empty() || !ambiguous.is_empty() {
@@ -40,6 +42,7 @@ pub(crate) fn fill_unused<F: FnMut() -> io::Result<Option<Row>>>(
             is_exhausted = true;
             break;
         };
+
         unused.retain(|index| row[*index].is_none());
         ambiguous.retain(|index| row[*index].as_deref().map(str::trim_ascii) == Some(NULL));
         write_row(&mut spool, row.iter().map(Option::as_deref))?;

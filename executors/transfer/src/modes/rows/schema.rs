@@ -194,6 +194,7 @@ fn prepare(
         let name = definition.table.clone();
         from.switch_to(&name)?;
         to.switch_to(&name)?;
+
         let is_new = with_table(spec, &name, |spec| {
             let typed = |column| if is_in_key(definition, &column) { to.key_column(column) } else { column };
             let columns: Vec<Column> = columns_of(from, &spec.from)?.into_iter().map(typed).collect();

@@ -472,12 +472,15 @@ mod tests {
             fs::write(home.path().join(name), "x").unwrap();
         }
         symlink("/etc", home.path().join("c")).unwrap();
+
         let paths = |entries| sorted(entries).unwrap().map(|entry| entry.unwrap().path).collect::<Vec<_>>();
         let files = Files::dir(home.path());
         let missing = Files::dir(home.path().join("none"));
+
         let listed = paths(Source::list(&files, Prune::default()));
         assert_eq!(listed, [&partial, "a.b", "a/", "a/z", "c", "x.berth-part"]);
         assert_eq!(paths(Sink::list(&files, Prune::default())), listed[1..]);
+
         assert_eq!(Sink::list(&missing, Prune::default()).count(), 0);
         assert_eq!(
             Source::list(&missing, Prune::default()).next().unwrap().unwrap_err().kind,
@@ -505,12 +508,16 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let files = Files::dir(home.path());
         let entry = file("a");
+
+        // Two writers begin first. One finishes last, and the other never does.
         let mut slow = Target::open(home.path(), &entry, Parents::Create).unwrap();
         let mut partial = slow.create_partial(&entry).unwrap();
         let mut killed = Target::open(home.path(), &entry, Parents::Create).unwrap();
         drop(killed.create_partial(&entry).unwrap());
+
         files.put(&entry, b"fast", None).unwrap();
         assert_eq!(fs::read(home.path().join("a")).unwrap(), b"fast");
+
         partial.write_all(b"slow").unwrap();
         slow.commit(&partial, &entry).unwrap();
         assert_eq!(fs::read(home.path().join("a")).unwrap(), b"slow");
@@ -523,19 +530,23 @@ mod tests {
         let modified = Some(jiff::Timestamp::UNIX_EPOCH);
         let source = Entry { size: 10, version: "1".into(), modified, ..file("big") };
         let value = |byte: u8| [byte; CHAINING_VALUE_LEN];
+
         let partial = files.begin(&source, 4, None).unwrap();
         assert!(files.begin(&source, 4, None).is_err(), "concurrent writers are rejected");
         partial.put(1, b"4567", value(1)).unwrap();
         drop(partial);
+
         let other = Entry { version: "2".into(), ..source.clone() };
         let partial = files.begin(&source, 4, None).unwrap();
         assert_eq!(partial.completed(), BTreeMap::from([(1, value(1))]));
         partial.put(0, b"0123", value(0)).unwrap();
         partial.put(2, b"89", value(2)).unwrap();
         assert!(!home.path().join("big").exists());
+
         partial.finish(&[], &blake3::hash(b"")).unwrap();
         drop(partial);
         assert_eq!(fs::read(home.path().join("big")).unwrap(), b"0123456789");
+
         let existing = Sink::list(&files, Prune::default()).next().unwrap().unwrap();
         assert_eq!(files.compare(&existing, &source), Comparison::Same);
         assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1, "no partial file is left");

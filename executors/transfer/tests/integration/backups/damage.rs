@@ -31,12 +31,14 @@ fn forge(workspace: &Workspace, entries: &[Value]) -> Result<()> {
 fn hostile_manifest_changes_nothing_outside_destination() -> Result<()> {
     let workspace = source("echo 1 > a; mkdir -m 700 ../outside; echo kept > ../outside/file")?;
     workspace.run(BACKUP)?.expect(exit::OK, "")?;
+
     let outside = workspace.path("outside").display().to_string();
     let file = |path: &str| json!({ "type": "file", "path": path, "mode": 0o777 });
     let link = json!({ "type": "symlink", "path": "link", "target": outside, "mode": 0o777 });
     let dir = |path: &str| json!({ "type": "directory", "path": path, "mode": 0o777, "mtime_ns": 0 });
     let huge = json!({ "type": "file", "path": "huge", "size": u64::MAX });
     let foreign = json!({ "type": "file", "path": "p", "size": 5, "pieces": ["../../outside/file"] });
+
     let state = || workspace.sh("find outside -printf '%p %s %m %T@\\n'");
     let before = state()?;
     for entries in [
@@ -53,6 +55,7 @@ fn hostile_manifest_changes_nothing_outside_destination() -> Result<()> {
         vec![foreign],
     ] {
         forge(&workspace, &entries)?;
+
         // The second restore finds the symlink of the first.
         for options in ["", "mirror 100"] {
             let run = workspace.run(&format!("{RESTORE}{options}"))?;

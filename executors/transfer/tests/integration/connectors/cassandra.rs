@@ -33,6 +33,7 @@ const ALL_VALUES: &str = r#"INSERT INTO typed (id, seq, shared, a, b, flag, day,
 fn tables_are_read_and_merged() -> Result<()> {
     let Some(fixture) = changes::replica_set()? else { return Ok(()) };
     let Some(cassandra) = Cassandra::start(&fixture)? else { return Ok(()) };
+
     conformance::check(&fixture, "cassandra", "wide")?;
     token_ranges_cover_each_row_once(&fixture)?;
     all_types_are_exact(&fixture, &cassandra)?;
@@ -189,6 +190,7 @@ fn rows_and_schema_are_checked_before_any_change(fixture: &Fixture, cassandra: &
         ["k,c,s,n,tags", "a,1.0,1,1,[1]", "a,1.00,1,2,", "a,2,2,3,", "b,1,1,128,", "\"\",1,1,1,", "b,,1,1,"];
     fixture.workspace.write("rows.csv", rows.join("\n"))?;
     let adding = "rows merge\nnew_columns add\ntypes tags=list<int>\n";
+
     load("strict", "drop tags")?.expect(exit::INVALID, "use `rows.mode: merge`")?;
     load("strict", "rows merge")?.expect(exit::INVALID, "tags")?;
     load("strict", adding)?.expect(exit::REJECTED, "is a duplicate")?;
@@ -197,10 +199,13 @@ fn rows_and_schema_are_checked_before_any_change(fixture: &Fixture, cassandra: &
         .expect(exit::INVALID, "unknown type")?;
     load("hits", "rows merge\nnew_columns ignore")?.expect(exit::INVALID, "counter")?;
     load("keyless", "rows merge")?.expect(exit::INVALID, "create the table first")?;
+
+    // The failed loads have added neither a row nor the column `tags`.
     ensure!(
         cassandra.cql("SELECT * FROM strict")?.is_empty()
             && cassandra.cql("SELECT tags FROM strict").is_err()
     );
+
     load("strict", &format!("{adding}bad_rows 5"))?.expect(exit::OK, "")?.expect_output("rows", 1)?;
     ensure!(cassandra.cql("SELECT * FROM strict")? == "a 1.0 1 1 [1]");
 

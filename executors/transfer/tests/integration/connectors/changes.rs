@@ -224,18 +224,25 @@ fn field_that_changes_its_type_can_become_json_or_be_dropped() -> Result<()> {
     let copy = |table: &str, options: &str| {
         fixture.copy("mongodb://docs/a", &format!("pg://crm/{table}"), &format!("{CHANGES}\n{options}"))
     };
+
     fixture.python("db.a.insert_many([{'_id': n, 'tag': '5', 'n': n} for n in (1, 2)])")?;
     copy("altered", "")?.expect(exit::OK, "")?;
     copy("dropped", "")?.expect(exit::OK, "")?;
+
+    // Both fields change their type, so they no longer fit their columns.
     fixture.python(
         "db.a.replace_one({'_id': 2}, {'tag': ['a'], 'n': 'x'}); db.a.insert_one({'_id': 3, 'tag': '6'})",
     )?;
     copy("altered", "")?.expect(exit::REJECTED, "")?;
+
+    // One remedy is to convert the columns to JSON.
     fixture.sql(
         "ALTER TABLE altered ALTER tag TYPE jsonb USING to_jsonb(tag), ALTER n TYPE jsonb USING to_jsonb(n)",
     )?;
     copy("altered", "")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT jsonb_agg(tag ORDER BY _id) FROM altered")? == r#"["5", ["a"], "6"]"#);
+
+    // The other is to leave the fields out.
     copy("dropped", "drop tag\ndrop n")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT count(*) FROM dropped")? == "3");
     Ok(())

@@ -505,15 +505,20 @@ fn topic_keeps_the_position_of_another_stream(fixture: &Fixture, broker: &Broker
     let copy = || fixture.copy("kafka://bus/first", "kafka://bus/second", options);
     broker.call(&json!(["create", "first", 1]))?;
     broker.send("first", &numbered(0..1, 1))?;
+
     for mode in ["rows append", "rows merge"] {
         fixture
             .copy("kafka://bus/first", "kafka://bus/second", mode)?
             .expect(exit::INVALID, "would move into the records' values")?;
     }
+
     copy()?.expect(exit::OK, "")?;
+
+    // A null value is a tombstone. It must arrive once, although the copy runs twice.
     broker.send("first", &json!([[0, "0", null]]))?;
     copy()?.expect(exit::OK, "1 deleted")?;
     copy()?.expect(exit::OK, "")?;
+
     let found = json!(broker.read("second")?);
     ensure!(found == json!([["0", r#"{"id":"0","n":0}"#], ["0", null]]), "{found}");
     Ok(())
@@ -522,6 +527,7 @@ fn topic_keeps_the_position_of_another_stream(fixture: &Fixture, broker: &Broker
 fn authenticates_and_verifies_the_broker(fixture: &Fixture, broker: &Broker) -> Result<()> {
     broker.call(&json!(["create", "private", 1]))?;
     broker.send("private", &numbered(0..1, 1))?;
+
     let copy = |settings: &str, password: &str| {
         let endpoint = format!("127.0.0.1:{}", broker.secure_port);
         fixture
@@ -529,12 +535,15 @@ fn authenticates_and_verifies_the_broker(fixture: &Fixture, broker: &Broker) -> 
             .connect("secure", &format!("kind=kafka\nendpoint={endpoint}\n{settings}\n{password}"))?;
         fixture.copy("kafka://secure/private", "pg://crm/private", "rows append")
     };
+
     let ann = "account=ann\n";
     let bob = "account=bob\nsasl=scram-sha-512\n";
     let trusted = broker.ca.setting();
+
     copy(&format!("{ann}{trusted}"), "secret")?.expect(exit::OK, "")?.expect_output("rows", 1)?;
     fixture.workspace.test_connection("secure")?.expect(exit::OK, "")?;
     copy(&format!("{bob}{trusted}"), "secret")?.expect(exit::OK, "")?;
+
     copy(&format!("{bob}{trusted}"), "wrong")?.expect(exit::ACCESS_DENIED, "password")?;
     copy(&format!("{ann}{}", PrivateCa::new()?.setting()), "secret")?
         .expect(exit::UNAVAILABLE, "certificate")?;
@@ -551,13 +560,16 @@ fn poller_reports_each_committed_offset_once(_: &Fixture, broker: &Broker) -> Re
     let range = |run: &Run| -> Result<Value> {
         Ok(serde_json::from_str(run.output("message").split_once(' ').unwrap_or_default().1)?)
     };
+
     poll("")?.expect(exit::TIMED_OUT, "does not exist")?;
     broker.call(&json!(["create", "orders-in", 1]))?;
     broker.call(&json!(["begin", "orders-in", numbered(0..3, 1)]))?;
     poll("")?.expect(exit::TIMED_OUT, "has no new messages")?;
+
     broker.call(&json!(["commit", "orders-in"]))?;
     let next =
         |checkpoint: &str| wait_for("an event", || poll(checkpoint).ok().filter(|run| run.code == exit::OK));
+
     // The commit marker takes an offset too.
     let first = next("")?;
     ensure!(range(&first)? == json!({ "partition": 0, "start": 0, "end": 4 }), "{first:?}");

@@ -259,6 +259,7 @@ fn read_that_breaks_off_fails() -> Result<()> {
 #[test]
 fn authenticates_and_verifies_the_server() -> Result<()> {
     let Some(fixture) = Fixture::start()? else { return Ok(()) };
+
     let ca = PrivateCa::new()?;
     ca.write_server_files(fixture.workspace.dir())?;
     fixture.workspace.sh("cat server.key >> server.pem")?;
@@ -269,6 +270,7 @@ fn authenticates_and_verifies_the_server() -> Result<()> {
     );
     let Some(fixture) = fixture.start_mongodb(&arguments)? else { return Ok(()) };
     fixture.python("db.client.admin.command('createUser', 'ann', pwd='p@ss:/', roles=['root'])")?;
+
     let port = fixture.mongod.as_ref().context("no server")?.port;
     let copy = |settings: &str, password: &str| {
         let connection =
@@ -276,6 +278,7 @@ fn authenticates_and_verifies_the_server() -> Result<()> {
         fixture.workspace.connect("docs", &connection)?;
         fixture.copy("pg://crm", "mongodb://docs/a", "query SELECT 1 AS n")
     };
+
     copy(&ca.setting(), "p@ss:/")?.expect(exit::OK, "")?;
     copy(&ca.setting(), "wrong")?.expect(exit::ACCESS_DENIED, "password")?;
     copy(&PrivateCa::new()?.setting(), "p@ss:/")?.expect(exit::UNAVAILABLE, "certificate")?;
@@ -309,6 +312,7 @@ fn definitions_that_the_other_collection_lacks_are_reported() -> Result<()> {
         for name in 'a', 'log', 'series', 'clustered':
             db[name].insert_one({'n': 1, 'at': datetime(2026, 1, 31)})",
     )?;
+
     let copy = |from: &str, to: &str| fixture.copy(&format!("mongodb://docs/{from}"), to, "exact true");
     fixture.sql("CREATE TABLE t (_id text, n int UNIQUE, at timestamptz)")?;
     for (from, subjects) in [
@@ -324,9 +328,11 @@ fn definitions_that_the_other_collection_lacks_are_reported() -> Result<()> {
         copy(from, "pg://crm/t")?.expect(exit::OK, "")?;
         copy(from, "$DIR/t.parquet")?.expect(exit::OK, "")?;
     }
+
     fixture.copy("pg://crm/t", "mongodb://docs/t", "exact true")?.expect(exit::REJECTED, "unique index")?;
     fixture.python("db.t.create_index('n', unique=True)")?;
     fixture.copy("pg://crm/t", "mongodb://docs/t", "exact true")?.expect(exit::OK, "")?;
+
     copy("a", "mongodb://docs/prepared")?.expect(exit::OK, "")?;
     copy("view", "mongodb://docs/new")?.expect(exit::OK, "")?;
     fixture

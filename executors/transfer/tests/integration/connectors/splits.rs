@@ -79,14 +79,20 @@ fn split_load_does_not_mix_a_collection_with_its_replacement() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
     let fill = |name: &str| format!("db.{name}.insert_many([{{'pad': 'x' * 200}} for _ in range(4000)])");
     fixture.python(&fill("a"))?;
+
+    // Kill a throttled load once it has recorded a checkpoint for a split.
     let spec = "from mongodb://docs/a\nto pg://crm/a\nsplits 8\nmax_rate 100000\n";
     let mut load = fixture.workspace.command(spec)?.stderr(Stdio::null()).spawn()?;
     let staged = "SELECT count(*) > 0 FROM berth_checkpoints WHERE name LIKE 'load/split/%'";
     let progress = wait_for("a split", || fixture.sql(staged).ok().filter(|found| found == "t"));
     load.kill().and_then(|()| load.wait())?;
     progress?;
+
+    // The load cannot resume after the collection has been replaced.
     fixture.python(&format!("{}; db.b.rename('a', dropTarget=True)", fill("b")))?;
     fixture.copy("mongodb://docs/a", "pg://crm/a", "splits 8")?.expect(exit::REJECTED, "was replaced")?;
+
+    // The next attempt starts over.
     fixture
         .copy("mongodb://docs/a", "pg://crm/a", "splits 8")?
         .expect(exit::OK, "4000 rows written")

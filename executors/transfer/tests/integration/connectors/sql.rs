@@ -49,11 +49,14 @@ fn refused_and_altered_rows_are_bad_rows() -> Result<()> {
         CREATE TABLE t (id int PRIMARY KEY, code varchar(3) NOT NULL, price numeric(3,1), day date)",
     )?;
     let copy = |options| fixture.copy("pg://crm/source", "connector://sql/t", options);
+
     fixture
         .copy("pg://crm", "connector://sql/t", "query SELECT 1 AS id, 'abcd' AS code")?
         .expect(exit::REJECTED, "would store `abc`")?;
+
     copy("bad_rows 5")?.expect(exit::REJECTED, "")?;
     ensure!(fixture.sql("SELECT count(*) FROM t")? == "0");
+
     copy("bad_rows 6")?.expect(exit::OK, "")?.expect_output("rows", 4995)?;
     fixture.ensure_equal("expected", "t")
 }
@@ -71,6 +74,7 @@ fn load_that_would_do_harm_changes_nothing() -> Result<()> {
         CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
         CREATE TRIGGER skip BEFORE INSERT ON filtered FOR EACH ROW EXECUTE FUNCTION skip()",
     )?;
+
     let copy = |table: &str, options: &str| {
         fixture.copy(
             "pg://crm",
@@ -78,6 +82,7 @@ fn load_that_would_do_harm_changes_nothing() -> Result<()> {
             &format!("query SELECT 2 AS id\n{options}"),
         )
     };
+
     copy("parent", "")?.expect(exit::INVALID, "would change `child`")?;
     copy("checked", "bad_rows 1")?.expect(exit::REJECTED, "as a whole")?;
     copy("checked", "rows merge")?.expect(exit::INVALID, "primary key")?;
@@ -87,6 +92,7 @@ fn load_that_would_do_harm_changes_nothing() -> Result<()> {
     for table in ["child", "checked", "filtered"] {
         fixture.ensure_equal("parent", table)?;
     }
+
     copy("parent", "rows merge")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT sum(id) FROM parent")? == "3");
     Ok(())

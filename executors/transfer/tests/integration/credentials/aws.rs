@@ -96,6 +96,7 @@ fn s3_works_with_every_kind_of_credential() -> Result<()> {
     let workspace = Workspace::new()?;
     let ca = PrivateCa::new()?;
     let https_port = free_port();
+
     let files = ca.write_server_files(workspace.dir())?;
     let arguments = [
         format!("-s3.iam.config={}", workspace.write("iam.json", iam_config())?.display()),
@@ -105,10 +106,12 @@ fn s3_works_with_every_kind_of_credential() -> Result<()> {
         format!("-s3.cacert.file={}", files.ca.display()),
         "-s3.tlsVerifyClientCert".to_owned(),
     ];
+
     let anonymous = json!({ "name": "anonymous", "actions": ["Read:raw", "List:raw"] });
     let Some(s3) = SeaweedFs::start_with(&[anonymous], &arguments.each_ref().map(String::as_str))? else {
         return Ok(());
     };
+
     let cloud = Cloud { workspace, store: &s3, kind: "s3", location: format!("endpoint={}", s3.endpoint) };
     let session = Session::new(&s3)?;
     stored_keys_give_sessions(&cloud, &s3, &session)?;

@@ -180,9 +180,11 @@ fn tables_work_with_a_token_and_with_a_table_sas() -> Result<()> {
     let account = azurite.account();
     let cloud = cloud("aztable", azurite.account(), &ca)?;
     let workspace = &cloud.workspace;
+
     cloud.connect(&format!("{PRINCIPAL} authority={}", serve(None, issue_token)?), "right")?;
     workspace.write("in.csv", "PartitionKey,RowKey,item\np,1,tea\n")?;
     workspace.run("from $DIR/in.csv\nto aztable://cloud/orders\n")?.expect(exit::OK, "complete")?;
+
     let accept = ["Accept: application/json;odata=nometadata"];
     ensure!(account.request("GET", "orders()", &accept, &[])?.text().contains("tea"));
 

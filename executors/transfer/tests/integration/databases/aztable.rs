@@ -23,12 +23,14 @@ fn start(databases: &Databases) -> Result<Option<Azurite>> {
 fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
     let Some(databases) = Databases::start()? else { return Ok(()) };
     let Some(_tables) = start(&databases)? else { return Ok(()) };
+
     databases.pg(r#"CREATE TABLE wide ("PartitionKey" varchar(1024), "RowKey" varchar(1024), big bigint, doc text, exact double precision,
                         id int, ok boolean, raw bytea, ref uuid, seen timestamptz, PRIMARY KEY ("PartitionKey", "RowKey"));
         INSERT INTO wide SELECT 'day ' || n % 7, n, n, 'it''s "é" 😀' || n, n / 7.0, n, n % 2 = 0, int4send(n), gen_random_uuid(), now()
             FROM generate_series(1, 2500) n;
         INSERT INTO wide VALUES ('it''s é', '', -9223372036854775808, '', -0.1, -5, false, '\x', gen_random_uuid(), '1970-01-01 02:00+02');
         INSERT INTO wide VALUES ('', 'nothing')"#)?;
+
     databases.copy("from aztable://lake/wide\nto pg://crm/back\n", exit::NOT_FOUND, "does not exist")?;
     databases.copy("from pg://crm/wide\nto aztable://lake/wide\n", exit::OK, "complete: 2502 rows")?;
     databases.copy(
@@ -36,10 +38,12 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
         exit::OK,
         "complete: 2502 rows",
     )?;
+
     let lost = databases.pg(
         "SELECT coalesce(string_agg(x::text, E'\n'), '') FROM (TABLE wide EXCEPT TABLE back LIMIT 3) x",
     )?;
     ensure!(lost.is_empty(), "{lost}");
+
     databases.copy(
         "from aztable://lake/wide\nto mysql://shop/wide\n",
         exit::REJECTED,

@@ -131,10 +131,12 @@ pub(crate) fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
     let port = free_port();
     let data = home.join("postgres");
     fs::create_dir(&data)?;
+
     let user = if Uid::effective().is_root() { User::from_name("postgres")? } else { None };
     if let Some(user) = &user {
         chown(&data, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
     }
+
     let program = |name: &str| {
         let mut command = Command::new(bin_dir.join(name));
         #[expect(clippy::disallowed_methods, reason = "a test process is small, and forks fast enough")]
@@ -144,9 +146,11 @@ pub(crate) fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
         command.current_dir(&data).arg("-D").arg(&data);
         command
     };
+
     ensure_success(
         &program("initdb").args(["-A", "trust", "-U", "postgres", "-E", "UTF8", "--locale=C"]).output()?,
     )?;
+
     let mut server = program("postgres");
     server.args(["-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories=", "-c", "fsync=off"]);
     Server::start(server.args(["-p", &port.to_string()]), port, &home.join("postgres.log"), Signal::SIGQUIT)

@@ -73,6 +73,7 @@ fn runs_statements_once_and_atomically() -> Result<()> {
     for connection in ["crm", "shop"] {
         let database = Database { servers: &servers, connection };
         database.query("CREATE TABLE orders (id int UNIQUE, note text, day date, price decimal(20, 2))")?;
+
         binds_values_and_returns_outputs(&database)?;
         rolls_back_on_error(&database)?;
         if !database.is_postgres() {

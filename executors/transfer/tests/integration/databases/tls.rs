@@ -81,10 +81,12 @@ fn servers_and_clients_are_verified_against_a_private_ca() -> Result<()> {
     let files = ca.write_server_files(workspace.dir())?;
     let arguments = [("ca", &files.ca), ("cert", &files.certificate), ("key", &files.key)]
         .map(|(name, path)| format!("--ssl-{name}={}", path.display()));
+
     let Some(servers) = Databases::start_with(&arguments)? else { return Ok(()) };
     let databases = Database::both(&servers, &workspace)?;
     servers.maria("CREATE USER holder REQUIRE X509; GRANT SELECT ON shop.* TO holder")?;
     enable_postgres_tls(&servers, &files)?;
+
     let trusted = ca.setting();
     let client = ca.issue("holder")?;
     for database in databases {

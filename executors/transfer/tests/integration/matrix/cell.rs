@@ -59,6 +59,7 @@ impl<'a> Cell<'a> {
         let path = directory.path().join("progress");
         let socket = UnixDatagram::bind(&path)?;
         socket.set_nonblocking(true)?;
+
         let mut command = self.command(run_id, "max_rate 150000\nat_once 1\n")?;
         let mut has_progress = false;
         kill_when(command.env("BERTH_SOCK", &path), || {
@@ -68,6 +69,7 @@ impl<'a> Cell<'a> {
             has_progress = report["done"].as_u64().is_some_and(|done| done > 0);
             has_progress
         })?;
+
         ensure!(has_progress, "the throttled attempt reported no progress, so it was not killed in mid-load");
         Ok(())
     }

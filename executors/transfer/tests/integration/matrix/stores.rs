@@ -90,6 +90,7 @@ pub(super) fn start<'a>(
             Box::new(server)
         }
     };
+
     Ok(Some(store))
 }
 

@@ -85,6 +85,7 @@ fn keeps_properties(fixture: &Fixture<'_>) -> Result<()> {
     for (name, body) in blobs {
         put_with_properties(fixture, &format!("raw/site/{name}"), body)?;
     }
+
     for mode in SERVER_SIDE {
         let to = format!("$RAW/site-{mode}/");
         let options = format!("server_side {mode}\nverify read_back");
@@ -94,8 +95,11 @@ fn keeps_properties(fixture: &Fixture<'_>) -> Result<()> {
         }
         fixture.copy("$RAW/site/", &to, "")?.expect_output("copied", 0)?;
     }
+
     fixture.copy("$RAW/site/index.html", "$RAW/single", "server_side never")?;
     ensure_properties(fixture, "raw/single", GZIP)?;
+
+    // A local file cannot carry the content encoding. The bytes stay compressed, and the copy says so.
     fixture
         .run("$RAW/site/index.html", "index.html", "")?
         .expect(exit::OK, "content encoding")?
@@ -121,6 +125,7 @@ fn copies_again_after_change_of_properties(fixture: &Fixture<'_>) -> Result<()> 
 fn keeps_blob_types(fixture: &Fixture<'_>) -> Result<()> {
     let put =
         |path, headers: &[&str], body| fixture.store.request("PUT", path, headers, body)?.ensure_success();
+
     put("raw/typed/log", &["x-ms-blob-type: AppendBlob"], &[])?;
     put("raw/typed/log?comp=appendblock", &[], b"line\n")?;
     put(
@@ -133,15 +138,19 @@ fn keeps_blob_types(fixture: &Fixture<'_>) -> Result<()> {
         &["x-ms-page-write: update", "x-ms-range: bytes=512-1023"],
         &[7; 512],
     )?;
+
     for mode in SERVER_SIDE {
         let to = format!("$RAW/typed-{mode}/");
         fixture.store.put(&format!("raw/typed-{mode}/log"), &[], b"other")?;
         fixture.copy("$RAW/typed/", &to, &format!("server_side {mode}\nverify read_back"))?;
+
         for (name, kind) in [("log", "AppendBlob"), ("disk.vhd", "PageBlob")] {
             let copy = fixture.store.get(&format!("raw/typed-{mode}/{name}"))?;
             ensure!(copy.header("x-ms-blob-type") == kind, "{mode}: {:?}", copy.headers);
             ensure!(copy.body == fixture.store.get(&format!("raw/typed/{name}"))?.body, "{mode}: {name}");
         }
+
+        // A second copy finds nothing to do.
         fixture.copy("$RAW/typed/", &to, "")?.expect_output("copied", 0)?;
     }
     Ok(())

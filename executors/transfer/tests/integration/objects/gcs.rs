@@ -73,6 +73,7 @@ fn files_with_awkward_names_make_a_round_trip() -> Result<()> {
 fn changes_of_same_size_and_deletions_arrive() -> Result<()> {
     let Some((gcs, workspace)) = start()? else { return Ok(()) };
     let removed = workspace.write("in/removed", "x")?;
+
     for text in ["old", "new"] {
         workspace.write("in/a", text)?;
         for spec in [UPLOAD, WITHIN, DOWNLOAD] {
@@ -80,10 +81,13 @@ fn changes_of_same_size_and_deletions_arrive() -> Result<()> {
         }
         ensure!(content(&gcs, "copy/a")? == text.as_bytes() && workspace.read("out/a")? == text.as_bytes());
     }
+
+    // A change of metadata alone is copied too.
     let change = r#"{"metadata": {"owner": "etl"}}"#;
     stdout_of(gcs.curl("storage/v1/b/raw/o/d%2Fa").args(["-sSf", "-X", "PATCH", "--json", change]))?;
     workspace.run(WITHIN)?.expect_output("copied", 1)?;
     ensure!(gcs.objects("copy/a")?[0]["metadata"]["owner"] == "etl");
+
     fs::remove_file(removed)?;
     workspace.run(&format!("{UPLOAD}mirror 100\n"))?.expect_output("deleted", 1)?;
     ensure!(names(&gcs, "d/")? == ["d/a"]);
@@ -98,6 +102,7 @@ fn objects_keep_their_properties_and_encoded_bytes() -> Result<()> {
         gcs.insert(&described(&format!("d/{name}")), &workspace.read(format!("{name}.gz"))?)?;
     }
     gcs.insert(&json!({ "name": "d/cold", "storageClass": "COLDLINE" }), b"x")?;
+
     workspace.run(&format!("{WITHIN}verify read_back\nexact true\n"))?.expect(exit::OK, "complete")?;
     for name in ["large", "small"] {
         let path = format!("copy/{name}");
@@ -111,6 +116,7 @@ fn objects_keep_their_properties_and_encoded_bytes() -> Result<()> {
             ensure!(copy[field] == *value, "{field}: {copy}");
         }
     }
+
     ensure!(gcs.objects("copy/cold")?[0]["storageClass"] == "COLDLINE");
     workspace.run(DOWNLOAD)?.expect(exit::OK, "content encoding").map(drop)
 }
@@ -120,19 +126,23 @@ fn properties_cross_to_azure_and_back_or_are_reported() -> Result<()> {
     let (Some((gcs, workspace)), Some(azurite)) = (start()?, Azurite::start()?) else { return Ok(()) };
     let azure = azurite.account();
     workspace.connect("az", &azure.connection())?;
+
     let mut object = json!({ "name": "d/a", "contentType": "text/x-a", "storageClass": "NEARLINE" });
     object["customTime"] = "2020-01-01T00:00:00Z".into();
     gcs.insert(&object, b"a")?;
+
     workspace.run("from gs://g/raw/d/\nto az://az/raw/d/\n")?.expect(exit::OK, "custom time")?;
     let blob = azure.request("HEAD", "raw/d/a", &[], &[])?;
     ensure!(
         blob.header("content-type") == "text/x-a" && blob.header("x-ms-access-tier") == "Cool",
         "{blob:?}"
     );
+
     azure.put("raw/d/tagged", &["x-ms-tags: team=etl"], b"b")?;
     let back = "from az://az/raw/d/\nto gs://g/raw/back/\n";
     workspace.run(back)?.expect(exit::OK, "tags with the key `team`")?.expect_output("altered", 1)?;
     ensure!(gcs.objects("back/a")?[0]["storageClass"] == "NEARLINE");
+
     workspace
         .run(&format!("{back}exact true\n"))?
         .expect(exit::REJECTED, "tags with the key `team`")

@@ -50,6 +50,7 @@ impl Cluster {
         let Some(jars) = require_variable("BERTH_TEST_YARN") else { return Ok(None) };
         let home = Workspace::new()?;
         let port = free_port();
+
         let mut urls = Vec::new();
         let property = |name: &str, value: &str| {
             format!("<property><name>{name}</name><value>{value}</value></property>")
@@ -65,12 +66,14 @@ impl Cluster {
             urls.push(format!("http://{http}"));
         }
         home.write("hdfs-site.xml", format!("<configuration>{xml}</configuration>"))?;
+
         let mut java = Command::new("java");
         java.args(JVM_OPTIONS).arg(format!("-Djava.io.tmpdir={}", home.dir().display()));
         java.arg("-cp").arg(format!("{}:{}/*", home.dir().display(), jars.display()));
         java.arg(home.write("Hdfs.java", include_str!("Hdfs.java"))?).arg(port.to_string());
         java.env("LC_ALL", "C.UTF-8").current_dir(home.dir());
         let server = Server::start(&mut java, port, &home.path("log"), Signal::SIGKILL)?;
+
         let cluster = Cluster { server, urls, _home: home };
         cluster.shell(&["-chmod", "777", "/"])?;
         Ok(Some(cluster))
@@ -185,8 +188,10 @@ fn tables_are_exported_and_loaded(cluster: &Cluster) -> Result<()> {
     let endpoint = format!("127.0.0.1:{}/postgres", postgres.port);
     workspace.connect("crm", &format!("kind=pg\nendpoint={endpoint}\naccount=postgres\n\n"))?;
     wait_for("PostgreSQL", || workspace.test_connection("crm").ok().filter(|run| run.code == exit::OK))?;
+
     let rows = "id,name\n1,Ann\n";
     cluster.shell(&["-put", &workspace.write("a.csv", rows)?.to_string_lossy(), "/a.csv"])?;
+
     workspace.run("from hdfs://lake/a.csv\nto pg://crm/a\n")?.expect(exit::OK, "")?;
     workspace.run("from pg://crm/a\nto hdfs://lake/export/a.csv\nverify read_back")?.expect(exit::OK, "")?;
     ensure!(cluster.shell(&["-cat", "/export/*"])? == rows);
@@ -226,17 +231,21 @@ fn errors_name_a_remedy(cluster: &Cluster) -> Result<()> {
     let workspace = cluster.workspace()?;
     let copy = |from: &str, to: &str| workspace.run(&format!("from {from}\nto {to}\n"));
     workspace.test_connection("lake")?.expect(exit::OK, "")?;
+
     workspace.write("large", random_bytes(PART_SIZE))?;
     workspace.write("odd/a:b", "")?;
     cluster.shell(&["-mkdir", "-p", "/locked", "/taken/large"])?;
+
     copy("large", "hdfs://lake/locked/")?.expect(exit::ACCESS_DENIED, "Permission denied: user=etl")?;
     copy("large", "hdfs://lake/taken/")?.expect(exit::INVALID, "is a directory")?;
     copy("odd/", "hdfs://lake/odd/")?.expect(exit::REJECTED, "does not allow `:`")?;
     copy("hdfs://lake/missing/", "out/")?.expect(exit::NOT_FOUND, "does not exist")?;
     copy("hdfs://lake/single/", "out/")?.expect(exit::INVALID, "it is a file")?;
     copy("hdfs://lake/a/../b", "out/")?.expect(exit::INVALID, "without `//`")?;
+
     workspace.connect("lake", &connection(&format!("{}/other", cluster.urls[1])))?;
     copy("hdfs://lake/tree/", "out/")?.expect(exit::INVALID, "HTTP address of a NameNode")?;
+
     workspace.connect("lake", &connection(&cluster.urls[0]))?;
     let standby = workspace.test_connection("lake")?;
     ensure!(standby.code != exit::OK && standby.stderr.contains("is a standby"), "{standby:?}");

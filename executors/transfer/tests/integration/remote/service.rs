@@ -56,12 +56,15 @@ pub(crate) fn serve_tls(
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     ca.distinguished_name.push(rcgen::DnType::CommonName, "test CA");
     let ca = rcgen::CertifiedIssuer::self_signed(ca, rcgen::KeyPair::generate()?)?;
+
+    // The CA signs the server's certificate for the loopback address.
     let key = rcgen::KeyPair::generate()?;
     let certificate = rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, &ca)?;
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     #[expect(deprecated, reason = "ring is the only crypto provider in this build")]
     let config = ServerConfig::builder().with_no_client_auth();
     let config = Arc::new(config.with_single_cert(vec![certificate.der().clone()], key)?);
+
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("https://{}", listener.local_addr()?);
     thread::spawn(move || {
@@ -70,6 +73,7 @@ pub(crate) fn serve_tls(
             let _ = exchange(StreamOwned::new(connection, stream), &mut handle);
         }
     });
+
     Ok((
         url,
         format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64.encode(ca.der())),
@@ -84,8 +88,10 @@ fn exchange(stream: impl Read + Write, handle: &mut impl FnMut(&Request) -> Opti
     let method = method.to_owned();
     let target = rest.split(' ').next().unwrap_or_default().to_owned();
     headers.remove(0);
+
     let length = headers.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let body = std::io::read_to_string(stream.by_ref().take(length.unwrap_or(0)))?;
+
     if let Some(Response { status, headers, body }) = handle(&Request { method, target, headers, body }) {
         let head = format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: {}\r\n", body.len());
         stream.get_mut().write_all(format!("{head}{headers}\r\n{body}").as_bytes())?;

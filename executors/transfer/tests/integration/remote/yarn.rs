@@ -55,19 +55,23 @@ impl Yarn {
         let port = free_port();
         home.write("yarn-site.xml", configuration(&home, port)?)?;
         let class_path = format!("{}:{}/*", home.dir().display(), jars.display());
+
         let mut javac = Command::new("javac");
         javac.args(JVM_OPTIONS.map(|option| format!("-J{option}"))).args(["-proc:none", "-cp", &class_path]);
         stdout_of(javac.arg(home.write("Yarn.java", include_str!("Yarn.java"))?))?;
+
         let mut java = Command::new("java");
         java.args(JVM_OPTIONS).arg(format!("-Djava.io.tmpdir={}", home.dir().display()));
         java.args([OPEN_JAVA_LANG, "-cp", &class_path, "Yarn"]).current_dir(home.dir());
         let server = Server::start(&mut java, port, &home.path("log"), Signal::SIGKILL)?;
+
         let url = format!("http://127.0.0.1:{port}");
         wait_for("the NodeManager", || {
             let metrics = get_json(&format!("{url}/ws/v1/cluster/metrics")).ok()?;
             (metrics["clusterMetrics"]["activeNodes"] == 1).then_some(())
         })
         .with_context(|| fs::read_to_string(home.path("log")).unwrap_or_default())?;
+
         Ok(Some(Yarn { _server: server, url, class_path, home }))
     }
 

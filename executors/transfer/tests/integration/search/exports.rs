@@ -79,16 +79,20 @@ pub(super) fn incomplete_exports_are_never_silent(server: &SearchServer) -> Resu
     let workspace = server.workspace()?;
     let export =
         |index: &str, options: &str| workspace.run(&format!("from es://{index}\nto out.ndjson\n{options}"));
+
     for (index, source) in
         [("unstored", json!({ "enabled": false })), ("partial", json!({ "excludes": ["n"] }))]
     {
         server.put(&format!("/{index}"), &json!({ "mappings": { "_source": source } }))?;
         fill(server, index, 1)?;
     }
+
     export("search/unstored", "")?.expect(exit::INVALID, "disables `_source`")?;
     export("search/partial", "exact true\n")?.expect(exit::REJECTED, "does not store whole documents")?;
     export("search/partial", "query n:7\n")?.expect(exit::NOT_FOUND, "allow_empty")?;
     export("search/absent", "")?.expect(exit::NOT_FOUND, "no such index")?;
+
+    // The proxy answers the search with status 200, but reports a failed shard.
     let page = json!({ "timed_out": false, "_shards": { "failed": 1 }, "hits": { "hits": [] } }).to_string();
     let decide =
         |path: &str| Ok(if path == "/_search" { Action::Reply(200, page.clone()) } else { Action::Forward });

@@ -46,12 +46,14 @@ pub(super) fn mapping_holds_all_values(server: &SearchServer) -> Result<()> {
     let line =
         r#"{"id":9007199254740993,"price":0.25,"size":{"w":[1,1.5]},"mixed":[1,"a"],"odd":[{"a":1},2]}"#;
     workspace.write("b.ndjson", line)?;
+
     let spec = "to es://search/prices\nid id\nverify read_back\n";
     let csv = format!("from in/\n{spec}types at=date\n");
     workspace
         .run(&format!("{csv}exact true\n"))?
         .expect(exit::REJECTED, "`at`: an empty string became null")?;
     ensure!(server.indexes("prices")? == 0);
+
     workspace.run(&csv)?.expect_output("rows", 2501)?.expect_output("altered", 1)?;
     workspace
         .run(&format!("from b.ndjson\n{spec}rows merge\n"))?
@@ -145,6 +147,7 @@ pub(super) fn replace_keeps_settings_mappings_and_aliases(server: &SearchServer)
     let settings = json!({ "number_of_shards": 2, "analysis": analysis });
     server.put("/people", &json!({ "settings": settings, "mappings": mappings, "aliases": aliases }))?;
     server.put("/people/_doc/old?refresh", &json!({ "name": "Ann" }))?;
+
     let workspace = server.workspace()?;
     for (rows, score) in [("1,Ann,1\n2,Bo,2\n", "long"), ("1,Ann,1.5\n", "double")] {
         workspace.write("a.csv", format!("id,name,score\n{rows}"))?;
@@ -154,6 +157,7 @@ pub(super) fn replace_keeps_settings_mappings_and_aliases(server: &SearchServer)
             server.count("people", "*")? == rows.lines().count() as u64 && server.count("anns", "*")? == 1
         );
     }
+
     let index = server.definition("people")?;
     ensure!(
         index["settings"]["index.number_of_shards"] == "2" && index["mappings"]["_meta"]["owner"] == "ops"
@@ -209,10 +213,12 @@ pub(super) fn transforms_apply_to_json(server: &SearchServer) -> Result<()> {
         "a.ndjson",
         "{\"_id\":1,\"tags\":[1,2]}\n{\"_id\":2,\"mail\":\"a@b\",\"region\":7,\"pin\":1}\n",
     )?;
+
     let spec = "from a.ndjson\nto es://search/masked\nid _id\nmask_key key\ndrop pin\nrename tags=labels\nadd day=2026-01-31\n\
                 lookup regions.csv\nby region\ntake country\n";
     workspace.run(&format!("{spec}mask email\n"))?.expect(exit::INVALID, "`email`")?;
     workspace.run(&format!("{spec}mask mail\n"))?.expect(exit::OK, "2 rows")?;
+
     let [first, second] = ["1", "2"].map(|id| server.get(&format!("/masked/_source/{id}")));
     let first = first?;
     let second = second?;

@@ -37,16 +37,19 @@ impl SearchServer {
             Product::OpenSearch => "BERTH_TEST_OPENSEARCH",
         };
         let Some(distribution) = require_variable(variable) else { return Ok(None) };
+
         let home = Workspace::new()?;
         if let Some(url) = distribution.to_str().filter(|text| text.starts_with("http://")) {
             return Ok(Some(SearchServer { url: url.to_owned(), ca: None, _process: None, _home: home }));
         }
+
         let port = free_port();
         let mut command = Command::new("sh");
         command.arg(script()).arg(distribution).arg(home.path("server")).arg(port.to_string());
         command.arg("-Ehttp.max_content_length=1mb");
         let ca =
             (product == Product::Elasticsearch).then(|| enable_security(&home, &mut command)).transpose()?;
+
         let process = Server::start(&mut command, port, &home.path("server.log"), Signal::SIGTERM)?;
         let url = format!("{}://127.0.0.1:{port}", if ca.is_some() { "https" } else { "http" });
         let server = SearchServer { url, ca, _process: Some(process), _home: home };

@@ -47,8 +47,10 @@ fn fields_hold_all_values(server: &SolrServer) -> Result<()> {
     let second =
         json!({ "id": "a,b &c", "price": 10.5, "at": "2026-01-31T02:00:00+02:00", "tags": ["b", "c"] });
     workspace.write("a.ndjson", format!("{first}\n{second}\n"))?;
+
     let spec = "from a.ndjson\nto solr://solr/shapes\ntypes tags=string\nexact true\nverify read_back\n";
     workspace.run(spec)?.expect(exit::OK, "2 rows")?;
+
     let expected = json!([
         { "id": "1", "price": 10.0, "user.name": "Ann Lee", "user.set": 1, "tags": ["a"] },
         { "id": "a,b &c", "price": 10.5, "at": "2026-01-31T00:00:00Z", "tags": ["b", "c"] },
@@ -57,6 +59,7 @@ fn fields_hold_all_values(server: &SolrServer) -> Result<()> {
     ensure!(
         server.count("shapes", "price:{10 TO 11}")? == 1 && server.count("shapes", "user.name:lee")? == 1
     );
+
     workspace
         .run("from a.ndjson\nto solr://solr/shapes\ntypes price=plong\n")?
         .expect(exit::INVALID, "`pdouble`")?;

@@ -60,6 +60,7 @@ impl Azurite {
         let Some(program) = require_variable("BERTH_TEST_AZURITE") else { return Ok(None) };
         let home = tempfile::tempdir()?;
         let port = free_port();
+
         let scheme = if options.arguments.contains(&"--cert") { "https" } else { "http" };
         let accounts = ACCOUNTS.map(|name| AzureAccount {
             name: name.to_owned(),
@@ -68,11 +69,13 @@ impl Azurite {
             endpoint: format!("{scheme}://127.0.0.1:{port}/{name}"),
         });
         let keys = accounts.each_ref().map(|account| format!("{}:{}", account.name, account.key()));
+
         let mut command = Command::new(program.with_file_name(format!("azurite-{service}")));
         command.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry", "--inMemoryPersistence"]);
         command.arg(format!("--{service}Host")).arg("127.0.0.1");
         command.arg(format!("--{service}Port")).arg(port.to_string());
         command.args(options.arguments).env("AZURITE_ACCOUNTS", keys.join(";")).current_dir(&home);
+
         let server = Server::start(&mut command, port, &home.path().join("log"), Signal::SIGKILL)?;
         Ok(Some(Azurite { server, accounts, _home: home }))
     }

@@ -38,6 +38,7 @@ impl SeaweedFs {
         let Some(program) = require_variable("BERTH_TEST_SEAWEEDFS") else { return Ok(None) };
         let home = tempfile::tempdir()?;
         let port = free_port();
+
         let admin = json!({
             "name": "admin",
             "credentials": [{ "accessKey": Self::ACCESS_KEY, "secretKey": Self::SECRET_KEY }],
@@ -45,11 +46,13 @@ impl SeaweedFs {
         });
         let identities = [&[admin], identities].concat();
         fs::write(home.path().join("s3.json"), json!({ "identities": identities }).to_string())?;
+
         let mut command = Command::new(program);
         command.args(["server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]);
         command.args(["-master.electionTimeout=200ms", "-master.volumeSizeLimitMB=256", "-volume.max=1000"]);
         command.args(["-volume.minFreeSpace=0", "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
         command.args(["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"]);
+
         let mut sockets = Vec::new();
         for component in ["master", "volume", "filer", "s3"] {
             let http = if component == "s3" { port } else { free_port() };
@@ -57,6 +60,7 @@ impl SeaweedFs {
             command.args([format!("-{component}.port={http}"), format!("-{component}.port.grpc={grpc}")]);
             sockets.push(format!("/tmp/seaweedfs-{component}-grpc-{grpc}.sock").into());
         }
+
         command.args(arguments).current_dir(&home);
         let server = Server::start(&mut command, port, &home.path().join("log"), Signal::SIGKILL)?;
         let store = SeaweedFs { server, endpoint: format!("http://127.0.0.1:{port}"), sockets, _home: home };

@@ -115,6 +115,7 @@ fn missing_table_gets_types_that_hold_the_values_of_files(servers: &Servers) -> 
         "typed.ndjson",
         "{\"n\": 1, \"s\": \"1\", \"mixed\": 1}\n{\"n\": 1e-05, \"mixed\": \"1\"}\n",
     )?;
+
     let columns = "n integer, zip text, price number, at timestamp, ok boolean";
     servers.copy("typed.csv -> pg://b/from_csv", "only plan", exit::OK, columns)?;
     for to in ["pg://b", "mysql://shop"] {
@@ -126,9 +127,11 @@ fn missing_table_gets_types_that_hold_the_values_of_files(servers: &Servers) -> 
         )?;
         servers.copy(&format!("typed.ndjson -> {to}/from_json"), "verify read_back", exit::OK, "2 rows")?;
     }
+
     let types = "SELECT udt_name FROM information_schema.columns WHERE table_name LIKE 'from\\_%' \
                  ORDER BY table_name, ordinal_position";
     servers.expect("b", types, "int8;text;numeric;timestamptz;bool;numeric;text;jsonb")?;
+
     let exported =
         r#"{"_id": {"$oid": "00ff"}, "at": {"$date": "2026-01-31T02:00:00Z"}, "n": {"$numberLong": "7"}}"#;
     servers.write("mongoexport.json", exported)?;
@@ -167,8 +170,10 @@ fn generated_columns_are_copied_unless_the_destination_computes_them(servers: &S
     let create = "CREATE TABLE o (id int PRIMARY KEY, qty int, price numeric(8,2), \
                   total numeric(10,2) GENERATED ALWAYS AS (qty * price) STORED)";
     servers.sql("a", &format!("{create}; INSERT INTO o VALUES (1, 2, 3.50)"))?;
+
     servers.copy("pg://a/o -> o.csv", "", exit::OK, "complete")?;
     ensure!(servers.read("o.csv")? == "id,qty,price,total\n1,2,3.50,7.00\n");
+
     for (connection, to) in [("b", "pg://b/o"), ("shop", "mysql://shop/o")] {
         servers.sql(connection, create)?;
         servers.copy(
@@ -178,8 +183,10 @@ fn generated_columns_are_copied_unless_the_destination_computes_them(servers: &S
             "and read back",
         )?;
         servers.copy(&format!("o.csv -> {to}"), "rows merge", exit::OK, "the destination computes it")?;
+
         servers.copy(&format!("{to} -> {to}_plain"), "", exit::OK, "1 rows")?;
         servers.expect(connection, "SELECT o.total, p.total FROM o, o_plain p", "7.00|7.00")?;
+
         servers.sql(connection, "UPDATE o_plain SET total = NULL")?;
         servers.copy(&format!("{to} -> {to}_plain"), "only verify", exit::REJECTED, "does not match")?;
     }
@@ -233,13 +240,16 @@ fn keys_that_collide_are_named(servers: &Servers) -> Result<()> {
     )?;
     servers.sql("shop", "CREATE TABLE k (code varchar(20) PRIMARY KEY, n int) COLLATE utf8mb4_general_ci")?;
     servers.sql("b", "CREATE EXTENSION citext; CREATE TABLE k (code citext PRIMARY KEY, n int)")?;
+
     servers.copy("pg://a/k -> mysql://shop/k", "", exit::REJECTED, "the keys `Ab3X` and `aB3x` collide")?;
     for (connection, to) in [("b", "pg://b/k"), ("shop", "mysql://shop/k")] {
         let route = format!("pg://a/k -> {to}");
         let row = |n| format!("rows merge; query SELECT * FROM k WHERE n = {n}");
+
         servers.copy(&route, "rows merge", exit::REJECTED, "the keys `Ab3X` and `aB3x` collide")?;
         servers.copy(&route, &row(1), exit::OK, "1 rows")?;
         servers.copy(&route, &row(2), exit::REJECTED, "the keys `Ab3X` and `aB3x` collide")?;
+
         servers.write("twice.csv", "code,n\nz,1\nz,2\n")?;
         servers.copy(
             &format!("twice.csv -> {to}"),

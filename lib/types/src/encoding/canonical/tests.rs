@@ -88,13 +88,16 @@ fn adjacent_strings_and_lists_do_not_collide() {
     let pair = |a: &str, b: &str| of(&(a.to_owned(), b.to_owned()));
     assert_ne!(pair("ab", "c"), pair("a", "bc"));
     assert_ne!(pair("ab", ""), pair("", "ab"));
+
     let lists = |a: &[u64], b: &[u64]| of(&(a.to_vec(), b.to_vec()));
     assert_ne!(lists(&[1, 2], &[]), lists(&[1], &[2]));
     assert_ne!(lists(&[1], &[2]), lists(&[], &[1, 2]));
+
     let nested = |lists: &[&[u64]]| of(&lists.iter().map(|list| list.to_vec()).collect::<Vec<_>>());
     assert_ne!(nested(&[&[1, 2]]), nested(&[&[1], &[2]]));
     assert_ne!(nested(&[&[], &[1]]), nested(&[&[1], &[]]));
     assert_ne!(nested(&[&[]]), nested(&[]));
+
     let map = |pairs: &[(&str, &str)]| {
         of(&pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect::<BTreeMap<_, _>>())
     };

@@ -178,6 +178,7 @@ fn check_health(service: &ServiceTask, health: &Health) -> Checked {
         ("health.timeout", *timeout != default.timeout),
         ("health.failures", *failures != default.failures),
     ];
+
     match check {
         HealthCheck::Running => {
             ensure("health", service.ports.is_empty(), "a service with ports needs a check")?;

@@ -162,6 +162,7 @@ fn reserves_earliest_node_and_admits_only_short_tasks() {
     let mut leader = TestLeader::with(&["4", "4"], &["a", "b"]);
     leader.start("b", timeout(500, tasks(1, "4")));
     leader.start("b", timeout(100, tasks(1, "1")));
+
     let large = leader.submit("a", tasks(1, "4"));
     leader.start("b", timeout(50, tasks(1, "1")));
     leader.settle();
@@ -170,12 +171,14 @@ fn reserves_earliest_node_and_admits_only_short_tasks() {
             .wait_reason(large)
             .starts_with("capacity is reserved on node n1; the tasks there will finish by")
     );
+
     let runs = [tasks(1, "1"), timeout(101, tasks(1, "1")), timeout(100, tasks(3, "1"))]
         .map(|task| leader.submit("b", task));
     assert_eq!(
         leader.wait_reason(runs[0]),
         "2 nodes: 1 has 0 cpu free (1 requested), 1 reserved for other tasks"
     );
+
     leader.settle();
     assert_eq!(runs.map(|run| leader.attempts_of(run).len()), [0, 0, 2]);
 }

@@ -54,10 +54,13 @@ fn requeued_tasks_precede_new_indexes() {
     leader.node(test_node("n1"));
     leader.run(test_job("j", vec![array("a", 10)]));
     leader.pass(4);
+
+    // Losing the node requeues the tasks that were placed.
     let node = leader.cluster.state.node_named("n1").unwrap();
     let epoch = leader.cluster.state.node(node).epoch;
     leader.apply(Command::MarkNodeLost { node, epoch });
     leader.node(test_node("n1"));
+
     let placements = leader.planner.pass(&leader.cluster.state, 100);
     let first = leader.cluster.state.tables().tasks().iter().map(|(task, _)| task).collect::<Vec<_>>();
     assert_eq!(placements.iter().map(|placement| placement.task).collect::<Vec<_>>(), first);
@@ -217,6 +220,8 @@ fn apply_op(leader: &mut TestLeader, op: &Op) {
             task.resources = [("cpu".to_owned(), *cpu), ("gpu".to_owned(), *gpu)].into();
             task.resources.retain(|_, amount| *amount > 0);
             task.retry = Retry { max_attempts: 2, ..Retry::default() };
+
+            // Tasks `a` and `b` may share the run's files. Task `c` follows `a` and mounts a volume.
             let first = if *files { with_files(task.clone()) } else { task.clone() };
             let second = TaskSpec { name: "b".into(), ..first.clone() };
             let path = "/data".to_owned();
@@ -228,11 +233,13 @@ fn apply_op(leader: &mut TestLeader, op: &Op) {
             };
             let third = TaskSpec { name: "c".into(), after: vec![0], volumes: vec![volume], ..task };
             let job = test_job(&format!("j{}", leader.cluster.index), vec![first, second, third]);
+
             let tenant = format!("t{tenant}");
             let spec = TenantSpec { name: tenant.clone(), weight: 1, limit: [].into(), notify: Vec::new() };
             if leader.cluster.state.tenant_named(&tenant).is_none() {
                 leader.apply(Command::apply_tenant(spec));
             }
+
             let key = RequestId(u128::from(leader.cluster.index) + 1);
             // The submission is rejected if one task exceeds the limit.
             leader.apply(submit(JobSpec { tenant, priority: *priority, ..job }, Some(key)));
@@ -307,13 +314,17 @@ fn distinct_array_waits_for_unused_node() {
     leader.node(test_node("n1"));
     leader.node(test_node("n2"));
     leader.run(test_job("j", vec![TaskSpec { one_per_node: true, ..array("a", 3) }]));
+
     let mut nodes: Vec<String> = (0..4).flat_map(|_| leader.pass(100)).collect();
     nodes.sort();
     assert_eq!(nodes, ["n1", "n2"]);
+
     let run = leader.cluster.state.index().active_runs().iter().next().map(|(_, run)| *run);
     let step = leader.cluster.step(run.unwrap(), 0);
     let why = explain::step_wait_reason(&leader.cluster.state, step).unwrap().to_string();
     assert!(why.contains("2 run another task of the array"), "{why}");
+
+    // The third task takes the first node that becomes free.
     let first = leader.cluster.state.index().live_attempts().next().unwrap();
     let free = leader.cluster.state.node(leader.cluster.state.attempt(first).node).name.clone();
     leader.end(first, EndReason::Succeeded);

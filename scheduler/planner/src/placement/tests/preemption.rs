@@ -59,11 +59,14 @@ fn c6_reclaim_does_not_consume_victim_retry() {
     let mut leader = TestLeader::with(&["2/1024"], &["t guarantee=2/1024", "other"]);
     let lent = leader.start("other", tasks(1, "2/1024"));
     let run = leader.submit("t", tasks(1, "2/1024"));
+
     assert!(leader.preemption_pass());
     assert!(leader.wait_reason(run).starts_with("preemption in progress"));
+
     leader.planner = Planner::new(leader.state());
     assert!(!leader.preemption_pass() && leader.pass(9).is_empty(), "a new leader waits for the same victim");
     assert_eq!(leader.settle(), [("other".into(), Reclaim)]);
+
     leader.finish(run, 1);
     leader.settle();
     leader.finish(lent, 1);

@@ -138,11 +138,13 @@ fn per_node_instance_starts_on_new_node_ahead_of_queue() {
     leader.sized_node(0, "2", &[("role", "web")]);
     leader.submit("a", tasks(100, "1"));
     leader.settle();
+
     leader.deploy("a", "replicas: per_node\nconstraints: [role == web]");
     leader.sized_node(1, "2", &[("role", "other")]);
     leader.sized_node(2, "2", &[("role", "web")]);
     leader.settle();
     assert_eq!(leader.instance_nodes(), ["n2"]);
+
     let waiting = leader.state().step(leader.state().index().queue().get_max().unwrap().step).run;
     assert!(leader.wait_reason(waiting).contains("only node n0"), "{}", leader.wait_reason(waiting));
 }

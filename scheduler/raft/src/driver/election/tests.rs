@@ -276,12 +276,16 @@ fn member_that_responds_is_not_healthy_while_its_log_is_stuck() {
     let (leader, _) = elect(&mut cluster, 5_000);
     let stuck = leader % 3 + 1;
     let progress = |cluster: &mut Cluster| cluster.member(leader).status().peers[&stuck];
+
     cluster.run(20_000, &NO_FAULTS, false);
     assert!(progress(&mut cluster).healthy, "an idle log need not advance");
+
+    // The member still gets heartbeats, but no log entries.
     cluster.lost = Some(Box::new(move |message| message.to == stuck && !message.entries.is_empty()));
     cluster.propose();
     run_until(&mut cluster, 20_000, false, |cluster| !progress(cluster).healthy);
     assert!(progress(&mut cluster).live);
+
     cluster.lost = None;
     run_until(&mut cluster, 3_000, true, |cluster| progress(cluster).healthy);
 }

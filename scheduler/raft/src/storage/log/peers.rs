@@ -78,12 +78,15 @@ mod tests {
         assert!(peers.record_start(2, 70, 10));
         peers.record_progress(2, 70, 50);
         assert!(peers.record_start(2, 70, 10), "a second connection from the same process");
+
         let peers = Peers::decode(&peers.encode()).unwrap();
         assert!(!peers.record_start(2, 71, 10), "detected after a local restart");
         assert!(!peers.record_start(2, 72, 49));
         assert!(peers.record_start(2, 73, 50), "nothing was lost");
+
         peers.record_progress(2, 70, 90);
         assert!(peers.record_start(2, 74, 50), "a late report from an earlier process is ignored");
+
         assert!(peers.record_start(3, 1, 0), "an unknown peer");
     }
 }

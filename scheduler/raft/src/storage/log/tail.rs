@@ -118,6 +118,7 @@ impl Tail {
                 behind += 1;
                 behind_bytes += bytes;
             }
+
             let enough = behind > policy.retain_entries && behind_bytes > policy.retain_bytes;
             if enough || retained_bytes > policy.retain_bytes_max {
                 cut = EntryId { term: entry.term, index: entry.index };

@@ -62,6 +62,7 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
     for seed in 0..150 {
         let disk = SimDisk::new(seed);
         let store = initialized(&disk);
+
         let mut acknowledged = Vec::new();
         disk.set_faults(Faults { power_loss_after: Some(seed), ..Faults::default() });
         let mut attempted = Vec::new();
@@ -72,8 +73,10 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
             }
             acknowledged.append(&mut attempted);
         }
+
         disk.crash();
         drop(store);
+
         let recovered = reopened(&disk);
         assert_eq!(recovered.identity, Some(identity()));
         let (kept, more) = recovered.entries.split_at(acknowledged.len().min(recovered.entries.len()));
@@ -118,10 +121,12 @@ fn large_compaction_is_incremental_and_consistent() {
         let store = initialized(&disk);
         let last = 3 * SURPLUS_MAX;
         store.write(&[batch(2, 1..=last)]).unwrap();
+
         store.write(&[WriteBatch { compact: Some(upto), ..WriteBatch::default() }]).unwrap();
         for index in last + 1..=last + writes {
             store.write(&[batch(2, index..=index)]).unwrap();
         }
+
         drop(store);
         let recovered = reopened(&disk);
         assert_eq!(recovered.start, EntryId { term: 2, index: start });
@@ -197,6 +202,7 @@ fn full_disk_loses_no_acknowledged_writes() {
         let store = initialized(&disk);
         let capacity = u64::try_from(disk.bytes().len()).unwrap() + 64 * 1024 * seed;
         disk.set_faults(Faults { capacity: Some(capacity), ..Faults::default() });
+
         let mut acknowledged = Vec::new();
         let mut start = 1;
         while store.write(&[batch(2, start..=start + 99)]).is_ok() && start < 20_000 {
@@ -204,6 +210,7 @@ fn full_disk_loses_no_acknowledged_writes() {
             start += 100;
         }
         assert!(start < 20_000, "the disk never filled up");
+
         disk.crash();
         drop(store);
         let recovered = reopened(&disk);

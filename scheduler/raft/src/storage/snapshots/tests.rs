@@ -57,9 +57,11 @@ fn snapshot_round_trips_and_replaces_previous() {
     job(&test_state(10), 5).write(&store).unwrap();
     let state = test_state(5_000);
     let manifest = job(&state, 9).write(&store).unwrap();
+
     disk.crash();
     drop(store);
     let store = open(&disk);
+
     assert_eq!(store.latest().unwrap(), Some(manifest.clone()));
     assert_eq!(store.restore::<TestMachine>(&manifest).unwrap(), state);
     assert!(matches!(store.chunk(5, 0), Err(Error::NotFound { index: 5 })));
@@ -93,13 +95,16 @@ fn fetch_resumes_after_crash() {
     let source = open(&SimDisk::new(1));
     let state = test_state(64 * 100);
     let manifest = job(&state, 9).write(&source).unwrap();
+
     let disk = SimDisk::new(2);
     let store = open(&disk);
     fetch(&source, &store, &manifest, 50).unwrap();
+
     disk.crash();
     drop(store);
     let store = open(&disk);
     assert_eq!(store.latest().unwrap(), None);
+
     let moved = fetch(&source, &store, &manifest, u32::MAX).unwrap();
     assert!(moved <= manifest.chunks - 48, "{moved} of {} chunks were fetched again", manifest.chunks);
     assert_eq!(store.restore::<TestMachine>(&store.latest().unwrap().unwrap()).unwrap(), state);
@@ -155,17 +160,21 @@ fn failed_verification_keeps_previous_snapshot() {
     let store = open(&disk);
     let state = test_state(100);
     let good = job(&state, 5).write(&store).unwrap();
+
     let mut other = job(&test_state(200), 9);
     other.header.state_hash ^= 1;
     assert!(matches!(other.write(&store), Err(Error::Unreadable { index: 9, .. })));
+
     let mut garbled = store.write(other.header.clone()).unwrap();
     garbled.push(b"no state").unwrap();
     assert!(matches!(garbled.finish(), Err(Error::Unreadable { index: 9, .. })));
+
     disk.crash();
     drop(store);
     let store = open(&disk);
     assert_eq!(store.latest().unwrap(), Some(good.clone()));
     assert_eq!(store.restore::<TestMachine>(&good).unwrap(), state);
+
     job(&test_state(200), 9).write(&store).unwrap();
 }
 

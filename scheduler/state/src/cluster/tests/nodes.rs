@@ -31,11 +31,13 @@ fn lost_node_requeues_its_tasks() {
     let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
     let task = cluster.task(run, 0, 0);
     let attempt = cluster.place(task, node).unwrap();
+
     let epoch = cluster.state.node(node).epoch;
     cluster.execute(Command::MarkNodeLost { node, epoch });
     assert_eq!(cluster.state.task(task).state, TaskState::Ready);
     assert!(!cluster.state.attempt(attempt).is_live());
     assert_eq!(cluster.place(task, node), None, "a lost node accepts no tasks");
+
     let other = cluster.node("n2");
     let second = cluster.place(task, other).unwrap();
     cluster.end(second, EndReason::FailedExit(1));
@@ -48,11 +50,15 @@ fn reconnected_agent_keeps_attempts_under_new_epoch() {
     let node = cluster.node("n1");
     let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+
     let old = cluster.state.node(node).epoch;
     assert_eq!(cluster.node("n1"), node);
     assert!(cluster.state.attempt(attempt).is_live());
+
+    // Registering again began a new epoch, so commands with the old one are rejected.
     let lost = cluster.execute(Command::MarkNodeLost { node, epoch: old });
     assert_eq!(lost, Reply::Rejected(Rejection::StaleEpoch));
+
     let ended = AttemptUpdate::Ended {
         reason: EndReason::Succeeded,
         started: None,
@@ -70,6 +76,7 @@ fn reconnected_agent_keeps_attempts_under_new_epoch() {
         reports: vec![AttemptReport { sequence: 1, attempt, update: ended }],
     };
     assert_eq!(cluster.execute(Command::Report(report)), Reply::Rejected(Rejection::StaleEpoch));
+
     cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(cluster.result_of(run), Some(EndReason::Succeeded));
 }
@@ -81,6 +88,7 @@ fn rejects_report_batch_with_sequence_gap() {
     let run = cluster.run(test_job("j", vec![test_task("a", &[]), test_task("b", &[])]));
     let first = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     let second = cluster.place(cluster.task(run, 1, 0), node).unwrap();
+
     let at = cluster.now;
     let report = |sequence, attempt| AttemptReport {
         sequence,
@@ -97,10 +105,12 @@ fn rejects_report_batch_with_sequence_gap() {
         },
     };
     let missing = |expected| Reply::Rejected(Rejection::ReportMissing { expected });
+
     assert_eq!(cluster.report_all(node, vec![report(2, second)]), missing(1));
     assert_eq!(cluster.report_all(node, vec![report(1, first), report(3, second)]), missing(2));
     assert!(cluster.state.attempt(first).is_live(), "no report in the batch was applied");
     assert_eq!(cluster.state.node(node).reported, 0);
+
     assert_eq!(cluster.report_all(node, vec![report(1, first)]), Reply::Reported { up_to: 1 });
     let both = vec![report(1, first), report(2, second)];
     assert_eq!(cluster.report_all(node, both), Reply::Reported { up_to: 2 });
@@ -138,8 +148,10 @@ fn new_journal_restarts_report_sequence() {
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.report(attempt, AttemptUpdate::Started { at: cluster.now, ports: Vec::new() });
     cluster.end(attempt, EndReason::Succeeded);
+
     let wiped = berth_types::command::Registration { journal: JournalId(2), ..test_node("n1") };
     cluster.execute(Command::RegisterNode(wiped));
+
     let again = cluster.place(cluster.task(run, 1, 0), node).unwrap();
     let update = AttemptUpdate::Started { at: cluster.now, ports: Vec::new() };
     let next = AttemptReport { sequence: 2, attempt: again, update: update.clone() };
@@ -194,14 +206,17 @@ fn draining_node_rejects_placements_and_preempts_at_deadline() {
     let run = cluster.run(test_job("j", vec![test_task("a", &[]), test_task("b", &[])]));
     let task = cluster.task(run, 0, 0);
     let attempt = cluster.place(task, node).unwrap();
+
     let drain = Some(DrainRequest { stop_after: Some(Millis(1000)), force: false });
     cluster.execute(Command::DrainNode { node: "n1".into(), drain });
     assert_eq!(cluster.place(cluster.task(run, 1, 0), node), None);
+
     cluster.sleep(Millis(1000));
     cluster.advance();
     assert!(!cluster.is_stoppable(attempt));
     cluster.end(attempt, EndReason::FailedSignal(15));
     assert_eq!(cluster.state.task(task).state, TaskState::Ready, "preempted, not failed");
+
     cluster.execute(Command::DrainNode { node: "n1".into(), drain: None });
     assert!(cluster.place(task, node).is_some());
 }
@@ -212,8 +227,10 @@ fn removes_only_drained_empty_node_and_allows_readmission() {
     let node = cluster.node("n1");
     let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+
     let remove = Command::RemoveNode { node: "n1".into(), dead: false };
     assert_eq!(cluster.execute(remove.clone()), Reply::Rejected(Rejection::NodeInService("n1".into())));
+
     cluster.execute(Command::DrainNode {
         node: "n1".into(),
         drain: Some(DrainRequest { stop_after: None, force: false }),
@@ -222,8 +239,10 @@ fn removes_only_drained_empty_node_and_allows_readmission() {
         cluster.execute(remove.clone()),
         Reply::Rejected(Rejection::NodeBusy { attempts: 1, .. })
     ));
+
     cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(cluster.execute(remove), Reply::Done);
+
     cluster.execute(Command::AdmitNode { node: "n1".into() });
     let again = cluster.node("n1");
     assert_ne!(again, node);
@@ -238,8 +257,10 @@ fn run_directory_pins_tasks_to_node() {
     let env = vec![("DIR".to_owned(), Template::parse("${run.dir}").unwrap())];
     let task = |name| TaskSpec { env: env.clone(), ..test_task(name, &[]) };
     let run = cluster.run(test_job("j", vec![task("a"), task("b"), test_task("c", &[])]));
+
     cluster.place(cluster.task(run, 0, 0), first).unwrap();
     assert_eq!(cluster.state.run(run).files, Some(FileLocation::Node(first)));
+
     assert_eq!(cluster.place(cluster.task(run, 1, 0), second), None);
     assert!(cluster.place(cluster.task(run, 2, 0), second).is_some(), "it does not use the directory");
     assert!(cluster.place(cluster.task(run, 1, 0), first).is_some());
@@ -284,11 +305,13 @@ fn rejects_removing_node_with_files_of_active_run() {
     let run = cluster.run(test_job("j", vec![task("a", &[]), task("b", &[0])]));
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.end(attempt, EndReason::Succeeded);
+
     let epoch = cluster.state.node(node).epoch;
     cluster.execute(Command::MarkNodeLost { node, epoch });
     let remove = || Command::RemoveNode { node: "n1".into(), dead: false };
     let rejected = Rejection::NodeHasFiles { node: "n1".into(), runs: 1 };
     assert_eq!(cluster.execute(remove()), Reply::Rejected(rejected));
+
     cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(cluster.execute(remove()), Reply::Done);
 }

@@ -110,12 +110,15 @@ fn token_expires_no_later_than_its_creator() {
     assert_eq!(cluster.add_token(lasting(100, child_spec(1, 0))), Reply::Done);
     assert_eq!(cluster.add_token(child_spec(2, 1)), Reply::Done);
     assert_eq!(cluster.add_token(lasting(40, child_spec(3, 2))), Reply::Done);
+
     let now = cluster.state.time();
     let expiries: Vec<_> = cluster.state.tables().tokens().iter().map(|(_, token)| token.expires).collect();
     assert_eq!(expiries, [100, 100, 40].map(|ms| Some(now + Millis(ms))));
+
     for spec in [lasting(101, child_spec(4, 2)), lasting(u64::MAX, child_spec(4, 1)), child_spec(4, 4)] {
         assert!(matches!(cluster.add_token(spec), Reply::Rejected(Rejection::Invalid(_))));
     }
+
     cluster.sleep(Millis(100));
     assert!(matches!(cluster.add_token(child_spec(4, 1)), Reply::Rejected(Rejection::Invalid(_))));
 }

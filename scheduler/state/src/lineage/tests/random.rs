@@ -67,6 +67,7 @@ fn spec(job: usize, rebuilds: bool) -> JobSpec {
 fn perform(lake: &mut Lake, step: &Step) {
     let named = |job: usize, day: u8| format!("{} 2026-03-0{day}", JOBS[job]);
     let runs: Vec<_> = lake.cluster.state.tables.runs().iter().map(|(_, run)| run.id).collect();
+
     let command = match *step {
         Step::End { run, succeeds } => {
             let active = lake.active();
@@ -96,6 +97,7 @@ fn perform(lake: &mut Lake, step: &Step) {
         Step::Cancel(run) => Command::CancelRun { run: runs[run % runs.len()], skip_finally: false },
         Step::Stop(job) => Command::StopJob { tenant: JOBS[job][..1].into(), job: JOBS[job][2..].into() },
     };
+
     lake.cluster.execute(command);
 }
 

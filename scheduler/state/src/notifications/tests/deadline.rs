@@ -144,10 +144,12 @@ fn notifies_first_skip_unless_later_run_succeeds() {
     let attempt = fixture.begin(0);
     fixture.minutes(1);
     fixture.cluster.end(attempt, EndReason::Succeeded);
+
     fixture.minutes(1);
     let attempt = fixture.begin(1);
     fixture.cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(fixture.timers(), 1, "the second scheduled time was skipped");
+
     fixture.cluster.sleep(MINUTE);
     fixture.cluster.advance_all();
     assert_eq!((fixture.sent().len(), fixture.timers()), (0, 0));
@@ -166,6 +168,7 @@ fn manual_run_deadline_counts_from_creation_and_backfill_has_none() {
     let mut fixture = Fixture::new(Overlap::AllowAll, after(90));
     let attempt = fixture.begin(0);
     fixture.cluster.end(attempt, EndReason::Succeeded);
+
     let backfill = BackfillRequest {
         tenant: "default".into(),
         job: "s".into(),
@@ -176,6 +179,7 @@ fn manual_run_deadline_counts_from_creation_and_backfill_has_none() {
     };
     fixture.cluster.execute(Command::Backfill(backfill));
     assert_eq!(fixture.timers(), 0);
+
     fixture.cluster.execute(Command::Submit(Submit {
         tenant: "default".into(),
         job: "s".into(),
@@ -185,6 +189,7 @@ fn manual_run_deadline_counts_from_creation_and_backfill_has_none() {
     }));
     fixture.cluster.advance_all();
     assert_eq!((fixture.sent().len(), fixture.timers()), (0, 1));
+
     fixture.cluster.sleep(Millis(90_000));
     fixture.cluster.advance_all();
     assert_eq!(fixture.sent().len(), 1);

@@ -66,12 +66,15 @@ fn every_scheduled_time_fires_once_across_a_reset() {
         let mut cluster = cluster();
         let catch_up = CatchUp { missed, max: (missed == Missed::All).then_some(5), window: None };
         every_minute(&mut cluster, |schedule| schedule.catch_up = catch_up);
+
         let lead = Millis(20 * MINUTE.0);
         cluster.sleep(lead);
         let early = fire_for(&mut cluster, 3);
+
         reset(&mut cluster, lead);
         let resumed = fire_for(&mut cluster, 1);
         assert_eq!(resumed.len(), 1, "{missed:?}: the schedule fires again at once");
+
         let all = [early, resumed, fire_for(&mut cluster, 29)].concat();
         assert_eq!((all.len(), BTreeSet::from_iter(&all).len()), (30, 30), "{missed:?}: {all:?}");
     }
@@ -82,8 +85,11 @@ fn time_that_fired_early_does_not_fire_again_after_its_run_is_gone() {
     let mut cluster = cluster();
     cluster.state.limits.summaries_per_job = 0;
     let job = every_minute(&mut cluster, |_| {});
+
     cluster.sleep(Millis(10 * MINUTE.0));
     let early = fire_for(&mut cluster, 1);
+
+    // End the run, and let enough time pass for it to be deleted.
     let run = cluster.state.index().runs_of(job).next_back().unwrap();
     let id = cluster.state.run(run).id;
     cluster.execute(Command::CancelRun { run: id, skip_finally: false });
@@ -91,6 +97,7 @@ fn time_that_fired_early_does_not_fire_again_after_its_run_is_gone() {
     cluster.state.limits.time_gap = Millis(u64::MAX);
     cluster.advance_all();
     assert!(!cluster.state.has_run(id));
+
     reset(&mut cluster, YEAR + Millis(10 * MINUTE.0));
     assert!(!fire_for(&mut cluster, 15).contains(early.last().unwrap()));
 }
@@ -113,18 +120,23 @@ fn backoff_and_timeout_keep_their_remaining_time() {
     let mut cluster = cluster();
     let node = cluster.node("n1");
     cluster.sleep(YEAR);
+
     let retry = Retry { max_attempts: 2, initial: Millis(2 * MINUTE.0), ..Retry::default() };
     let spec = test_job("j", vec![TaskSpec { retry, ..test_task("a", &[]) }]);
     let run = cluster.run(JobSpec { timeout: Some(Millis(3 * MINUTE.0)), ..spec });
+
     let task = cluster.task(run, 0, 0);
     let attempt = cluster.place(task, node).unwrap();
     cluster.end(attempt, EndReason::FailedExit(1));
+
     cluster.sleep(MINUTE);
     reset(&mut cluster, YEAR);
     assert_eq!(cluster.state.task(task).state, TaskState::Backoff { until: cluster.now + MINUTE });
+
     cluster.sleep(MINUTE);
     cluster.advance_all();
     assert_eq!(cluster.state.task(task).state, TaskState::Ready);
+
     cluster.sleep(MINUTE);
     cluster.advance_all();
     assert_eq!(cluster.result_of(run), Some(EndReason::TimedOut));
@@ -220,13 +232,16 @@ fn tokens_last_their_lifetime_whatever_the_clock_showed() {
             .map(|(_, token)| cluster.state.is_token_expired(token, cluster.now, cluster.now - lead))
             .collect()
     };
+
     create(&mut cluster, "before", 1);
     cluster.sleep(YEAR);
     create(&mut cluster, "ahead", 2);
     assert_eq!(expired(&cluster, Millis(0)), [true, false], "the gap may be real");
     assert_eq!(expired(&cluster, YEAR), [false, false], "the wall clock was corrected");
+
     cluster.sleep(HOUR);
     assert_eq!(expired(&cluster, YEAR), [true, true]);
+
     reset(&mut cluster, YEAR);
     assert_eq!(expired(&cluster, Millis(0)), [true, true]);
 }

@@ -439,6 +439,7 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
         let (first_step, steps) = create_steps(cx, handle, &latest);
         retain_spec(cx.state, spec);
         release_spec(cx.state, run.spec);
+
         let timezone = timezone_for(cx, run.job, run.logical_date, Timezone::Inherited(run.timezone));
         tables::runs::update(cx.state, handle, |run| {
             run.spec = spec;

@@ -242,9 +242,11 @@ fn array_outputs_are_ordered_by_index() {
         ..exec("each", &[0], &["${tasks.split.outputs.part[index]}"])
     };
     let mut scenario = Scenario::of(vec![split, merge, each]);
+
     scenario.done(0, 0, "part=a\npart=b\n");
     scenario.done(0, 1, "part=c\nother=x\n");
     assert_eq!(scenario.command(1, 0), ["a b c", "c"]);
+
     for (index, part) in (0..).zip(["a", "b", "c"]) {
         let attempt = scenario.start(2, index);
         let assignment = resolve(&scenario.cluster.state, attempt, date_in_utc).unwrap();
@@ -308,6 +310,7 @@ proptest! {
             let attempt = scenario.cluster.state.task(scenario.task(1, index)).latest;
             scenario.cluster.end(attempt, EndReason::Succeeded);
         };
+
         for index in 0..size {
             if fails(&index) {
                 let attempt = scenario.start(1, index);
@@ -316,11 +319,13 @@ proptest! {
                 process(&mut scenario, index);
             }
         }
+
         scenario.cluster.restore();
         let run = scenario.cluster.state.run(scenario.run).id;
         let retry = RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
         scenario.cluster.execute(Command::RetryRun(retry));
         (0..size).filter(fails).for_each(|index| process(&mut scenario, index));
+
         processed.sort();
         prop_assert_eq!(processed, lists.iter().enumerate().flat_map(values).collect::<Vec<_>>());
         prop_assert_eq!(scenario.cluster.result_of(scenario.run), Some(EndReason::Succeeded));

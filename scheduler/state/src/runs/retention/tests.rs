@@ -58,12 +58,14 @@ fn job_retains_newest_summaries_up_to_limit() {
     assert!(cluster.state.limits.summaries_per_job > 31 * 24, "a month of hourly runs must fit");
     let limit = 20;
     cluster.state.limits.summaries_per_job = limit;
+
     for _ in 0..limit + 5 {
         let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
         first.get_or_insert(cluster.state.run(run).id);
         cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
         cluster.sleep(Millis(1));
     }
+
     cluster.sleep(Retention::DEFAULT.failed);
     cluster.advance();
     assert_eq!(cluster.state.tables().summaries().len(), limit);
@@ -88,6 +90,7 @@ fn summary_evicted_during_compaction_is_not_recreated() {
     cluster.state.limits.transitions = 2;
     cluster.state.limits.summaries_per_job = 1;
     let node = cluster.node("n1");
+
     let run_once = |cluster: &mut Cluster| {
         let array = TaskSpec { count: Count::Fixed(12), ..test_task("a", &[]) };
         let run = cluster.run(test_job("j", vec![array]));
@@ -99,10 +102,12 @@ fn summary_evicted_during_compaction_is_not_recreated() {
         cluster.sleep(Millis(1));
         run
     };
+
     let first = run_once(&mut cluster);
     let id = cluster.state.run(first).id;
     let second = run_once(&mut cluster);
     let newer = cluster.state.run(second).id;
+
     // Let the tasks be compacted.
     cluster.sleep(DETAILS_RETENTION_MIN);
     cluster.advance_all();

@@ -392,6 +392,7 @@ fn run_with_its_own_parameters_does_not_settle_the_date_or_the_health() {
     let mut jobs = Jobs::new([JobSpec { params: vec![Events::param()], ..scheduled("a", 1, Overlap::Skip) }]);
     jobs.minutes(1);
     jobs.end_next("a", BAD);
+
     for (key, as_of) in [(1, None), (2, Some(Timestamp((START + 2) * MINUTE)))] {
         let tenant = "default".into();
         let job = "a".into();
@@ -401,6 +402,7 @@ fn run_with_its_own_parameters_does_not_settle_the_date_or_the_health() {
         assert_eq!(jobs.drain("a").len(), 1);
     }
     assert_eq!(jobs.notifications(), ["failed"]);
+
     jobs.minutes(1);
     assert_eq!(jobs.drain("a"), [START + 2]);
 }
@@ -549,6 +551,7 @@ fn every_cause_of_the_report_checks_the_interval() {
     assert_eq!(jobs.why("report").matches("(no run)").count(), 4);
     jobs.start("report", Some(12), true);
     assert_eq!(jobs.drain("report"), [12]);
+
     // Any successful run supplies a scheduled time.
     jobs.retry(failed[0], &[]);
     jobs.start("part", Some(2), false);
@@ -556,6 +559,7 @@ fn every_cause_of_the_report_checks_the_interval() {
     jobs.drain("part");
     let run = jobs.end_next("report", BAD);
     assert_eq!(jobs.date_of(run), 4);
+
     jobs.start("part", Some(2), false);
     jobs.retry(run, &[]);
     assert!(jobs.running("report").is_empty(), "a retry waits for the rerun of its input");
@@ -578,8 +582,10 @@ fn skipped_and_paused_times_block_the_report_unless_it_allows_gaps() {
         jobs.minutes(1);
         jobs.pause("part", false);
         jobs.minutes(1);
+
         assert!(jobs.running("report").is_empty(), "the last part is still running");
         jobs.drain("part");
+
         if !allow_gaps {
             assert!(jobs.why("report").contains("2 of 4 scheduled times"), "{}", jobs.why("report"));
             jobs.backfill("part", START + 1..=START + 4, 1, false);
@@ -641,10 +647,12 @@ fn date_that_succeeded_in_the_meantime_does_not_run_again() {
     assert!(jobs.why("a").contains("same logical date"));
     jobs.end(pending, OK);
     assert_eq!(jobs.drain("a"), [4]);
+
     jobs.start("a", Some(START + 1), false);
     jobs.drain("a");
     jobs.minutes(1);
     assert!(jobs.running("a").is_empty(), "a manual run covered the scheduled time");
+
     jobs.backfill("a", 1..=2, 1, true);
     assert_eq!(jobs.drain("a"), [1, 2], "a rerun was asked for");
 }
@@ -763,11 +771,13 @@ fn exhausted_count_survives_pause_stop_and_policy_changes() {
     let mut jobs = Jobs::new([spec(Overlap::AllowAll)]);
     jobs.minutes(4);
     assert_eq!(jobs.drain("a").len(), 3);
+
     jobs.pause("a", true);
     jobs.apply(spec(Overlap::BufferAll));
     jobs.pause("a", false);
     jobs.execute(Command::StopJob { tenant: "default".into(), job: "a".into() });
     jobs.apply(spec(Overlap::BufferOne));
+
     jobs.minutes(4);
     assert_eq!(jobs.runs("a").len(), 3);
 }

@@ -165,10 +165,12 @@ fn max_parallel_holds_for_automatic_and_manual_retries() {
     let mut task = TaskSpec { retry: Retry { max_attempts: 2, ..Retry::default() }, ..array(2) };
     task.placement.max_parallel = Some(1);
     let mut scenario = Scenario::of(vec![task]);
+
     let fail_both = |scenario: &mut Scenario| {
         let attempt = scenario.place(0, 0).unwrap();
         assert!(scenario.cluster.state.index().queue().is_empty());
         assert_eq!(scenario.place(0, 1), None);
+
         scenario.cluster.end(attempt, BAD);
         scenario.end(0, 1, BAD);
         scenario.cluster.sleep(Millis::from_secs(600));

@@ -34,6 +34,10 @@ const OK: EndReason = EndReason::Succeeded;
 const BAD: EndReason = EndReason::FailedExit(1);
 const NODE: NodeHandle = NodeHandle(0);
 const MINUTE: Millis = Millis::from_secs(60);
+/// The smallest state memory allowed, which gives a tenant a share of 512 KiB.
+const SMALL_STATE_BYTES: u64 = 1 << 20;
+/// About 30 runs with a parameter of this size fill that share.
+const BALLAST_BYTES: usize = 16_000;
 
 fn control_task(name: &str, control: Control) -> TaskSpec {
     TaskSpec {
@@ -298,17 +302,25 @@ fn mapped_children_get_parameters_pass_admission_and_return_outputs() {
 
 #[test]
 fn items_of_a_group_are_approved_and_run_independently() {
+    // Each of the two items of `b` waits only for the same item of `a`.
     let mut tasks = vec![approval("a", ApprovalTimeout::Fail), call("b", "child")];
     tasks.iter_mut().for_each(|task| task.count = Count::Fixed(2));
-    (tasks[1].after, tasks[1].flow.after_each) = (vec![0], vec![0]);
+    tasks[1].after = vec![0];
+    tasks[1].flow.after_each = vec![0];
     let mut fixture = Fixture::new(test_job("parent", tasks), [child()]);
+
+    // Item 1 runs its child while item 0 is still undecided.
     fixture.decide(Some(1), true).unwrap();
     fixture.end_child(0, OK, "");
+
+    // Item 0 is rejected, and approved after a retry, which must not repeat the child of item 1.
     fixture.decide(Some(0), false).unwrap();
     fixture.retry(fixture.run);
     fixture.decide(Some(0), true).unwrap();
     fixture.end_child(1, OK, "");
-    assert_eq!((fixture.children().len(), &*fixture.result()), (2, "succeeded"));
+
+    assert_eq!(fixture.children().len(), 2);
+    assert_eq!(fixture.result(), "succeeded");
 }
 
 #[test]
@@ -383,12 +395,18 @@ fn cancellation_reaches_grandchildren_waits_for_their_cleanup_and_can_be_forced(
         Fixture::new(parent(call("a", "middle")), [test_job("middle", vec![call("a", "child")]), child]);
     let child = fixture.children()[0];
     let work = fixture.cluster.place(fixture.cluster.task(child, 0, 0), NODE).unwrap();
+
+    // Cancelling the parent stops the task two levels below it, whose cleanup can then start.
     fixture.cancel(fixture.run);
     assert!(!fixture.cluster.is_stoppable(work));
     fixture.cluster.end(work, BAD);
     let clean = fixture.cluster.place(fixture.cluster.task(child, 1, 0), NODE).unwrap();
+
+    // Killing the parent kills the cleanup too.
     fixture.execute(Command::KillRun { run: fixture.cluster.state.run(fixture.run).id }).unwrap();
     assert!(fixture.cluster.state.is_killed(clean));
+
+    // The parent finishes only once the cleanup has ended.
     assert_eq!(fixture.result(), "");
     fixture.cluster.end(clean, BAD);
     assert_eq!(fixture.result(), "cancelled(by ann)");
@@ -423,7 +441,7 @@ fn child_that_cannot_finish_is_not_started() {
 #[test]
 fn fan_out_waits_at_the_memory_share_and_does_not_delay_other_tenants() {
     let mut fixture = Fixture::new(child(), []);
-    fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
+    fixture.execute(Command::SetStateMemory { bytes: SMALL_STATE_BYTES }).unwrap();
     let run = fixture.cluster.run(parent(TaskSpec { count: Count::Fixed(10_000), ..call("a", "child") }));
     fixture.execute(Command::apply_tenant(fixture.cluster.state.tenant_in_tree("other").spec)).unwrap();
 
@@ -442,11 +460,15 @@ fn fan_out_waits_at_the_memory_share_and_does_not_delay_other_tenants() {
 
 #[test]
 fn child_tenants_do_not_multiply_the_share_of_control_tasks() {
+    const CHILD_TENANTS: usize = 200;
+
     let mut cluster = Cluster::new();
-    let children = (0..200)
+    let children = (0..CHILD_TENANTS)
         .map(|number| TenantInTree { parent: "top".into(), ..TenantInTree::new(&format!("c{number}")) });
     let tenants: Vec<_> = ["lone", "top"].map(TenantInTree::new).into_iter().chain(children).collect();
     cluster.execute(Command::replace_tenants(tenants, false));
+
+    // Each of these tenants has the same number of approvals to start.
     let task = TaskSpec { count: Count::Fixed(200), ..approval("a", ApprovalTimeout::Fail) };
     for tenant in cluster.state.index().tenants().keys().cloned().collect::<Vec<_>>() {
         let spec = JobSpec { tenant, ..test_job("j", vec![task.clone()]) };
@@ -454,6 +476,7 @@ fn child_tenants_do_not_multiply_the_share_of_control_tasks() {
             cluster.execute(submit(spec, Some(RequestId(1))));
         }
     }
+
     let state = &cluster.state;
     let lone = state.tenant_named("lone").unwrap();
     let is_lone =
@@ -464,11 +487,12 @@ fn child_tenants_do_not_multiply_the_share_of_control_tasks() {
     // `lone` and the whole tree of `top` should each get about half of the starts.
     assert!(starts.iter().filter(is_lone).count() >= starts.len() * 2 / 5);
 
-    // Without `lone`, the tenants examined are `top` and its 200 children.
+    // Without `lone`, the tenants examined are `top` and its children.
     let without = control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |tenant| {
         tenant != lone
     });
-    assert!(!without.starts.iter().any(|start| is_lone(&start)) && without.examined.len() == 201);
+    assert!(!without.starts.iter().any(|start| is_lone(&start)));
+    assert_eq!(without.examined.len(), 1 + CHILD_TENANTS);
 }
 
 #[test]
@@ -504,19 +528,27 @@ fn neither_failover_nor_restore_duplicates_a_child() {
 
 #[test]
 fn nested_fan_out_finishes_within_the_memory_share() {
-    let mut wide = TaskSpec { count: Count::Fixed(40), ..call("a", "middle") };
+    // With their ballast, this many runs do not fit in the share at once.
+    const MIDDLE_RUNS: u32 = 40;
+
+    let mut wide = TaskSpec { count: Count::Fixed(MIDDLE_RUNS), ..call("a", "middle") };
     let ProgramSpec::Control(Control::Job(job)) = &mut wide.program else { unreachable!() };
-    job.params.push(("ballast".into(), Template::literal("x".repeat(16_000))));
+    job.params.push(("ballast".into(), Template::literal("x".repeat(BALLAST_BYTES))));
+
     // The delay lets `middle` take all the memory that it can get before any of its runs needs a child.
     let middle = JobSpec {
         params: vec![Param { name: "ballast".into(), ..Param::default() }],
         ..test_job("middle", vec![delay("first"), TaskSpec { after: vec![0], ..call("a", "child") }])
     };
     let mut fixture = Fixture::new(test_job("child", vec![delay("work")]), [middle]);
-    fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
+    fixture.execute(Command::SetStateMemory { bytes: SMALL_STATE_BYTES }).unwrap();
+
+    // Only some of the runs start at first.
     fixture.run = fixture.cluster.run(parent(wide));
     fixture.cluster.start_control_tasks();
-    assert!(fixture.cluster.state.index().active_runs().len() < 40);
+    assert!(fixture.cluster.state.index().active_runs().len() < MIDDLE_RUNS as usize);
+
+    // The rest start as earlier ones finish, without exhausting the share.
     for _ in 0..10 {
         assert!(crate::store::has_memory(&fixture.cluster.state, TenantHandle(0)));
         fixture.sleep(MINUTE);
@@ -531,13 +563,15 @@ fn runs_that_fill_the_memory_share_can_finish() {
     let params = vec![Param { name: "ballast".into(), ..Param::default() }];
     let spec = JobSpec { params, ..test_job("parent", tasks) };
     let mut fixture = Fixture::new(test_job("child", vec![delay("work")]), []);
-    fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
+    fixture.execute(Command::SetStateMemory { bytes: SMALL_STATE_BYTES }).unwrap();
+
+    // Submit parents until the share is full. Each still needs memory for its approval and its child.
     let mut parents = 0;
     while crate::store::has_memory(&fixture.cluster.state, TenantHandle(0)) {
         parents += 1;
         let mut command = submit(spec.clone(), Some(RequestId(1_000 + parents)));
         let Command::Submit(request) = &mut command else { unreachable!() };
-        request.params.insert("ballast".into(), "x".repeat(16_000));
+        request.params.insert("ballast".into(), "x".repeat(BALLAST_BYTES));
         assert!(!matches!(fixture.cluster.execute(command), Reply::Rejected(_)));
     }
 
@@ -550,12 +584,17 @@ fn runs_that_fill_the_memory_share_can_finish() {
 
 #[test]
 fn approvals_fail_instead_of_filling_the_state() {
+    // A loose upper bound on the approvals that start before the tenant runs out of memory.
+    const STARTED_MAX: usize = 2_000;
+
     let mut fixture = Fixture::new(child(), []);
-    fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
+    fixture.execute(Command::SetStateMemory { bytes: SMALL_STATE_BYTES }).unwrap();
+
     let task = TaskSpec { count: Count::Fixed(10_000), ..approval("a", ApprovalTimeout::Fail) };
     fixture.run = fixture.cluster.run(test_job("parent", vec![task]));
     fixture.cluster.start_control_tasks();
-    assert!(fixture.cluster.state.tables().control_attempts().len() < 2_000);
+
+    assert!(fixture.cluster.state.tables().control_attempts().len() < STARTED_MAX);
     assert!(fixture.result().contains("state memory"), "{}", fixture.result());
 }
 
@@ -670,10 +709,10 @@ fn approval_stays_pending_if_its_outputs_do_not_fit() {
     for id in 1_000..1_100 {
         let mut command = submit(spec.clone(), Some(RequestId(id)));
         let Command::Submit(request) = &mut command else { unreachable!() };
-        request.params.insert("ballast".into(), "x".repeat(16_000));
+        request.params.insert("ballast".into(), "x".repeat(BALLAST_BYTES));
         fixture.execute(command).unwrap();
     }
-    fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
+    fixture.execute(Command::SetStateMemory { bytes: SMALL_STATE_BYTES }).unwrap();
     assert!(fixture.decide(None, true).unwrap_err().contains("state memory"));
     fixture.execute(Command::SetStateMemory { bytes: 1 << 30 }).unwrap();
     fixture.decide(None, true).unwrap();

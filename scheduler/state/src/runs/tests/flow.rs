@@ -221,11 +221,14 @@ fn branch_ignores_a_verdict_from_before_a_retry() {
     let mut run = coin_flip();
     run.finish(0, 0, OK, "side=heads");
     let outdated = run.cluster.evaluate_conditions();
+
     run.cancel();
     run.retry(Some("flip"));
     run.finish(0, 0, OK, "side=tails");
+
     run.cluster.execute(Command::ResolveConditions(outdated));
     assert_eq!(run.states(), [Succeeded, Waiting, Waiting, Waiting]);
+
     run.cluster.resolve_conditions();
     run.finish(2, 0, OK, "");
     assert_eq!(run.states(), [Succeeded, Skipped, Succeeded, Open]);

@@ -179,12 +179,15 @@ fn deleted_job_frees_name_immediately_and_record_after_last_run() {
     let node = cluster.node("n1");
     let job = scheduled(&mut cluster, None);
     let run = cluster.run(spec(None));
+
     let delete = || Command::DeleteJob { tenant: "default".into(), job: "s".into() };
     assert!(matches!(cluster.execute(delete()), Reply::Rejected(Rejection::JobBusy { runs: 1, .. })));
+
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(cluster.execute(delete()), Reply::Done);
     assert!(matches!(cluster.execute(delete()), Reply::Rejected(Rejection::UnknownJob { .. })));
+
     let key = Some(RequestId(99));
     let Reply::Submitted { job: new, .. } = cluster.execute(submit(spec(None), key)) else { panic!() };
     assert_ne!(new, job);

@@ -30,10 +30,12 @@ fn chain_runs_steps_in_order() {
     let node = cluster.node("n1");
     let run = cluster.run(test_job("chain", vec![test_task("a", &[]), test_task("b", &[0])]));
     assert_eq!(cluster.state.step(cluster.step(run, 1)).state, StepState::Waiting);
+
     let first = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.end(first, EndReason::Succeeded);
     let second = cluster.place(cluster.task(run, 1, 0), node).unwrap();
     assert_eq!(cluster.result_of(run), None);
+
     cluster.end(second, EndReason::Succeeded);
     assert_eq!(cluster.result_of(run), Some(EndReason::Succeeded));
     assert!(cluster.state.index().used_on(node).is_empty());
@@ -82,9 +84,11 @@ fn array_creates_task_records_lazily() {
     let big = TaskSpec { count: Count::Fixed(1_000_000), ..test_task("a", &[]) };
     let run = cluster.run(test_job("big", vec![big]));
     assert_eq!(cluster.state.tables().tasks().len(), 0);
+
     cluster.place(cluster.task(run, 0, 0), node).unwrap();
     assert_eq!(cluster.place(cluster.task(run, 0, 2), node), None, "indexes open in order");
     assert_eq!(cluster.state.tables().tasks().len(), 1);
+
     cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     let attempt = cluster.state.task(cluster.task(run, 0, 0)).latest;
     cluster.end(attempt, EndReason::FailedSignal(15));
@@ -252,12 +256,16 @@ fn enforces_tenant_limit() {
         limit,
         notify: Vec::new(),
     }));
+
     let mut spec = test_job("j", vec![TaskSpec { count: Count::Fixed(3), ..test_task("a", &[]) }]);
     spec.tenant = "t".into();
     let run = cluster.run(spec);
+
+    // Each task requests one CPU, so the limit allows two at a time.
     let first = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.place(cluster.task(run, 0, 1), node).unwrap();
     assert_eq!(cluster.place(cluster.task(run, 0, 2), node), None);
+
     cluster.end(first, EndReason::Succeeded);
     assert!(cluster.place(cluster.task(run, 0, 2), node).is_some());
 }
@@ -362,6 +370,7 @@ fn large_cancel_spans_several_entries() {
 fn long_chain_of_empty_arrays_finishes() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
+
     let count = Count::LengthOf { task: 0, key: "none".into() };
     let mut tasks = vec![test_task("t0", &[])];
     for position in 1..4000u16 {
@@ -370,6 +379,7 @@ fn long_chain_of_empty_arrays_finishes() {
     }
     let run = cluster.run(test_job("chain", tasks));
     cluster.advance_all();
+
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.end(attempt, EndReason::Succeeded);
     cluster.advance_all();
@@ -419,10 +429,12 @@ fn stop_spans_several_entries_and_spares_later_runs() {
     cluster.state.limits.transitions = 3;
     let spec = || test_job("s", vec![test_task("a", &[])]);
     let runs: Vec<_> = (0..8).map(|_| cluster.run(spec())).collect();
+
     let applied = cluster.apply(None, Command::StopJob { tenant: "default".into(), job: "s".into() });
     let cancelled =
         applied.events.iter().filter(|event| matches!(event, StateEvent::RunCancelling(_))).count();
     assert!((1..=3).contains(&cancelled), "{cancelled}");
+
     let later = cluster.run(spec());
     cluster.restore();
     for _ in 0..100 {
@@ -431,6 +443,7 @@ fn stop_spans_several_entries_and_spares_later_runs() {
         }
         cluster.apply_as("leader", None, Command::Advance);
     }
+
     for run in runs {
         assert_eq!(cluster.result_of(run), Some(EndReason::Cancelled("ann".into())));
     }
@@ -443,11 +456,13 @@ fn oversized_output_list_fails_step() {
     let mut cluster = Cluster::new();
     cluster.state.limits.array = 2;
     let node = cluster.node("n1");
+
     let count = Count::LengthOf { task: 0, key: "k".into() };
     let each = TaskSpec { count, ..test_task("each", &[0]) };
     let run = cluster.run(test_job("w", vec![test_task("split", &[]), each, test_task("after", &[1])]));
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.end_with_output(attempt, EndReason::Succeeded, "k=1\nk=2\nk=3\n");
+
     let end = cluster.result_of(run);
     assert!(matches!(&end, Some(EndReason::StartFailed(what)) if what.contains("3 values")), "{end:?}");
     let last = cluster.state.step(cluster.step(run, 2));

@@ -115,10 +115,12 @@ fn jitter_delays_start_but_not_logical_date() {
         schedule.jitter = Millis(50_000);
         schedule.overlap = Overlap::AllowAll;
     });
+
     fixture.cluster.sleep(Millis(50_000));
     fixture.cluster.advance_all();
     fixture.minutes(20);
     assert!(fixture.runs().starts_with('a'), "{}", fixture.runs());
+
     let delay_of = |run: RunHandle| match fixture.cluster.state.run(run).state {
         RunState::Waiting(RunWait::Until(at)) => Some(at.since(fixture.cluster.state.run(run).logical_date)),
         _ => None,

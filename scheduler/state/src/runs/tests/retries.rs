@@ -83,12 +83,15 @@ fn retry_reruns_failed_tasks_and_keeps_outputs() {
 
     assert_eq!(cluster.retry(run, &[]), Reply::Done);
     assert_eq!(cluster.step_states(run), [StepState::Succeeded, StepState::Open, StepState::Waiting]);
+
     let second = cluster.run_task(run, 1, 0, node, DONE);
     assert_eq!(cluster.state.attempt(second).number, 2);
     assert_eq!(cluster.state.attempt(second).previous.get(), Some(first));
+
     cluster.run_task(run, 2, 0, node, DONE);
     assert_eq!(cluster.result_of(run), Some(DONE));
     assert!(cluster.state.tables().outputs().get(&cluster.task(run, 0, 0)).is_some());
+
     cluster.sleep(Retention::DEFAULT.failed);
     cluster.advance_all();
     assert!(cluster.state.tables().runs().is_empty());
@@ -229,8 +232,10 @@ fn retry_rejects_active_or_compacted_run_and_is_idempotent() {
     let run = cluster.run(chain_job());
     let id = cluster.state.run(run).id;
     assert_eq!(cluster.retry(run, &[]), Reply::Rejected(Rejection::RunNotFinished(id)));
+
     cluster.run_task(run, 0, 0, node, FAILED);
     assert!(matches!(cluster.retry(run, &["x"]), Reply::Rejected(Rejection::Invalid(_))));
+
     let retry = Command::RetryRun(RetryRun {
         run: id,
         from: vec![],
@@ -241,9 +246,11 @@ fn retry_rejects_active_or_compacted_run_and_is_idempotent() {
     for _ in 0..2 {
         assert_eq!(cluster.apply(Some(RequestId(9)), retry.clone()).reply, Reply::Done);
     }
+
     cluster.run_task(run, 0, 0, node, FAILED);
     assert_eq!(cluster.apply(Some(RequestId(9)), retry.clone()).reply, Reply::Done);
     assert_eq!(cluster.result_of(run), Some(FAILED), "a duplicate request does not retry the run again");
+
     cluster.sleep(Retention::DEFAULT.failed);
     cluster.advance_all();
     assert_eq!(cluster.execute(retry), Reply::Rejected(Rejection::DetailsExpired(id)));
@@ -279,10 +286,12 @@ fn retry_with_current_spec_requires_same_task_graph() {
     spec.tasks[1].resources = [("cpu".to_owned(), 2000)].into();
     spec.tasks[1].count = Count::Fixed(2);
     cluster.execute(submit(spec, None));
+
     assert_eq!(cluster.execute(retry), Reply::Done);
     assert_eq!(cluster.state.run(run).version, 3);
     assert_eq!(cluster.step_states(run), [StepState::Succeeded, StepState::Open, StepState::Waiting]);
     assert_eq!(cluster.state.step(cluster.step(run, 1)).size, 2);
+
     let attempt = cluster.place(cluster.task(run, 1, 0), node).unwrap();
     let class = cluster.state.class(cluster.state.attempt(attempt).class);
     assert!(class.resources.iter().any(|(_, amount)| amount == 2000));

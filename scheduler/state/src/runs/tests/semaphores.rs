@@ -47,15 +47,18 @@ fn permit_is_released_however_the_attempt_ends() {
             cluster.end(attempt, EndReason::FailedSignal(15));
         },
     ];
+
     for end in endings {
         let mut cluster = Cluster::new();
         cluster.set_semaphore("db", 1);
         let nodes = ["n0", "n1"].map(|name| cluster.node(name));
         let tasks =
             ["one", "two"].map(|name| cluster.run(task_lock(name))).map(|run| cluster.task(run, 0, 0));
+
         let attempt = cluster.place(tasks[0], nodes[0]).unwrap();
         cluster.restore();
         assert_eq!(cluster.place(tasks[1], nodes[1]), None);
+
         end(&mut cluster, attempt);
         assert!(cluster.place(tasks[1], nodes[1]).is_some());
     }
@@ -68,9 +71,11 @@ fn runs_of_different_jobs_take_turns_oldest_first() {
     let node = cluster.node("n0");
     let holder = cluster.run(task_lock("loader"));
     let attempt = cluster.place(cluster.task(holder, 0, 0), node).unwrap();
+
     let runs = ["a", "b", "b", "a", "c", "a"].map(|name| cluster.run(run_lock(name)));
     let why = cluster.state.run_wait_reason(cluster.state.run(runs[0])).unwrap().to_string();
     assert!(why.contains(&format!("task load of loader run {}", cluster.state.run(holder).id)), "{why}");
+
     cluster.end(attempt, EndReason::Succeeded);
     for expected in runs {
         assert_eq!(
@@ -132,6 +137,7 @@ fn child_run_that_would_close_a_cycle_of_semaphores_fails() {
                 format!("semaphores: [{own}]\ntasks: [{{ name: a, job: {{ name: uses-{other} }} }}]");
             parents.push(cluster.run(parse_job(own, &fields)));
         }
+
         cluster.start_control_tasks();
         let results = Vec::from_iter(parents.iter().filter_map(|run| cluster.result_of(*run)));
         assert_eq!(results.len(), usize::from(is_deadlock), "{results:?}");

@@ -221,13 +221,17 @@ fn finally_waits_for_cancellation_that_spans_log_entries() {
     let mut fixture = Fixture::new(spec);
     let tasks = [0, 1, 2].map(|index| fixture.cluster.task(fixture.run, WORK, index));
     let attempts = tasks.map(|task| fixture.cluster.place(task, fixture.node).unwrap());
+
+    // With two transitions per log entry, cancelling three tasks takes more than one entry.
     fixture.cluster.state.limits.transitions = 2;
     fixture.cancel(false);
     fixture.pass(Millis(0));
+
     for attempt in attempts {
         assert_eq!(states(&fixture.cluster, fixture.run)[usize::from(CLEAN)], Waiting);
         fixture.confirm_stop(attempt);
     }
+
     fixture.pass(Millis(0));
     assert_eq!(fixture.run_handler(CLEAN), "cancelled");
 }
@@ -310,6 +314,7 @@ fn finally_runs_again_after_cancelled_run_is_resumed() {
         fixture.confirm_stop(work);
         fixture.run_handler(CLEAN);
         fixture.pass(CLEANUP_TIMEOUT);
+
         let run = fixture.cluster.state.run(fixture.run).id;
         if marks {
             let mark = MarkTask { run, task: "work".into(), succeeded: true, note: String::new() };
@@ -319,6 +324,7 @@ fn finally_runs_again_after_cancelled_run_is_resumed() {
             fixture.cluster.execute(Command::RetryRun(retry));
             fixture.end(WORK, OK);
         }
+
         fixture.end(NEXT, OK);
         assert_eq!(states(&fixture.cluster, fixture.run), [Succeeded, Succeeded, Skipped, Open]);
         assert_eq!(fixture.run_handler(CLEAN), "succeeded");

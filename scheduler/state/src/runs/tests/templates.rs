@@ -271,12 +271,16 @@ fn stop_and_delete_reach_every_instance() {
     family.apply(template("j", SCHEDULED));
     family.pass_minute();
     family.reject(delete("default", "j"), "active runs in tenant `acme`");
+
     family.accept(stop("default", "j"));
     family.pass_minute();
     assert_eq!(family.active_runs("j"), [0, 0]);
     family.reject(start("acme", "j", 1), "stopped");
+
+    // Applying the template again lifts the stop.
     family.apply(template("j", SCHEDULED));
     family.accept(start("acme", "j", 2));
+
     family.accept(stop("default", "j"));
     family.accept(delete("default", "j"));
     assert_eq!(family.versions("j"), [None, None]);

@@ -158,10 +158,13 @@ fn failure_handlers_run_after_run_timeout() {
     let node = cluster.node("n1");
     let run = cluster.run(JobSpec { timeout: Some(Millis(5000)), ..with_handlers() });
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+
+    // The timeout fails `load` and `use`. The handler `clean` opens, and `report` waits for it.
     cluster.sleep(Millis(5000));
     cluster.advance_all();
     cluster.end(attempt, EndReason::FailedSignal(15));
     assert_eq!(states(&cluster, run), [Failed, Failed, Open, Waiting]);
+
     end(&mut cluster, run, 2, node, OK);
     end(&mut cluster, run, 3, node, OK);
     assert_eq!(cluster.result_of(run), Some(EndReason::TimedOut));

@@ -237,10 +237,12 @@ fn services_are_released_however_the_run_fails_and_a_retry_starts_them_again() {
         cause(&mut pipeline);
         assert_eq!(pipeline.finish(), handlers);
         assert_eq!(pipeline.result(), Some(result));
+
         assert_eq!(pipeline.retry(&[]), Reply::Done);
         assert_eq!(pipeline.finish(), "master worker worker query clean");
         assert_eq!(pipeline.result(), Some(OK));
     };
+
     fail(|pipeline| pipeline.end("query", BAD), "alert clean", BAD);
     fail(|pipeline| pipeline.crash_loop("master"), "alert clean", BAD);
     fail(|pipeline| pipeline.crash_loop("worker"), "alert clean", BAD);
@@ -315,10 +317,12 @@ fn run_waits_instead_of_taking_the_room_that_another_needs() {
     let small = pipeline.cluster.run(JobSpec { name: "small".into(), ..job(SPARK) });
     let second = pipeline.cluster.run(JobSpec { name: "second".into(), ..job(LARGE) });
     pipeline.wait(60);
+
     let state = &pipeline.cluster.state;
     assert_eq!(state.run(small).state, RunState::Active);
     let why = state.run_wait_reason(state.run(second)).unwrap().to_string();
     assert!(why.contains(&state.run(pipeline.run).id.to_string()), "{why}");
+
     pipeline.finish();
     pipeline.run = second;
     assert_eq!(pipeline.finish(), "db query");

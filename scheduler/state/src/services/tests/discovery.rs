@@ -90,15 +90,18 @@ fn tenant_without_a_grant_cannot_keep_a_port_from_another() {
     let mut world = World::new(0, web("v1", 0));
     let tenants = ["evil", "good"].map(TenantInTree::new).into();
     world.cluster.execute(Command::replace_tenants(tenants, false));
+
     let of = |tenant: &str, name| JobSpec { tenant: tenant.into(), ..named(name, published(web("v1", 0))) };
     let grant = |world: &mut World, tenants: &str| {
         let mut node = test_node("n1");
         node.facts.attributes.insert("allows.publish_ports".into(), format!("8443-8443:{tenants}"));
         world.cluster.execute(Command::RegisterNode(node));
     };
+
     grant(&mut world, "good");
     world.apply(of("evil", "squat"));
     world.apply(of("good", "shop"));
+
     // Tenants that are granted the same port get it in the order in which they ask.
     grant(&mut world, "default,good");
     assert_rejected(&mut world, of("default", "late"), "another tenant that is granted it too");
@@ -108,14 +111,17 @@ fn tenant_without_a_grant_cannot_keep_a_port_from_another() {
 fn the_names_and_published_ports_of_a_leader_must_not_collide() {
     let mut world = World::new(1, web("v1", 1));
     let before = addresses(&world);
+
     let mut spec = published(leader::with_leader(web("v1", 1)));
     Arc::make_mut(spec.tasks[0].service.as_mut().unwrap()).ports[0].publish = None;
     world.deploy(with(spec, |service| {
         service.leader.as_mut().unwrap().publish = [("http".into(), 8443)].into()
     }));
     assert_eq!(addresses(&world), before);
+
     assert_rejected(&mut world, named("api", published(web("v1", 0))), "service `web` already publishes");
     assert_rejected(&mut world, named("web-replicas", web("v1", 0)), "also a name of service `web`");
+
     world.apply(named("db-leader", web("v1", 0)));
     world.apply(named("db", web("v1", 0)));
     assert_rejected(&mut world, named("db", leader::with_leader(web("v1", 0))), "service `db-leader` has");

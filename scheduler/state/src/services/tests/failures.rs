@@ -189,12 +189,14 @@ fn a_singleton_waits_for_its_disconnect_timeout_and_a_volume_for_its_node() {
         world.partition(0);
         world.run_for(600);
         assert_eq!(world.phases(), [Phase::Lost]);
+
         let node = NodeHandle(0);
         let disconnected_for = Millis::from_secs(3_600);
         let epoch = world.cluster.state.node(node).epoch;
         world.cluster.execute(Command::AbandonAttempts { node, epoch, disconnected_for });
         world.run_for(1);
         assert_eq!(world.nodes(), [after_timeout]);
+
         world.cluster.execute(Command::RemoveNode { node: "n0".into(), dead: true });
         world.run_for(1);
         assert_eq!(world.nodes(), [1]);

@@ -206,11 +206,14 @@ fn per_node_instances_follow_the_nodes_and_are_drained_last() {
     let node = world.cluster.node("n2");
     world.run_for(60);
     assert_eq!(world.nodes(), [0, 1, 2]);
+
+    // The instance stays on the draining node while a batch task runs there.
     let run = world.cluster.run(test_job("batch", vec![test_task("a", &[])]));
     let attempt = world.cluster.place(world.cluster.task(run, 0, 0), node).unwrap();
     world.drain(2, None);
     world.run_for(60);
     assert_eq!(world.nodes(), [0, 1, 2]);
+
     world.cluster.end(attempt, EndReason::Succeeded);
     world.run_for(1);
     assert_eq!(world.cluster.execute(Command::RemoveNode { node: "n2".into(), dead: false }), Reply::Done);
@@ -226,16 +229,20 @@ fn a_per_node_update_skips_a_lost_node_and_includes_a_cordoned_one() {
                 service.update = UpdatePolicy { overlap, canary: 1, ..service.update };
             })
         };
+
         let mut world = World::new(4, spec("v1"));
         world.partition(0);
         world.cluster.execute(Command::CordonNode { node: "n1".into() });
+
         world.deploy(spec("v2"));
         assert_eq!(world.rollout(), RolloutState::Canary);
+
         world.control(ServiceAction::Promote { version: None });
         world.run_for(600);
         assert_eq!(world.rollout(), RolloutState::Done);
         assert_eq!(world.labels(), ["v1", "v2", "v2", "v2"]);
         assert!(world.status().blocked.unwrap().starts_with("web-0 cannot"));
+
         world.cluster.node("n0");
         world.undrain(1);
         world.run_for(600);

@@ -74,8 +74,10 @@ fn the_keys_of_a_deleted_service_last_until_its_last_volume_is_deleted() {
             requested_ms: 0,
             restarts: 0,
         });
+
         delete(&mut world);
         assert_rejected(&mut world, named("renamed", with_volume(web("v1", 1))), "keys are kept");
+
         world.cluster.sleep(Millis::from_secs(1_000 * 86_400));
         world.cluster.advance_all();
         for index in 0..deleted {
@@ -83,6 +85,7 @@ fn the_keys_of_a_deleted_service_last_until_its_last_volume_is_deleted() {
                 .cluster
                 .execute(Command::DeleteVolume { tenant: "default".into(), volume: format!("data-{index}") });
         }
+
         world.apply(with_volume(web("v1", 2)));
         let state = &world.cluster.state;
         let job = state.job_named(TenantHandle(0), "web").unwrap();

@@ -214,6 +214,7 @@ fn pending_events_count_toward_the_memory_share() {
     let second = Millis(1000);
     let events =
         Events { names, files: None, queue: None, every: second, quiet: Millis(0), max_wait: second, max: 2 };
+
     for tenant in FAMILY.into_iter().chain(["good"]) {
         let spec =
             JobSpec { events: Some(events.clone()), params: vec![Events::param()], ..small_job(tenant) };
@@ -221,6 +222,7 @@ fn pending_events_count_toward_the_memory_share() {
         let pause = Some(PauseRequest { note: String::new(), until: None });
         cluster.accepts(Command::PauseJob { tenant: tenant.into(), job: "small".into(), pause });
     }
+
     let emit = |tenant: &str, number: u32| {
         let name = "order".into();
         let data = "x".repeat(4_000);

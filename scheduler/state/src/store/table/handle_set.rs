@@ -111,6 +111,7 @@ mod tests {
         ) {
             let mut set = HandleSet::default();
             let mut model = BTreeSet::new();
+
             for (number, insert) in steps {
                 let handle = TaskHandle(number);
                 if insert {
@@ -122,6 +123,7 @@ mod tests {
                 }
                 prop_assert_eq!(set.iter().any(|found| found == handle), insert);
             }
+
             let range = TaskHandle(start)..TaskHandle(start + length);
             prop_assert!(set.range(range.clone()).eq(model.range(range).copied()));
             prop_assert!(set.iter().eq(model.iter().copied()));

@@ -151,6 +151,7 @@ proptest! {
         let mut cursor = cursor(last);
         let mut count = 0;
         let mut ran = Vec::new();
+
         // Apply one command at a time, as the leader does.
         loop {
             let mut calendar = SimpleCalendar;
@@ -160,11 +161,13 @@ proptest! {
             if decided.is_empty() {
                 break;
             }
+
             for decision in &decided {
                 let at = cursor.last.0;
                 prop_assert!(decision.logical_date.0 > at);
                 prop_assert_eq!(decision.logical_date.0 % interval, 0);
                 prop_assert_eq!(u64::from(decision.count), decision.logical_date.0 / interval - at / interval);
+
                 match decision.skip {
                     Some(_) => prop_assert!(ran.is_empty(), "only the oldest times are skipped"),
                     None => ran.push(decision.logical_date.0),
@@ -172,6 +175,7 @@ proptest! {
                 cursor.last = decision.logical_date;
                 count += u64::from(decision.count);
             }
+
             cursor.next = next;
             prop_assert_eq!(next, Some(Timestamp(cursor.last.0 + interval)));
         }

@@ -54,10 +54,13 @@ fn backfill_runs_in_order_with_bounded_parallelism() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     let Reply::Submitted { job, .. } = cluster.execute(submit(job(), None)) else { panic!() };
+
     let Reply::BatchStarted { id } = backfill(&mut cluster, &[30, 20, 10], 2) else { panic!() };
     assert_eq!(active(&cluster, job), [30, 20]);
+
     end_first(&mut cluster, job, node, EndReason::Succeeded);
     assert_eq!(active(&cluster, job), [20, 10]);
+
     cluster.restore();
     end_first(&mut cluster, job, node, EndReason::FailedExit(1));
     end_first(&mut cluster, job, node, EndReason::Succeeded);
@@ -65,10 +68,12 @@ fn backfill_runs_in_order_with_bounded_parallelism() {
     let counts =
         [DateState::Succeeded, DateState::Failed].map(|state| finished.backfill().unwrap().count(state));
     assert_eq!((counts, finished.state, finished.ended), ([2, 1], BatchState::Failed, Some(cluster.now)));
+
     assert_eq!(cluster.execute(Command::ControlBatch { id, action: BatchAction::Resume }), Reply::Done);
     assert_eq!(active(&cluster, job), [20], "only the failed date runs again");
     end_first(&mut cluster, job, node, EndReason::Succeeded);
     assert_eq!(cluster.state.tables().batches().get(&id).unwrap().state, BatchState::Succeeded);
+
     assert!(matches!(backfill(&mut cluster, &[], 1), Reply::Rejected(Rejection::Invalid(_))));
 }
 

@@ -106,16 +106,19 @@ const BAD: EndReason = EndReason::FailedExit(1);
 fn starts_once_per_logical_date_after_all_upstreams_succeed() {
     let mut jobs = Jobs::new();
     let child = jobs.add("c", Some((&["a", "b"], JoinPolicy::SameRun)), None);
+
     jobs.run("a", 100, OK);
     jobs.run("a", 200, OK);
     jobs.run("b", 200, BAD);
     assert!(jobs.logical_dates_of(child).is_empty());
     let outcome = jobs.cluster.state.tables().outcomes().get(&(child, Timestamp(200))).unwrap();
     assert_eq!(outcome.kind, OutcomeKind::Skipped(SkipReason::Upstream));
+
     jobs.cluster.restore();
     jobs.run("b", 100, OK);
     jobs.run("b", 200, OK);
     assert_eq!(jobs.logical_dates_of(child), [100, 200]);
+
     // A second success for the same logical date starts nothing, but marks the existing run as outdated.
     jobs.run("a", 100, OK);
     jobs.run("b", 100, OK);
@@ -160,16 +163,19 @@ fn join_window_waits_for_all_runs_in_interval() {
     let mut jobs = Jobs::new();
     let hourly = jobs.add("hourly", None, Some(1000));
     let daily = jobs.add("daily", Some((&["hourly"], JoinPolicy::Window)), Some(4000));
+
     let begun = jobs.cluster.now.0;
     for _ in 0..4 {
         jobs.cluster.sleep(Millis(1000));
         jobs.cluster.fire_all();
     }
     assert_eq!(jobs.logical_dates_of(daily), [begun + 4000]);
+
     let run = jobs.cluster.state.index().runs_of(daily).next().unwrap();
     let state = |jobs: &Jobs| jobs.cluster.state.run(run).state.clone();
     let parts: Vec<RunHandle> = jobs.cluster.state.index().runs_of(hourly).collect();
     assert_eq!(parts.len(), 4);
+
     for part in parts {
         assert!(matches!(state(&jobs), RunState::Waiting(_)));
         jobs.end(part, OK);
@@ -214,9 +220,11 @@ fn triggers_on_upstream_failure() {
     };
     let repair = add("repair", UpstreamResult::Failed);
     let clean = add("clean", UpstreamResult::Ended);
+
     jobs.run("a", 100, OK);
     jobs.run("a", 200, BAD);
     assert_eq!((jobs.logical_dates_of(repair), jobs.logical_dates_of(clean)), (vec![200], vec![100, 200]));
+
     let run = jobs.cluster.state.index().runs_of(repair).next().unwrap();
     let failed = jobs.cluster.state.run(run).upstream.unwrap();
     assert_eq!(jobs.cluster.state.run(failed).logical_date, Timestamp(200));
@@ -233,9 +241,11 @@ fn failure_handler_runs_for_each_failure_including_retries() {
     });
     let reply = jobs.cluster.execute(submit(JobSpec { after, ..spec("h", None, None) }, None));
     let Reply::Submitted { job: handler, .. } = reply else { panic!("{reply:?}") };
+
     jobs.run("a", 100, BAD);
     jobs.run("b", 100, BAD);
     assert_eq!(jobs.logical_dates_of(handler), [100, 100]);
+
     let first = jobs.run_of("a");
     jobs.retry(first, &[], false);
     jobs.end(first, BAD);
@@ -279,12 +289,14 @@ fn downstream_retry_reruns_dependent_runs_transitively() {
     let mut jobs = Jobs::new();
     let child = jobs.add("c", Some((&["a"], JoinPolicy::SameRun)), None);
     let grandchild = jobs.add("d", Some((&["c"], JoinPolicy::SameRun)), None);
+
     jobs.run("a", 100, OK);
     let run_of = |jobs: &Jobs, job| jobs.cluster.state.index().runs_of(job).next().unwrap();
     let run = run_of(&jobs, child);
     jobs.end(run, OK);
     let last = run_of(&jobs, grandchild);
     jobs.end(last, OK);
+
     let state = &jobs.cluster.state;
     let parent = state.job_named(state.tenant_named("default").unwrap(), "a").unwrap();
     let first = run_of(&jobs, parent);
@@ -297,6 +309,7 @@ fn downstream_retry_reruns_dependent_runs_transitively() {
         downstream: true,
         repair: None,
     }));
+
     for run in [first, run, last] {
         assert_eq!(jobs.cluster.result_of(run), None);
         jobs.end(run, OK);

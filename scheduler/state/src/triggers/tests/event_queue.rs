@@ -116,12 +116,15 @@ fn queues_events_while_paused_and_rejects_unknown_name() {
     let mut cluster = Cluster::new();
     let is_unknown = |reply| matches!(reply, Reply::Rejected(Rejection::Invalid(why)) if why.contains("subscribes to event `order`"));
     assert!(is_unknown(cluster.emit("1")));
+
     cluster.execute(submit(job(|_| {}), None));
     let pause = |pause| Command::PauseJob { tenant: "default".into(), job: "load".into(), pause };
     cluster.execute(pause(Some(PauseRequest { note: String::new(), until: None })));
+
     cluster.emit("1");
     cluster.emit("2");
     assert!(cluster.batches().is_empty() && matches!(cluster.emit("a\nb"), Reply::Rejected(_)));
+
     cluster.execute(pause(None));
     assert_eq!(cluster.batches(), ["1 2"]);
 }
@@ -152,22 +155,26 @@ fn polling(spec: JobSpec) -> (Cluster, impl Fn(&mut Cluster, &str) -> Wait) {
     node.facts.executors.insert(ExecutorKind::Transfer, node.facts.executors[&ExecutorKind::Fake].clone());
     let Reply::Registered { node, .. } = cluster.execute(Command::RegisterNode(node)) else { panic!() };
     cluster.execute(submit(spec, None));
+
     let poll = move |cluster: &mut Cluster, report: &str| {
         cluster.sleep(SECOND);
         cluster.fire_all();
         let run: RunHandle =
             cluster.active().into_iter().find(|run| cluster.state.run(*run).params.is_none()).unwrap();
         let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+
         let Intent::Start(launch) =
             assignment::resolve(&cluster.state, attempt, assignment::date_in_utc).unwrap().intent
         else {
             panic!()
         };
         let FileSource::Text(spec_file) = launch.files[0].source.clone() else { panic!() };
+
         cluster.end_with_output(attempt, EndReason::Succeeded, report);
         let Ok(Document::Wait(wait)) = Document::from_json(&spec_file) else { panic!("{spec_file}") };
         wait
     };
+
     (cluster, poll)
 }
 

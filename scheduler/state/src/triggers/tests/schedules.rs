@@ -67,15 +67,19 @@ fn overlapping_fire_is_skipped_and_recorded() {
     let first = next_of(&cluster, job);
     let now = fire(&mut cluster, job, first);
     cluster.execute(Command::Fire(vec![now]));
+
     let again = fire(&mut cluster, job, first + MINUTE);
     cluster.execute(Command::Fire(vec![again]));
     assert_eq!(cluster.state.tables().runs().len(), 1);
     let outcome = cluster.state.tables().outcomes().get(&(job, first + MINUTE)).unwrap();
     assert_eq!(outcome.kind, OutcomeKind::Skipped(SkipReason::Overlap));
+
+    // Once the first run has ended, the next fire no longer overlaps.
     let run = cluster.state.index().runs_of(job).next().unwrap();
     let node = cluster.node("n1");
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.end(attempt, EndReason::Succeeded);
+
     let third = fire(&mut cluster, job, first + MINUTE + MINUTE);
     cluster.execute(Command::Fire(vec![third]));
     assert_eq!(cluster.state.tables().runs().len(), 2);
@@ -189,12 +193,14 @@ fn does_not_fire_ahead_of_state_time() {
     let mut cluster = Cluster::new();
     let job = scheduled(&mut cluster, Overlap::AllowAll);
     let next = next_of(&cluster, job);
+
     let before = cluster.now;
     let early = fire(&mut cluster, job, next);
     cluster.now = before;
     cluster.execute(Command::Fire(vec![early.clone()]));
     assert_eq!(cluster.state.tables().runs().len(), 0);
     assert_eq!(cluster.state.job(job).cursor.unwrap().next, Some(next), "it stays due");
+
     cluster.now = next;
     cluster.execute(Command::Fire(vec![early]));
     assert_eq!(cluster.state.tables().runs().len(), 1);
@@ -207,10 +213,12 @@ fn one_time_schedule_fires_once() {
     let schedule = Some(Schedule::new(Recurrence::new(Pattern::At(at)), Overlap::Skip));
     cluster.execute(submit(JobSpec { schedule, ..test_job("s", vec![test_task("a", &[])]) }, None));
     cluster.fire_all();
+
     let job = cluster.state.job_named(cluster.state.tenant_named("default").unwrap(), "s").unwrap();
     let once = Fire { next: None, ..fire(&mut cluster, job, at) };
     cluster.sleep(MINUTE);
     cluster.execute(Command::Fire(vec![once]));
+
     assert_eq!(cluster.state.job(job).cursor.unwrap().next, None);
     assert!(cluster.state.tables().timers().iter().all(|((_, timer), ())| !matches!(timer, Timer::Fire(_))));
 }
@@ -239,6 +247,7 @@ fn fires_beyond_entry_budget_stay_due() {
     let tasks = vec![test_task("a", &[]), test_task("b", &[])];
     cluster.execute(submit(JobSpec { schedule, ..test_job("s", tasks) }, None));
     cluster.sleep(Millis(4 * 60_000));
+
     let mut entries = 0;
     loop {
         let fires = due::fires(&cluster.state, &mut SimpleCalendar, cluster.now, 100);
@@ -251,6 +260,7 @@ fn fires_beyond_entry_budget_stay_due() {
         assert!((1..=2).contains(&created), "{created} runs of two steps in one entry");
         entries += 1;
     }
+
     assert_eq!(
         (entries, cluster.state.tables().runs().len(), cluster.state.tables().outcomes().len()),
         (2, 4, 4)

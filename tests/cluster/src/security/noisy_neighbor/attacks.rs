@@ -144,6 +144,7 @@ impl Attacker {
                 tokio::time::sleep(PAUSE).await;
             }
         }
+
         Ok(())
     }
 

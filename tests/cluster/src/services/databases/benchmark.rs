@@ -34,6 +34,8 @@ fn patroni_on_etcd() {
             Daemon::start("etcd", command.current_dir(&tenant.dir), &tenant.site.path("etcd.log"))
         };
         let _members = SERVERS.into_iter().map(start).collect::<Result<Vec<_>>>()?;
+
+        // Point the example's Patroni at etcd instead of Berth's Consul API.
         let hosts = SERVERS.map(|host| format!("{}:2379", address(host)));
         edit(
             tenant,
@@ -42,6 +44,7 @@ fn patroni_on_etcd() {
             &format!("etcd3: {{ hosts: {hosts:?} }}"),
         )?;
         edit(tenant, SPEC, "leader: { lock: service/db/leader }", "")?;
+
         measure(&Database::start(tenant, None).await?).await
     });
 }

@@ -46,10 +46,14 @@ pub(super) enum Fault {
 pub(super) fn with_example(test: impl AsyncFnOnce(&Tenant) -> Result<()> + Send) {
     let Some(patroni) = require_variable("BERTH_TEST_PATRONI") else { return };
     let Some(postgres) = require_variable("BERTH_TEST_POSTGRES") else { return };
+
     with_tenant(Lease::disposable, async |tenant| {
         tenant.timeout *= 3;
+
         let packages = tenant.site.path("tools/patroni");
         stdout_of(Command::new("cp").arg("-a").arg(&patroni).arg(&packages))?;
+
+        // Point the example at this machine's Patroni and PostgreSQL.
         copy_example(tenant, "postgres")?;
         let settings = format!("update: {{ min_healthy: 2s }}\nenv:\n  PYTHONPATH: {}", packages.display());
         for file in [SPEC, "postgres/remote.yaml"] {
@@ -57,6 +61,8 @@ pub(super) fn with_example(test: impl AsyncFnOnce(&Tenant) -> Result<()> + Send)
             edit(tenant, file, "/usr/lib/postgresql/15/bin", &postgres.to_string_lossy())?;
         }
         set_passwords(tenant, &["db-password", "db-replication-password", "db-api-password"])?;
+
+        // If the test fails, add the service's status and last log lines to the error.
         test(tenant).await.map_err(|error| {
             let printed = ["service show db", "logs db --tail 60"]
                 .map(|arguments| tenant.berth(arguments).unwrap_or_default());
@@ -81,6 +87,8 @@ impl<'a> Database<'a> {
         tenant.berth(&format!("service apply {SPEC}"))?;
         fs::write(tenant.dir.join("clients.py"), include_str!("clients.py"))?;
         let database = Database { tenant, leader };
+
+        // Give the clients on each node the name of that node's instance, and `leader` if it is set.
         let mut clients = json!({
             "apiVersion": "berth/v1",
             "kind": "Service",
@@ -92,6 +100,8 @@ impl<'a> Database<'a> {
             let variable = format!("HOSTS_{}", database.node_of(instance)?);
             clients["env"][variable] = format!("{instance} {}", leader.unwrap_or_default()).into();
         }
+
+        // Create the clients' table on whichever instance is the primary.
         let primary = format!("host={} target_session_attrs=read-write", INSTANCES.join(","));
         database.psql("db-0", &primary, "CREATE DATABASE app")?;
         database.psql(
@@ -99,6 +109,7 @@ impl<'a> Database<'a> {
             &format!("{primary} dbname=app"),
             "CREATE TABLE commits (id text PRIMARY KEY)",
         )?;
+
         let clients = merge(tenant.task("clients", "exec /usr/bin/python3 $DIR/clients.py"), &clients);
         fs::write(tenant.dir.join("clients.yaml"), format!("{clients:#}"))?;
         tenant.berth("service apply clients.yaml")?;
@@ -283,14 +294,17 @@ impl<'a> Database<'a> {
         let is_leader = |member: &&Value| member["role"] == "leader";
         let leader = members["members"].as_array().into_iter().flatten().find(is_leader);
         let host = leader.and_then(|leader| leader["id"].as_u64()).context("no leader")?.try_into()?;
+
         let before = self.primaries()?;
         let postmaster = self.process(&self.primary()?, "postgres")?;
+
         self.tenant.site.kill_server(host);
         observe(TTL_SECONDS + 5, || {
             ensure!(Path::new(&format!("/proc/{postmaster}")).exists(), "the primary has stopped");
             Ok(())
         })
         .await?;
+
         self.wait_for_commit(None).await?;
         ensure!(self.primaries()? == before, "the loss of a server caused a failover");
         self.tenant.site.start_server(host, None)

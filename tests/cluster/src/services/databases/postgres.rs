@@ -119,12 +119,14 @@ fn switchover_update_and_drain_each_change_the_primary_once() {
         tenant.berth(&format!("node drain {first}"))?;
         tenant.berth(&format!("node drain {second}"))?;
         tenant.berth(&format!("node drain {first} --wait"))?;
+
         observe(size(5, 60), || {
             ensure!(database.psql(&primary, "host=127.0.0.1", "SELECT pg_is_in_recovery()")? == "f");
             Ok(())
         })
         .await?;
         database.wait_for_commit(None).await?;
+
         tenant.berth(&format!("node undrain {first}"))?;
         tenant.berth(&format!("node drain {second} --wait"))?;
         database.wait_for_commit(Some(&primary)).await?;
@@ -145,9 +147,11 @@ fn remote_replica_and_backup_outlive_the_service() {
         let _link = thread::scope(|scope| scope.spawn(start_link).join()).expect("cannot start the proxy")?;
         edit(tenant, SPEC, "leader: {", &format!("leader: {{ publish: {{ pg: {} }},", tenant.port))?;
         edit(tenant, "postgres/remote.yaml", "host: db-leader", &format!("host: {CLIENT}"))?;
+
         let database = Database::start(tenant, Some(LEADER)).await?;
         edit(tenant, "postgres/remote.yaml", "zone == remote", "zone == c")?;
         tenant.berth("service apply postgres/remote.yaml")?;
+
         let backed_up = database.history()?;
         tenant.berth("job apply postgres/backup.yaml")?;
         tenant.berth("job run db-backup --wait")?;

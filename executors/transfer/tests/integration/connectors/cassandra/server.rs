@@ -32,10 +32,12 @@ impl Cassandra<'_> {
         let home = &fixture.workspace;
         let ca = PrivateCa::new()?;
         let port = free_port();
+
         let node = ca.write_server_files(home.dir())?;
         let user = ca.issue("user")?;
         home.write("node.pem", [fs::read(node.key)?, fs::read(node.certificate)?].concat())?;
         home.write("client.pem", format!("{}{}", user.key, user.certificate))?;
+
         home.write("logback.xml", LOGBACK)?;
         home.write("jvm.options", include_str!("jvm.options"))?;
         home.write("cqlshrc", CQLSHRC)?;

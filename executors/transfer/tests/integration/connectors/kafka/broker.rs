@@ -26,14 +26,17 @@ impl Broker {
         let home = Workspace::new()?;
         let ca = PrivateCa::new()?;
         let [port, secure_port, controller, commands] = [free_port(), free_port(), free_port(), free_port()];
+
         let issued = ca.issue("127.0.0.1")?;
         home.write("keystore.pem", issued.key + &issued.certificate)?;
+
         let listeners = format!("PLAINTEXT://127.0.0.1:{port},SECURE://127.0.0.1:{secure_port}");
         let addresses = format!(
             "listeners={listeners},CONTROLLER://127.0.0.1:{controller}\nadvertised.listeners={listeners}\n\
              controller.quorum.voters=1@127.0.0.1:{controller}\n"
         );
         home.write("server.properties", addresses + include_str!("server.properties"))?;
+
         home.write("Broker.java", include_str!("Broker.java"))?;
         let mut java = Command::new("java");
         java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx768m", "-cp"]).arg(jars.join("*"));

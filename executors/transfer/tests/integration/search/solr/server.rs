@@ -22,11 +22,13 @@ impl SolrServer {
         let home = Workspace::new()?;
         let port = free_port();
         home.write("solr/solr.xml", "<solr/>")?;
+
         let mut java = Command::new("java");
         java.args(["-Xmx512m", "-XX:TieredStopAtLevel=1", "-cp"]).arg(jars.join("*"));
         java.arg(format!("-Dsolr.install.dir={}", home.dir().display()));
         java.arg(home.write("Solr.java", include_str!("Solr.java"))?).arg(home.path("solr"));
         java.arg(port.to_string()).current_dir(home.dir());
+
         let process = Server::start(&mut java, port, &home.path("log"), Signal::SIGKILL)?;
         let server = SolrServer { url: format!("http://127.0.0.1:{port}/solr"), _process: process, home };
         wait_for("Solr", || server.get("/admin/cores").ok())?;

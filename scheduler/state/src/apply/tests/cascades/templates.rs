@@ -18,12 +18,16 @@ fn instances_with_priority(metered: &Metered, priority: u8) -> usize {
 fn template_reaches_many_tenants() {
     let mut metered = Metered::new();
     metered.prepare(children_of("default", (0..MANY).map(|number| format!("t{number}"))));
+
     metered.execute(submit(template("report", "priority: 1"), None));
     metered.execute(Command::Advance);
     assert!((1..MANY).contains(&instances_with_priority(&metered, 1)));
+
+    // Change the template while the first version has reached only some of the tenants.
     metered.execute(submit(template("report", "priority: 2"), None));
     metered.settle();
     assert_eq!(instances_with_priority(&metered, 2), MANY);
+
     metered.execute(delete("default", "report"));
     assert!(metered.settle() > 1);
     assert!(metered.cluster.state.tables.jobs().iter().next().is_none());

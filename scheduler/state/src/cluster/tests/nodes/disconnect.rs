@@ -270,9 +270,12 @@ fn abandoning_attempts_spans_several_entries() {
         for position in 0..4 {
             cluster.place(cluster.task(run, position, 0), node).unwrap();
         }
+
+        // One entry may abandon only two of the four attempts.
         cluster.state.limits.transitions = 2;
         cluster.lose(node);
         assert_eq!(cluster.state.index().attempts_on(node).count(), 2);
+
         if dead {
             cluster.execute(Command::RemoveNode { node: "n1".into(), dead });
         }
@@ -291,11 +294,14 @@ fn tasks_needing_files_of_dead_host_fail_with_reason() {
     let env = vec![("DIR".to_owned(), Template::parse("${run.dir}").unwrap())];
     let files = |name: &str, after: &[u16]| TaskSpec { env: env.clone(), ..test_task(name, after) };
     let run = cluster.run(test_job("j", vec![files("a", &[]), files("b", &[0]), test_task("c", &[])]));
+
     cluster.place(cluster.task(run, 0, 0), node).unwrap();
     let free = cluster.place(cluster.task(run, 2, 0), other).unwrap();
+
     cluster.lose(node);
     cluster.execute(Command::RemoveNode { node: "n1".into(), dead: true });
     assert!(cluster.state.attempt(free).is_live(), "it needs no files");
+
     cluster.end(free, EndReason::Succeeded);
     let Some(EndReason::StartFailed(message)) = cluster.result_of(run) else {
         panic!("{:?}", cluster.result_of(run))
@@ -309,11 +315,14 @@ fn removed_node_is_denied_until_admitted() {
     let node = cluster.node("n1");
     cluster.lose(node);
     assert_eq!(cluster.execute(Command::RemoveNode { node: "n1".into(), dead: false }), Reply::Done);
+
+    // Another host may take the name, but the removed one stays out.
     let again = || Command::RegisterNode(test_node("n1"));
     let out = Reply::Rejected(Rejection::NodeRemoved("n1".into()));
     assert_eq!(cluster.execute(again()), out);
     assert!(matches!(cluster.register_with_journal("n1", 2), Reply::Registered { .. }));
     assert_eq!(cluster.execute(again()), out);
+
     let admit = |name: &str| Command::AdmitNode { node: name.into() };
     assert_eq!(cluster.execute(admit("n1")), Reply::Done);
     assert_eq!(cluster.execute(admit("n1")), Reply::Done, "admitting a node is idempotent");
@@ -343,6 +352,7 @@ fn task_fails_after_16_losses_per_day_but_drains_do_not_count() {
     let run = cluster.run(test_job("j", vec![with(Some(OnDisconnect::Replace)), test_task("b", &[])]));
     let lost = cluster.task(run, 0, 0);
     let drained = cluster.task(run, 1, 0);
+
     let lose = |cluster: &mut Cluster, times: usize| {
         for _ in 0..times {
             let attempt = cluster.place(lost, node).unwrap();
@@ -351,6 +361,7 @@ fn task_fails_after_16_losses_per_day_but_drains_do_not_count() {
             cluster.node("n1");
         }
     };
+
     lose(&mut cluster, 15);
     cluster.sleep(Millis::from_secs(86_401));
     lose(&mut cluster, 15);
@@ -359,6 +370,7 @@ fn task_fails_after_16_losses_per_day_but_drains_do_not_count() {
         TaskState::Ready,
         "the first 15 losses are more than a day old"
     );
+
     for _ in 0..40 {
         let attempt = cluster.place(drained, node).unwrap();
         let drain = Some(berth_types::command::DrainRequest { stop_after: Some(Millis(0)), force: false });
@@ -367,6 +379,8 @@ fn task_fails_after_16_losses_per_day_but_drains_do_not_count() {
         cluster.execute(Command::DrainNode { node: "n1".into(), drain: None });
     }
     assert_eq!(cluster.state.task(drained).state, TaskState::Ready);
+
+    // This is the 16th loss within a day.
     lose(&mut cluster, 1);
     assert_eq!(cluster.state.task(lost).state, TaskState::Ended(EndReason::NodeLost));
 }
@@ -379,10 +393,12 @@ fn maintenance_ended_early_keeps_announced_end() {
     let announced = cluster.state.tables().header.maintenance.unwrap();
     assert_eq!(announced.until, announced.announced);
     assert!(announced.until > start + Millis(7_199_999));
+
     cluster.sleep(Millis(60_000));
     cluster.execute(Command::SetMaintenance { duration: None });
     let ended = cluster.state.tables().header.maintenance.unwrap();
     assert_eq!((ended.until, ended.announced), (cluster.state.time(), announced.announced));
+
     let years = Millis(u64::MAX);
     assert!(matches!(
         cluster.execute(Command::SetMaintenance { duration: Some(years) }),

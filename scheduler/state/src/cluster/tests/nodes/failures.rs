@@ -95,6 +95,7 @@ fn task_that_crashes_agents_reaches_only_three_nodes() {
         let mut cluster = Cluster::new();
         let retry = Retry { max_attempts: 1_000, ..Retry::default() };
         let (run, task) = cluster.run_of(TaskSpec { retry, ..test_task("a", &[]) });
+
         for name in ["n1", "n2", "n3"] {
             let node = cluster.node(name);
             cluster.sleep(Millis::from_secs(5));
@@ -103,6 +104,7 @@ fn task_that_crashes_agents_reaches_only_three_nodes() {
             let attempt = cluster.place(task, node).unwrap();
             cluster.end_with_source(attempt, reason.clone(), source);
         }
+
         let result = cluster.result_of(run).unwrap().to_string();
         assert!(result.contains("stopped 3 times while it was starting this task"), "{result}");
     }
@@ -193,6 +195,7 @@ fn array_task_tries_at_most_three_nodes_and_lists_them() {
     let mut cluster = Cluster::new();
     let nodes = ["n1", "n2", "n3"].map(|name| cluster.node(name));
     let (run, _) = cluster.run_of(TaskSpec { count: Count::Fixed(12), ..test_task("a", &[]) });
+
     // In each round, place all ready tasks concurrently and fail them.
     for round in 0.. {
         let open = (0..12).map(|index| cluster.task(run, 0, index));
@@ -200,6 +203,7 @@ fn array_task_tries_at_most_three_nodes_and_lists_them() {
             Some(task) => task.state == TaskState::Ready,
             None => round == 0,
         });
+
         let mut live = Vec::new();
         for task in open.collect::<Vec<_>>() {
             let begin = usize::try_from(task.0).unwrap() + round;
@@ -208,10 +212,12 @@ fn array_task_tries_at_most_three_nodes_and_lists_them() {
         if live.is_empty() {
             break;
         }
+
         live.into_iter().for_each(|attempt| {
             cluster.end_with_source(attempt, missing_binary(), FailureSource::MissingProgram)
         });
     }
+
     for index in 0..12 {
         let task = cluster.state.task(cluster.task(run, 0, index));
         assert!(task.attempts <= 3, "task {index} was tried {} times", task.attempts);
@@ -228,9 +234,11 @@ fn retry_after_backoff_considers_all_nodes_again() {
     let node = cluster.node("n1");
     let retry = Retry { max_attempts: 2, ..Retry::default() };
     let (run, task) = cluster.run_of(TaskSpec { retry, ..test_task("a", &[]) });
+
     let attempt = cluster.place(task, node).unwrap();
     cluster.end_with_source(attempt, missing_binary(), FailureSource::MissingProgram);
     assert!(matches!(cluster.state.task(task).state, TaskState::Backoff { .. }));
+
     cluster.sleep(Millis::from_secs(10));
     cluster.advance();
     let attempt = cluster.place(task, node).unwrap();
@@ -251,6 +259,7 @@ fn exit_code_zero_after_stop_signal_is_not_success() {
             drain: Some(DrainRequest { stop_after, force: false }),
         });
     };
+
     for _ in 0..20 {
         let attempt = cluster.place(task, node).unwrap();
         drain(&mut cluster, Some(Millis(0)));
@@ -258,6 +267,7 @@ fn exit_code_zero_after_stop_signal_is_not_success() {
         assert_eq!(cluster.state.task(task).state, TaskState::Ready, "it is requeued every time");
         cluster.execute(Command::DrainNode { node: "n1".into(), drain: None });
     }
+
     let attempt = cluster.place(task, node).unwrap();
     drain(&mut cluster, Some(Millis(0)));
     cluster.end_as(attempt, EndReason::Succeeded, FailureSource::Task, false);

@@ -98,10 +98,12 @@ fn binding_overrides_what_the_agent_claims() {
     let mut cluster = Cluster::new();
     cluster.add_tenant_acme();
     cluster.join("n1", Some(bound_to("acme")));
+
     let mut registration = test_node("n1");
     let claimed = [("pool", "secure"), ("zone", "core"), ("pci", "true"), ("arch", "x86_64")];
     registration.facts.attributes = claimed.map(|(name, value)| (name.into(), value.into())).into();
     cluster.execute(Command::RegisterNode(registration));
+
     let node = cluster.state.node_named("n1").unwrap();
     let attributes = cluster.state.node(node).facts.attributes.iter();
     let attributes: Vec<_> = attributes.map(|(name, value)| format!("{name}={value}")).collect();
@@ -132,10 +134,12 @@ fn node_that_joined_after_the_backup_keeps_its_certificate_and_binding() {
     let serial = original.cluster.join("late", Some(bound_to("default")));
     let mut restored = original.restore(&[0, 1]).resumed();
     assert_eq!(restored.state.certificate_status("late", serial), Valid);
+
     let certificate = NodeCertificate { serial, expires: Timestamp(9), authority: 7 };
     let confirm = IdentityChange::Confirm { certificate, binding: Some(bound_to("default")) };
     assert_eq!(restored.change_identity("late", confirm), Reply::Done);
     assert_eq!(restored.state.binding("late"), Some(&bound_to("default")));
+
     restored.change_identity("late", IdentityChange::Revoke);
     assert_eq!(restored.state.certificate_status("late", serial), Revoked);
 }

@@ -89,10 +89,13 @@ fn rerun_withdraws_a_task_and_a_mark_supplies_it() {
     let run = jobs.start("warehouse", Some(1), false);
     (0..2).for_each(|position| jobs.end_task(run, position, OK));
     jobs.drain("one");
+
+    // The rerun of `prices` fails, so a new run of `one` cannot use its earlier success.
     jobs.retry(run, &["prices"]);
     jobs.start("one", Some(1), false);
     jobs.end_task(run, 1, BAD);
     assert!(jobs.why("one").contains("(failed)"));
+
     let run = jobs.cluster.state.run(run).id;
     jobs.execute(Command::MarkTask(MarkTask {
         run,

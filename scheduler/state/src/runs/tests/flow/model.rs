@@ -210,6 +210,7 @@ proptest! {
         // Once the causes are fixed, one retry clears the run's failures and another the tolerated ones.
         let exits = members.iter_mut().flat_map(|member| &mut member.exits);
         exits.filter(|exit| **exit == BAD).for_each(|exit| *exit = OK);
+
         if let Some(actions) = interruption
             && run.states().contains(&Failed)
         {
@@ -218,6 +219,7 @@ proptest! {
             run.cancel();
             run.cluster.advance_all();
         }
+
         for _ in 0..2 {
             if run.result() != Some(OK) || run.states().contains(&Failed) {
                 run.retry(None);
@@ -225,6 +227,7 @@ proptest! {
                 assert_finished(&run);
             }
         }
+
         assert_matches_model(&run, &members);
         prop_assert_eq!(attempts_of(&run, &sound), before, "an item without failures ran again");
 

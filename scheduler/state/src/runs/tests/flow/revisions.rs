@@ -156,12 +156,15 @@ fn retry_of_an_old_version_waits_for_the_semaphores_of_the_latest() {
     {
         let mut run = Scenario::parse("tasks: [{ name: a, FAKE }]");
         run.finish(0, 0, BAD, "");
+
         run.cluster.set_semaphore("prod", 1);
         run.edit(latest);
         let holder =
             run.cluster.run(parse_job("other", "semaphores: [prod]\ntasks: [{ name: a, fake: {} }]"));
+
         run.retry(None);
         assert_eq!(run.start(0, 0), None, "{latest}");
+
         let attempt = run.cluster.place(run.cluster.task(holder, 0, 0), run.node).unwrap();
         run.cluster.end(attempt, OK);
         run.cluster.advance_all();
@@ -199,12 +202,15 @@ const CHECKS: &str = "tasks:
 fn retry_and_mark_address_single_items() {
     let mut run = Scenario::parse(CHECKS);
     assert_eq!(run.drain(&["check1", "check2"]), ["check0", "check1", "check2", "ship0"]);
+
     assert_rejected(run.try_mark("each.check[3]", true), "has no task `each.check[3]`");
     assert_eq!(run.try_mark("each.check[1]", true), Reply::Done);
     assert_eq!(run.drain(&[]), ["ship1"]);
+
     run.retry(Some("each.check[0]"));
     assert_eq!(run.drain(&[]), ["check0", "ship0"]);
     assert_ne!(run.result(), Some(OK));
+
     run.retry(Some("each.check[2]"));
     assert_eq!(run.drain(&[]), ["check2", "ship2", "report0"]);
     assert_eq!(run.result(), Some(OK));
