@@ -5,9 +5,9 @@
 
 use berth_types::command::Command;
 
-/// A disk with this much free space never counts as full, regardless of its size. The log and snapshots need
-/// far less.
-const AMPLE_BYTES: u64 = 4 << 30;
+/// A larger disk is classified as if it had this size, because the log and snapshots need far less than a tenth
+/// of it.
+const TOTAL_BYTES_MAX: u64 = 40 << 30;
 
 /// The level of free disk space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -26,11 +26,9 @@ pub enum DiskSpace {
 impl DiskSpace {
     /// Classifies a disk with `free` of `total` bytes available.
     pub fn of(free: u64, total: u64) -> DiskSpace {
-        if free >= AMPLE_BYTES {
-            return DiskSpace::Enough;
-        }
+        let total = total.min(TOTAL_BYTES_MAX);
+        let is_below_percent = |percent: u64| free.saturating_mul(100) < total * percent;
 
-        let is_below_percent = |percent: u64| free * 100 < total.saturating_mul(percent);
         if is_below_percent(2) {
             DiskSpace::Exhausted
         } else if is_below_percent(5) {
@@ -157,13 +155,17 @@ mod tests {
         ] {
             assert_eq!(DiskSpace::of(free, 1000), space, "{free}");
         }
+    }
 
-        assert_eq!(
-            DiskSpace::of(AMPLE_BYTES, u64::MAX),
-            DiskSpace::Enough,
-            "a small share of a very large disk"
-        );
-        assert_eq!(DiskSpace::of(AMPLE_BYTES - 1, AMPLE_BYTES * 100), DiskSpace::Exhausted);
+    #[test]
+    fn large_disk_passes_through_every_level() {
+        let with_free_mib = |mib: u64| DiskSpace::of(mib << 20, u64::MAX);
+
+        // The limits are 10%, 5% and 2% of 40 GiB.
+        assert_eq!(with_free_mib(4096), DiskSpace::Enough);
+        assert_eq!(with_free_mib(4095), DiskSpace::Low);
+        assert_eq!(with_free_mib(2047), DiskSpace::Scarce);
+        assert_eq!(with_free_mib(819), DiskSpace::Exhausted);
     }
 
     #[test]
