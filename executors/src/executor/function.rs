@@ -51,7 +51,12 @@ pub(super) fn failure(dir: &Path) -> Option<String> {
     if exists(FINISHED_FILE) {
         return None;
     }
-    fs::read_to_string(dir.join(NOT_CALLED_FILE)).ok()
+
+    match fs::read_to_string(dir.join(NOT_CALLED_FILE)) {
+        Ok(reason) => Some(reason),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => Some(format!("cannot check whether the task's function was called: {error}")),
+    }
 }
 
 #[cfg(test)]
@@ -61,6 +66,14 @@ mod tests {
     use berth_types::id::AttemptHandle;
 
     use super::*;
+
+    #[test]
+    fn unreadable_marker_is_not_a_success() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join(NOT_CALLED_FILE)).unwrap();
+
+        assert!(failure(dir.path()).unwrap().starts_with("cannot check"));
+    }
 
     #[test]
     fn function_task_without_a_result_fails_and_names_the_entrypoint() {

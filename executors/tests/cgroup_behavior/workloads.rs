@@ -26,6 +26,7 @@ pub(crate) fn run(workload: &str) -> ExitCode {
             std::thread::sleep(Duration::from_secs(600));
         }
         "hog" => hog(number),
+        // Only a child allocates, so the main process survives if that child is OOM-killed.
         "keep-hog" => {
             start(&format!("hog {number}"));
             run("sleep");
@@ -55,10 +56,16 @@ fn start(workload: &str) -> bool {
 /// Keeps the first core busy with this many threads, for at most two minutes.
 fn spin(threads: u64) {
     let allowed = sched_getaffinity(Pid::this()).unwrap();
-    let mut first = CpuSet::new();
-    first.set((0..CpuSet::count()).find(|core| allowed.is_set(*core).unwrap()).unwrap()).unwrap();
-    sched_setaffinity(Pid::this(), &first).unwrap();
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(|| run("burn 120000")))));
+    let first_core = (0..CpuSet::count()).find(|core| allowed.is_set(*core).unwrap()).unwrap();
+    let mut affinity = CpuSet::new();
+    affinity.set(first_core).unwrap();
+    sched_setaffinity(Pid::this(), &affinity).unwrap();
+
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| run("burn 120000"));
+        }
+    });
 }
 
 /// Allocates this many MiB and touches every page.

@@ -200,7 +200,7 @@ async fn revoke(session: &Session, client: &Client, name: &str) -> Result<Exit, 
 }
 
 async fn remove(session: &Session, client: &Client, name: &str, dead: bool) -> Result<Exit, Failure> {
-    let volumes = if dead { volumes_on(client, name).await } else { Vec::new() };
+    let volumes = if dead { volumes_on(client, name).await? } else { Vec::new() };
     if !volumes.is_empty() {
         let names = volumes.join(", ");
         session.output.warn(&format!(
@@ -233,7 +233,14 @@ async fn bind(
 
 /// Warns about volumes on a draining node, because tasks that use them cannot run anywhere else.
 async fn warn_about_volumes(session: &Session, client: &Client, node: &str) {
-    let names = volumes_on(client, node).await.join(", ");
+    let names = match volumes_on(client, node).await {
+        Ok(names) => names.join(", "),
+        Err(error) => {
+            session.output.warn(&format!("cannot check whether the node has volumes: {error}"));
+            return;
+        }
+    };
+
     if !names.is_empty() {
         session.output.warn(&format!(
             "new tasks that use these volumes will wait until the node is undrained: {names}; to move the \
@@ -243,10 +250,10 @@ async fn warn_about_volumes(session: &Session, client: &Client, node: &str) {
 }
 
 /// Lists the volumes on a node as `TENANT/NAME`.
-async fn volumes_on(client: &Client, node: &str) -> Vec<String> {
-    let volumes = client.volumes(None).await.unwrap_or_default();
+async fn volumes_on(client: &Client, node: &str) -> Result<Vec<String>, Error> {
+    let volumes = client.volumes(None).await?;
     let volumes = volumes.iter().filter(|volume| volume.node == node);
-    volumes.map(|volume| format!("{}/{}", volume.tenant, volume.name)).collect()
+    Ok(volumes.map(|volume| format!("{}/{}", volume.tenant, volume.name)).collect())
 }
 
 /// Prints the state of a node after a change.

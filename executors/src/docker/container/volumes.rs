@@ -56,7 +56,12 @@ impl StagingMounts {
         let mut staged = StagingMounts::default();
         for path in shares.iter().filter(|path| path.is_dir()) {
             staged.add_dir(config, launch, path, user, launch.files_user());
-            staged.mounts.extend(config.dir.parent().and_then(|data| mask_data_dir(data, path, &launch.dir)));
+
+            if let Some(data_dir) = config.dir.parent() {
+                let mask = mask_data_dir(data_dir, path, &launch.dir)
+                    .map_err(|source| Error::Mount { volume: path.display().to_string(), source })?;
+                staged.mounts.extend(mask);
+            }
         }
 
         if let Some(dir) = run_dir {
@@ -69,7 +74,8 @@ impl StagingMounts {
             let from = volumes::open(&config.dir, volume, launch, owner)?;
 
             let mount_error = |source| Error::Mount { volume: volume.dir.clone(), source };
-            let source = if launch.user().is_some() {
+            let can_map_owners = launch.user().is_some();
+            let source = if can_map_owners {
                 let target = staged.create_mount_point(config, launch, &volume.dir).map_err(mount_error)?;
                 mount_mapped(&config.shim_program, &from, &target, user, EngineMountKind::Volume)
                     .map_err(mount_error)?;
@@ -183,18 +189,18 @@ fn mount_mapped(
 /// Returns a mount that covers the agent's `data` directory with an empty directory (created in `dir`), if
 /// `data` is inside the shared directory `share`. The container must not read the agent's data, and without
 /// this mount it could not traverse `data` to reach its own directory.
-fn mask_data_dir(data: &Path, share: &Path, dir: &Path) -> Option<Mount> {
-    let data = data.canonicalize().ok()?;
-    let real = share.canonicalize().ok()?;
-    let relative = data.strip_prefix(real).ok()?;
+fn mask_data_dir(data: &Path, share: &Path, dir: &Path) -> io::Result<Option<Mount>> {
+    let data = data.canonicalize()?;
+    let real = share.canonicalize()?;
+    let Ok(relative) = data.strip_prefix(real) else { return Ok(None) };
     if relative == Path::new("") {
-        return None;
+        return Ok(None);
     }
 
     // Errors are ignored here, because the engine rejects the container if this directory is missing.
     let empty = dir.join("cover");
     let _ = fs::create_dir(&empty).and_then(|()| fs::set_permissions(&empty, Permissions::from_mode(0o755)));
-    Some(bind(&empty, &share.join(relative), false))
+    Ok(Some(bind(&empty, &share.join(relative), false)))
 }
 
 /// Builds a bind mount of a host path.
