@@ -19,9 +19,10 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use berth_shares::Usage;
+use filedescriptor::FileDescriptor;
+use nix::libc::EBADF;
 use rustix::fs::fstat;
 use rustix::net::connect_unspec;
-use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -52,10 +53,13 @@ impl SocketId {
     /// Resets the connection and frees its queues, unless it has been closed. Its owner then gets an error.
     fn abort(self) -> io::Result<()> {
         // Another async task owns the descriptor and may close it at any time, so work on a duplicate.
-        let process = pidfd_open(getpid(), PidfdFlags::empty())?;
-        let socket = match pidfd_getfd(process, self.descriptor, PidfdGetfdFlags::empty()) {
-            Err(rustix::io::Errno::BADF) => return Ok(()),
-            socket => socket?,
+        // pidfd_getfd(2) could make one too, but the default seccomp filter of containers denies it.
+        let socket = match FileDescriptor::dup(&self.descriptor) {
+            Ok(socket) => socket,
+            Err(filedescriptor::Error::Dup { source, .. }) if source.raw_os_error() == Some(EBADF) => {
+                return Ok(());
+            }
+            Err(error) => return Err(io::Error::other(error)),
         };
 
         // The descriptor may have been reused for another socket. If not, connecting to `AF_UNSPEC` makes the
