@@ -13,6 +13,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -20,6 +21,7 @@ use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::record::FailureSource;
 use berth_types::assignment::{FileSource, Launch as LaunchParams};
 use berth_types::id::AttemptHandle;
+use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::unistd::Uid;
@@ -242,7 +244,7 @@ impl Store {
 
     /// Returns the tmpfs directory, if it already exists.
     fn existing_dir(&self) -> Option<PathBuf> {
-        let candidates = [Some(self.dir.clone()), self.user_dir()];
+        let candidates = [Some(self.dir.clone()), self.user_dir().filter(|dir| is_own_dir(dir))];
         candidates.into_iter().flatten().find(|dir| is_tmpfs(dir))
     }
 
@@ -255,23 +257,22 @@ impl Store {
             fs::create_dir_all(&self.dir)?;
             let kind = Some("tmpfs");
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-            mount(kind, &self.dir, kind, flags, Some(format!("mode=711,size={TMPFS_BYTES}").as_str()))?;
-            return Ok(self.dir.clone());
+            match mount(kind, &self.dir, kind, flags, Some(format!("mode=711,size={TMPFS_BYTES}").as_str())) {
+                Ok(()) => return Ok(self.dir.clone()),
+                // Root in an unprivileged container cannot mount, and does what other users do.
+                Err(Errno::EPERM | Errno::EACCES) => {}
+                Err(errno) => return Err(errno.into()),
+            }
         }
 
         let message = "neither XDG_RUNTIME_DIR nor /dev/shm is a tmpfs that this user can use";
         let dir = self.user_dir().ok_or_else(|| io::Error::other(message))?;
         berth_durable::create_private_dir(&dir)?;
-        if is_tmpfs(&dir) { Ok(dir) } else { Err(io::Error::other(message)) }
+        if is_tmpfs(&dir) && is_own_dir(&dir) { Ok(dir) } else { Err(io::Error::other(message)) }
     }
 
-    /// Returns the directory in an existing tmpfs where an unprivileged agent stores secrets, or `None` for a
-    /// root agent.
+    /// Returns the directory in an existing tmpfs where an agent that cannot mount one stores secrets.
     fn user_dir(&self) -> Option<PathBuf> {
-        if Uid::effective().is_root() {
-            return None;
-        }
-
         let runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
         let parent = runtime_dir.into_iter().chain([PathBuf::from("/dev/shm")]).find(|dir| is_tmpfs(dir))?;
         let name = self.dir.to_string_lossy().replace('/', "-");
@@ -315,6 +316,11 @@ fn file_name(kind: Kind, name: &str) -> String {
 
 fn saved_name(attempt: AttemptHandle) -> String {
     format!("{SAVED_PREFIX}{}", attempt.0)
+}
+
+/// Any user can create files in `/dev/shm`, so a directory of the right name may be someone else's.
+fn is_own_dir(dir: &Path) -> bool {
+    dir.symlink_metadata().is_ok_and(|found| found.is_dir() && found.uid() == Uid::effective().as_raw())
 }
 
 fn is_tmpfs(dir: &Path) -> bool {
