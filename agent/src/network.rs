@@ -387,7 +387,7 @@ impl ServiceNetwork {
             .ok()
     }
 
-    /// Updates the node attributes that say where the proxy is, and what it cannot reach or open. Returns true if one has
+    /// Updates the node attributes that say where the proxy is, what it cannot reach or open, and what the host's firewall blocks. Returns true if one has
     /// changed.
     pub(crate) fn advertise(&self, attributes: &mut BTreeMap<String, String>) -> bool {
         let state = lock(&self.state);
@@ -397,6 +397,7 @@ impl ServiceNetwork {
             (Discovery::UNREACHABLE_ATTRIBUTE, state.findings.unreachable_nodes.clone()),
             (Discovery::OCCUPIED_ATTRIBUTE, state.findings.occupied_ports.clone()),
             (Discovery::SATURATED_ATTRIBUTE, state.findings.saturated_ports.clone()),
+            (Discovery::FIREWALL_ATTRIBUTE, state.findings.firewall.clone()),
         ] {
             has_changed |= attributes.remove(name) != value;
             if let Some(value) = value {

@@ -32,7 +32,7 @@ use berth_executors::executor::{Event, Executor, Health, Isolation};
 use berth_executors::networks::Firewall;
 use berth_executors::policy::Policy;
 use berth_shim::record::Record as _;
-use berth_test_support::skip;
+use berth_test_support::{Capability, is_root_without_sandboxes};
 use berth_types::command::AttemptUpdate;
 use berth_types::fixtures::test_launch;
 use berth_types::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
@@ -140,7 +140,7 @@ fn orphans_are_killed_after_a_minute() {
     let mut agent = Agent::start(wiped.path(), &cgroup);
     let orphans = agent.executor().orphans();
     if lacks_cgroups(&**agent.executor()) {
-        skip("orphan detection requires cgroups");
+        Capability::Cgroups.skip();
         (1..=2).for_each(|number| {
             std::fs::write(marker_dir(home.path()).join(format!("go{number}")), "").unwrap()
         });
@@ -304,7 +304,12 @@ impl Agent {
             registry: None,
             firewall: Firewall::new(cgroup, Vec::new(), Vec::new()),
             uploads: "/nowhere".into(),
-            policy: Policy { writable_paths: vec![marker_dir(data_dir).into()], ..Policy::default() },
+            policy: Policy {
+                writable_paths: vec![marker_dir(data_dir).into()],
+                no_sandbox: is_root_without_sandboxes(),
+                host_network: is_root_without_sandboxes().into(),
+                ..Policy::default()
+            },
             devices: Default::default(),
             isolation: IsolationChoice::Best,
             end_with: None,

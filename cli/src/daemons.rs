@@ -74,6 +74,7 @@ pub(crate) struct StartedAgent {
     pub(crate) missing: Vec<String>,
     /// A one-sentence summary of `missing`, if the agent is not root.
     pub(crate) rootless_summary: Option<String>,
+    pub(crate) firewall: Arc<Firewall>,
     // Holds the lock on the directory.
     _data_dir: DataDir,
 }
@@ -255,7 +256,14 @@ pub(crate) async fn start_agent(
         TaskLifetime::OutliveAgent => None,
     };
 
-    let node = executors::Node { config, policy, name: &name, secrets, firewall, registry: network };
+    let node = executors::Node {
+        config,
+        policy,
+        name: &name,
+        secrets,
+        firewall: Arc::clone(&firewall),
+        registry: network,
+    };
     let factory = ExecutorFactory::new(&node, journal, end_with, sink)?;
     let executors = factory.create_all();
     let missing = executors::isolation_warnings(&executors);
@@ -267,7 +275,7 @@ pub(crate) async fn start_agent(
     let handle = tokio::task::block_in_place(|| runtime::start(settings, parts, tasks))
         .map_err(|error| startup_error(AGENT, &error))?;
     health.report(AGENT, Status::Ready);
-    Ok(StartedAgent { name, handle, metrics, missing, rootless_summary, _data_dir: data_dir })
+    Ok(StartedAgent { name, handle, metrics, missing, rootless_summary, firewall, _data_dir: data_dir })
 }
 
 /// Returns the resources that the node offers, and the limits on the use of its disk.

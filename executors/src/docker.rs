@@ -43,7 +43,7 @@ use crate::devices::Devices;
 use crate::discovery;
 use crate::executor::{Eraser, EventSink, Executor, Health, Kind, Launch, Recovered, Registration};
 use crate::inspect::Inspector;
-use crate::networks::Firewall;
+use crate::networks::{self, Firewall};
 use crate::policy::Policy;
 use crate::secrets::Secrets;
 
@@ -301,6 +301,15 @@ impl Drop for DockerExecutor {
 /// Returns true if the engine may have a container for the attempt in `dir`.
 pub(crate) fn has_attempt(dir: &Path) -> bool {
     attempt::record::ContainerRecord::find(dir).is_some()
+}
+
+/// Removes the default engine's network for tasks, and with it the engine's firewall rules for that network, if no agent
+/// is left on the host. Only root can tell, so this does nothing for other users.
+pub async fn remove_unused_network() {
+    if nix::unistd::geteuid().is_root() && networks::has_container_bridge() && networks::is_host_restored() {
+        let (_, connection) = Engine::new(&default_host(), Firewall::new("", Vec::new(), Vec::new()), true);
+        connection.remove_network().await;
+    }
 }
 
 fn default_host() -> String {

@@ -263,6 +263,10 @@ mod tests {
 
     #[test]
     fn new_directories_survive_power_loss() {
+        if !berth_test_support::Capability::LoopDevices.require() {
+            return;
+        }
+
         for format in ["mkfs.ext4 -q", "mkfs.ext4 -q -O ^has_journal", "mkfs.xfs -q", "mkfs.btrfs -q"] {
             let home = tempfile::tempdir().unwrap();
             let run = |script: &str| {

@@ -5,12 +5,16 @@
 //! programs on the host may remove those. Each check restores the firewall rules, asks the proxy for its
 //! status, and uses a *probe* to connect to it the way a task would. The agent reports the resulting
 //! `Findings` to the servers, as the node's health and attributes.
+//!
+//! The probe also finds out whether the operator's own firewall keeps tasks from other hosts. That may be intended, so it
+//! is only reported, and the node stays healthy.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use berth_executors::networks::services::{Probe, remove_probe, route_virtual_ips};
+use berth_executors::networks::services::route_virtual_ips;
+use berth_executors::networks::{self, Probe};
 use berth_proxy::Status;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -33,6 +37,8 @@ const LISTED_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub(super) problem: Option<String>,
+    /// What the host's firewall blocks, and the remedy.
+    pub(super) firewall: Option<String>,
     /// The values of the node attributes for these lists, which are absent if the lists are empty.
     pub(super) unreachable_nodes: Option<String>,
     pub(super) occupied_ports: Option<String>,
@@ -41,13 +47,15 @@ pub(super) struct Findings {
 
 struct Checker {
     network: Arc<ServiceNetwork>,
-    /// Exists while the proxy is needed.
+    /// Exists once tasks can have networks of their own.
     probe: Option<Probe>,
     failures: u32,
+    /// The number of checks in a row in which the host's firewall blocked the probe, or no probe could be created.
+    firewall_failures: u32,
 }
 
 pub(super) async fn run(network: Arc<ServiceNetwork>) {
-    let mut checker = Checker { network, probe: None, failures: 0 };
+    let mut checker = Checker { network, probe: None, failures: 0, firewall_failures: 0 };
     let mut pause = PAUSE_MIN;
     loop {
         sleep(pause).await;
@@ -62,15 +70,17 @@ pub(super) async fn run(network: Arc<ServiceNetwork>) {
 
 impl Checker {
     fn check(mut self) -> Checker {
-        let firewall = self.network.config.firewall.reconcile().map_err(Error::Firewall);
+        let rules = self.network.config.firewall.reconcile().map_err(Error::Firewall);
         let proxy = self.check_proxy();
+        // Without Berth's own rules, a failed probe would say nothing about the operator's.
+        let firewall = if rules.is_ok() { self.check_host_firewall() } else { None };
 
         let status = proxy.as_ref().ok().and_then(Option::as_ref);
         let unreachable_nodes = list(status.iter().flat_map(|status| &status.unreachable_peers));
         let occupied_ports = list(status.iter().flat_map(|status| status.unavailable_ports.keys()));
         let saturated_ports = list(status.iter().flat_map(|status| &status.saturated_ports));
 
-        let error = firewall.and(proxy).err().map(|error| error.to_string());
+        let error = rules.and(proxy).err().map(|error| error.to_string());
         self.failures = if error.is_some() { self.failures.saturating_add(1) } else { 0 };
         if (1..=FAILURES_MAX).contains(&self.failures) {
             tracing::warn!(error, "the check of the node's network has failed");
@@ -78,7 +88,7 @@ impl Checker {
 
         let problem = if self.failures >= FAILURES_MAX { error } else { None };
         lock(&self.network.state).findings =
-            Findings { problem, unreachable_nodes, occupied_ports, saturated_ports };
+            Findings { problem, firewall, unreachable_nodes, occupied_ports, saturated_ports };
         self
     }
 
@@ -90,9 +100,6 @@ impl Checker {
         drop(state);
 
         if !is_needed {
-            if self.probe.take().is_some() {
-                remove_probe(&self.network.config.cgroup_root);
-            }
             return Ok(None);
         }
         if let Some(error) = start_error {
@@ -120,11 +127,40 @@ impl Checker {
 
     /// Connects to the proxy as a task does.
     fn try_path(&mut self) -> Result<(), Error> {
-        let probe = match &self.probe {
-            Some(probe) => probe,
-            None => self.probe.insert(Probe::create(&self.network.config.cgroup_root)?),
+        self.probe()?.connect_to_proxy().map_err(Error::Blocked)
+    }
+
+    /// Returns what the host's firewall keeps tasks from reaching, once that has persisted.
+    fn check_host_firewall(&mut self) -> Option<String> {
+        let firewall = Arc::clone(&self.network.config.firewall);
+        if !firewall.is_required() {
+            return None;
+        }
+
+        let obstacle = self.probe().and_then(|probe| probe.find_obstacle(&firewall)).transpose();
+        let Some(obstacle) = obstacle else {
+            self.firewall_failures = 0;
+            return None;
         };
-        probe.connect().map_err(Error::Blocked)
+
+        self.firewall_failures = self.firewall_failures.saturating_add(1);
+        if self.firewall_failures == FAILURES_MAX {
+            match &obstacle {
+                Ok(blocked) => tracing::warn!("{blocked}"),
+                Err(error) => tracing::warn!(%error, "cannot check whether the host's firewall admits tasks"),
+            }
+        }
+
+        let blocked = obstacle.ok()?;
+        (self.firewall_failures >= FAILURES_MAX).then(|| blocked.to_string())
+    }
+
+    fn probe(&mut self) -> Result<&Probe, networks::Error> {
+        let probe = match self.probe.take().filter(Probe::is_intact) {
+            Some(probe) => probe,
+            None => Probe::create(&self.network.config.cgroup_root)?,
+        };
+        Ok(self.probe.insert(probe))
     }
 }
 

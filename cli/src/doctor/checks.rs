@@ -50,6 +50,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         unhealthy_nodes(nodes, &mut findings);
         disk_quotas(nodes, &mut findings);
         proxies(nodes, &mut findings);
+        firewalls(nodes, &mut findings);
         executors(nodes, &mut findings);
     }
 
@@ -395,9 +396,44 @@ fn proxies(nodes: &[NodeView], findings: &mut Vec<Finding>) {
     }
 }
 
+/// Reports the nodes whose host's firewall blocks their tasks, with one finding for those that share a remedy.
+fn firewalls(nodes: &[NodeView], findings: &mut Vec<Finding>) {
+    let blocked = nodes.iter().filter(|node| is_ready(node)).filter_map(|node| {
+        Some((node.facts.as_ref()?.attributes.get(Discovery::FIREWALL_ATTRIBUTE)?, &node.name))
+    });
+
+    for (report, nodes) in group_by_key(blocked) {
+        let Some(names) = format_names("node", nodes) else { continue };
+        let text = format!("the host blocks network traffic of the tasks on {names}");
+        findings.push(Finding::problem("firewall_blocks_tasks", text, report.as_str()));
+    }
+}
+
+/// Returns true if the node has reported executors, and none of them accepts work.
+fn can_run_nothing(node: &NodeView) -> bool {
+    let Some(facts) = &node.facts else { return false };
+    !facts.executors.is_empty() && facts.executors.iter().all(|status| !status.ready)
+}
+
+/// Reports each node without a working executor as a problem. On other nodes, a degraded executor is only a note, because
+/// no job may need it.
 fn executors(nodes: &[NodeView], findings: &mut Vec<Finding>) {
     let ready = nodes.iter().filter(|node| is_ready(node));
-    let statuses = ready.flat_map(|node| {
+    let (useless, usable): (Vec<_>, Vec<_>) = ready.partition(|node| can_run_nothing(node));
+
+    let by_cause = useless.iter().filter_map(|node| {
+        let status = node.facts.as_ref()?.executors.first()?;
+        Some((format!("`{}` is unavailable: {}", status.kind(), status.detail), &node.name))
+    });
+    for (cause, nodes) in group_by_key(by_cause) {
+        let remedy =
+            format!("fix an executor and restart the agent; `berth node show {}` lists them all", nodes[0]);
+        let Some(names) = format_names("node", nodes) else { continue };
+        let text = format!("no executor works on {names}, so no task can run there");
+        findings.push(Finding::problem("node_without_executor", text, remedy).with_cause(&cause));
+    }
+
+    let statuses = usable.into_iter().flat_map(|node| {
         node.facts.iter().flat_map(|facts| &facts.executors).map(|status| (status, &node.name))
     });
     let degraded = statuses.filter(|(status, _)| !status.ready || !status.missing.is_empty());

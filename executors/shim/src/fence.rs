@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn kill_is_marked_even_if_the_attempt_directory_cannot_be_written() {
-        if !berth_test_support::require_root() {
+        if !berth_test_support::Capability::OtherUsers.require() {
             return;
         }
         let parent = tempfile::tempdir().unwrap();
@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn each_tenant_has_its_own_limit_on_watchdogs() {
-        if !berth_test_support::require_root() {
+        if !berth_test_support::Capability::OtherUsers.require() {
             return;
         }
         let tenant = format!("test-{}", std::process::id());

@@ -172,6 +172,14 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    /// Removes the container network. The engine refuses while a container is attached to it.
+    pub(super) async fn remove_network(&self) {
+        let Ok((client, ..)) = self.connect().await else { return };
+        if let Err(error) = client.remove_network(NETWORK).await {
+            tracing::debug!(%error, "cannot remove the task network");
+        }
+    }
+
     /// Checks the engine's health. Reconnects and renegotiates the API version each time, because the engine
     /// may have been started, stopped or replaced.
     pub(super) async fn probe(&self) -> Health {

@@ -31,7 +31,11 @@ pub enum Error {
     /// The kernel rejected a request. The inner error names the operation.
     #[error(transparent)]
     Netlink(io::Error),
-    /// A probe could not reach the service proxy.
+    #[error("cannot configure IP forwarding on {interface}: {source}")]
+    Forwarding { interface: String, source: io::Error },
+    #[error("cannot announce this agent to the others on the host: {0}")]
+    Announce(#[source] io::Error),
+    /// A probe could not be carried out, or could not reach the service proxy.
     #[error(transparent)]
     Probe(io::Error),
     #[error("cannot {verb} {path}: {source}")]

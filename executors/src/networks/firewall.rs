@@ -3,10 +3,11 @@
 //! Other software removes rules, for example when an operator reloads the host's firewall. The agent therefore compares the
 //! host's rules with those that it wants, periodically and before a task starts, and replaces them if they differ.
 //!
-//! The `iptables` rules form three sets, each of which has a tag and is replaced as a whole:
+//! The `iptables` rules form four sets, each of which has a tag and is replaced as a whole:
 //!
 //! - `host_rules` are shared by all agents on the host. They give tasks outbound access through NAT, and keep
 //!   them from each other, from the cloud's metadata services and from Berth's default ports.
+//! - The guard of the `forwarding` module is shared too. It keeps the host from forwarding for others.
 //! - `agent_rules` block this agent's configured addresses, allow the cloud endpoints that its policy grants,
 //!   and redirect DNS queries to its relay.
 //! - `proxy_rules` redirect connections to the virtual IP addresses of services to the node's service proxy.
@@ -24,9 +25,12 @@ use berth_types::assignment::VirtualIp;
 use ipnet::Ipv4Net;
 
 use super::dns::RelayPorts;
+use super::host::Presence;
 use super::ruleset::Position::{First, Last};
 use super::ruleset::{Installed, Ruleset};
-use super::{CONTAINER_BRIDGE, Error, GATEWAY, RANGE, VETH_PREFIX, interface_prefix, lock, prefix, routing};
+use super::{
+    CONTAINER_BRIDGE, Error, GATEWAY, RANGE, VETH_PREFIX, forwarding, interface_prefix, lock, prefix, routing,
+};
 use crate::policy::{DEFAULT_PORTS, Grant, granted};
 
 /// Matches all host interfaces that lead to tasks.
@@ -72,8 +76,8 @@ pub struct Firewall {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Whether an executor relies on the rules. Until then, nothing is checked.
-    is_required: bool,
+    /// Exists while an executor relies on the rules. Until then, nothing is checked.
+    presence: Option<Presence>,
     blocked: BTreeSet<SocketAddr>,
     /// The proxy's port. While it is unknown, the rules of the previous agent process stay.
     redirect_port: Option<u16>,
@@ -81,6 +85,13 @@ struct State {
     /// The time until which tasks can start without another check.
     valid_until: Option<Instant>,
     has_warned_of_ipv6: bool,
+    has_shut_down: bool,
+}
+
+impl State {
+    fn is_required(&self) -> bool {
+        self.presence.is_some()
+    }
 }
 
 /// Which sets of rules a check installs again.
@@ -121,18 +132,21 @@ impl Firewall {
     /// Installs the rules, unless that has succeeded before. From then on, they are required and kept in place.
     pub fn install(&self) -> Result<(), Error> {
         let mut state = self.state();
-        if !state.is_required {
-            self.reconcile_all(&mut state, Repair::Damaged)?;
-            routing::revoke_endpoints(&self.endpoints_of_all())?;
-            state.is_required = true;
+        if state.is_required() || state.has_shut_down {
+            return Ok(());
         }
+
+        let presence = Presence::announce(&self.owner)?;
+        self.reconcile_all(&mut state, Repair::Damaged)?;
+        routing::revoke_endpoints(&self.endpoints_of_all())?;
+        state.presence = Some(presence);
         Ok(())
     }
 
     /// Checks all rules if they are required, and repairs them. Call this periodically.
     pub fn reconcile(&self) -> Result<(), Error> {
         let mut state = self.state();
-        if !state.is_required {
+        if !state.is_required() {
             return Ok(());
         }
 
@@ -142,7 +156,7 @@ impl Firewall {
     /// Like [`Firewall::reconcile`], but also moves intact rules ahead of those that other software has put before them.
     pub fn reinstall(&self) -> Result<(), Error> {
         let mut state = self.state();
-        if !state.is_required {
+        if !state.is_required() {
             return Ok(());
         }
 
@@ -153,7 +167,7 @@ impl Firewall {
     pub(crate) fn check_before_start(&self) -> Result<(), Error> {
         let mut state = self.state();
         let is_valid = state.valid_until.is_some_and(|until| Instant::now() < until);
-        if !state.is_required || is_valid {
+        if !state.is_required() || is_valid {
             return Ok(());
         }
 
@@ -161,7 +175,7 @@ impl Firewall {
     }
 
     pub fn is_required(&self) -> bool {
-        self.state().is_required
+        self.state().is_required()
     }
 
     /// Returns true if the Docker engine's own rules have disappeared. Only the engine can restore them.
@@ -173,7 +187,7 @@ impl Firewall {
     pub fn redirect(&self, port: u16) -> Result<(), Error> {
         let mut state = self.state();
         let has_changed = state.redirect_port.replace(port) != Some(port);
-        if state.is_required && has_changed {
+        if state.is_required() && has_changed {
             self.reconcile_ipv4(&mut state, Repair::Damaged)
         } else {
             Ok(())
@@ -184,11 +198,15 @@ impl Firewall {
     pub(super) fn redirect_dns(&self, ports: RelayPorts) -> Result<(), Error> {
         let mut state = self.state();
         let has_changed = state.dns_relay.replace(ports) != Some(ports);
-        if state.is_required && has_changed {
+        if state.is_required() && has_changed {
             self.reconcile_ipv4(&mut state, Repair::Damaged)
         } else {
             Ok(())
         }
+    }
+
+    pub(super) fn relays_dns(&self) -> bool {
+        self.state().dns_relay.is_some()
     }
 
     /// Reverses [`Firewall::redirect`].
@@ -202,9 +220,20 @@ impl Firewall {
     /// services.
     pub(crate) fn release(&self) {
         let mut state = self.state();
-        if std::mem::take(&mut state.is_required) {
+        if state.presence.take().is_some() {
             uninstall(&[agent_tag(&self.owner)]);
         }
+    }
+
+    /// Stops changing the host for good, because the agent is exiting. Restores the host's network settings, unless another
+    /// agent or a task still needs them.
+    pub fn shut_down(&self) {
+        let mut state = self.state();
+        state.has_shut_down = true;
+        state.presence = None;
+
+        super::probe::remove_probe(&self.owner);
+        super::host::restore_if_unused(&self.owner);
     }
 
     /// Returns the cloud's host endpoints that a tenant's `exec` tasks may reach.
@@ -216,8 +245,8 @@ impl Firewall {
         // Routing rules and `iptables` rules are separate defenses. A routing error is returned only at the
         // end, so that it does not prevent the repair of the others.
         let routed = routing::reconcile_host(&self.endpoints_of_all());
-        if Path::new("/proc/net/if_inet6").exists()
-            && let Err(error) = replace_if_different("ip6tables", |_| vec![ipv6_rules()], repair)
+        if has_ipv6()
+            && let Err(error) = replace_if_different("ip6tables", |_| Ok(vec![ipv6_rules()]), repair)
             && !state.has_warned_of_ipv6
         {
             state.has_warned_of_ipv6 = true;
@@ -239,11 +268,17 @@ impl Firewall {
         let started = Instant::now();
         state.valid_until = None;
 
+        let guarded = forwarding::prepare();
         let wanted = |installed: &Installed| {
             let redirect = state.redirect_port.map(|port| self.proxy_rules(port));
-            [host_rules(installed), self.agent_rules(state)].into_iter().chain(redirect).collect()
+            let sets = [host_rules(installed), forwarding::firewall_guard()?, self.agent_rules(state)];
+            Ok(sets.into_iter().chain(redirect).collect())
         };
         let installed = replace_if_different("iptables", wanted, repair)?;
+
+        // Forwarding starts only once both of its guards are in place.
+        guarded.and_then(|()| forwarding::enable())?;
+
         let validity = CHECK_VALIDITY_MIN.max(started.elapsed() * CHECK_VALIDITY_FACTOR);
         state.valid_until = Some(started + validity);
 
@@ -361,6 +396,10 @@ fn host_rules(installed: &Installed) -> Ruleset {
     rules
 }
 
+fn has_ipv6() -> bool {
+    Path::new("/proc/net/if_inet6").exists()
+}
+
 /// Returns the rule that drops all IPv6 packets from tasks. Their networks have no IPv6 addresses unless an engine's
 /// defaults add some, which would bypass every other rule and reach metadata services such as `fd00:ec2::254`.
 fn ipv6_rules() -> Ruleset {
@@ -373,18 +412,18 @@ fn ipv6_rules() -> Ruleset {
 /// Installs those of the `wanted` sets that `repair` selects. Returns the host's rules.
 fn replace_if_different(
     program: &'static str,
-    wanted: impl Fn(&Installed) -> Vec<Ruleset>,
+    wanted: impl Fn(&Installed) -> Result<Vec<Ruleset>, Error>,
     repair: Repair,
 ) -> Result<Installed, Error> {
     let mut installed = Installed::read(program)?;
-    if repair == Repair::Damaged && wanted(&installed).iter().all(|rules| rules.is_installed(&installed)) {
+    if repair == Repair::Damaged && wanted(&installed)?.iter().all(|rules| rules.is_installed(&installed)) {
         return Ok(installed);
     }
 
     let _guard = lock()?;
     // Another agent may have repaired the shared rules while this one waited for the lock.
     installed = Installed::read(program)?;
-    for rules in wanted(&installed) {
+    for rules in wanted(&installed)? {
         if repair == Repair::All || !rules.is_installed(&installed) {
             rules.install(&installed)?;
             installed = Installed::read(program)?;
@@ -406,6 +445,18 @@ fn proxy_tag(owner: &str) -> String {
 /// Removes all rules of a stopped agent. Those that the agents on a host share stay.
 pub(super) fn remove(owner: &str) {
     uninstall(&[agent_tag(owner), proxy_tag(owner)]);
+}
+
+/// Removes the rules of all agents. The caller must hold the host's [`lock`].
+pub(super) fn remove_all() -> Result<(), Error> {
+    let remove = |program| match Installed::read(program) {
+        Ok(installed) => installed.remove_all(),
+        // If the rules cannot be listed, Berth could not have installed any.
+        Err(Error::RunTool { .. }) => Ok(()),
+        Err(Error::ToolFailed { .. }) if program == "ip6tables" => Ok(()),
+        Err(error) => Err(error),
+    };
+    remove("iptables").and(remove("ip6tables"))
 }
 
 fn uninstall(tags: &[String]) {

@@ -19,6 +19,11 @@ pub(super) fn path(name: &str) -> PathBuf {
     Path::new(DIRECTORY).join(name)
 }
 
+/// Returns a path to the namespace that this descriptor holds.
+pub(super) fn path_of(descriptor: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", descriptor.as_raw_fd()).into()
+}
+
 pub(super) fn names() -> impl Iterator<Item = String> {
     let entries = fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok())
@@ -28,10 +33,7 @@ pub(super) fn names() -> impl Iterator<Item = String> {
 ///
 /// Its name is a link to the returned descriptor. Once that is closed, the link can lead anywhere, so [`delete`] it first.
 pub(super) fn create_linked(name: &str) -> Result<File, Error> {
-    let created = on_new_thread(|| {
-        unshare(CloneFlags::CLONE_NEWNET)?;
-        let descriptor = File::open("/proc/thread-self/ns/net")?;
-
+    let created = create_unnamed().and_then(|descriptor| {
         // `/proc` can belong to another PID namespace, in which this process has another ID.
         let target = fs::canonicalize("/proc/self/fd")?.join(descriptor.as_raw_fd().to_string());
         create_directory()?;
@@ -41,13 +43,21 @@ pub(super) fn create_linked(name: &str) -> Result<File, Error> {
     created.map_err(|source| Error::CreateNamespace { name: name.to_owned(), source })
 }
 
+/// Creates an empty namespace that lasts as long as the returned descriptor, or a socket in it.
+pub(super) fn create_unnamed() -> io::Result<File> {
+    on_new_thread(|| {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        File::open("/proc/thread-self/ns/net")
+    })
+}
+
 /// Creates and mounts an empty namespace, and returns its path.
-pub(super) fn create(name: &str) -> Result<PathBuf, Error> {
-    let created = on_new_thread(|| {
+#[cfg(test)]
+pub(super) fn create(name: &str) -> io::Result<PathBuf> {
+    on_new_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
         bind("/proc/thread-self/ns/net", name)
-    });
-    created.map_err(|source| Error::CreateNamespace { name: name.to_owned(), source })
+    })
 }
 
 /// Gives a name to the namespace of a process, and returns its path.

@@ -48,7 +48,43 @@ pub(super) fn add_veth(name: &str, peer: &str, peer_namespace: &File) -> io::Res
     send(&request, &format!("create the veth interface {name}"))
 }
 
-/// A network interface.
+/// What the kernel says about a network interface.
+#[derive(Debug)]
+pub(super) struct Interface {
+    pub(super) name: String,
+    pub(super) index: u32,
+    pub(super) group: u32,
+    /// The index of the bridge or bond of which the interface is a port.
+    pub(super) bridge: Option<u32>,
+    pub(super) is_up: bool,
+    pub(super) is_loopback: bool,
+}
+
+pub(super) fn list_interfaces() -> io::Result<Vec<Interface>> {
+    let list = || {
+        let request = rt_link::Request::new().op_getlink_dump(&Ifinfomsg::default());
+        let mut socket = NetlinkSocket::new();
+        let mut replies = socket.request(&request)?;
+
+        let mut interfaces = Vec::new();
+        while let Some((header, link)) = replies.recv().transpose()? {
+            let Ok(name) = link.get_ifname() else { continue };
+            interfaces.push(Interface {
+                name: name.to_string_lossy().into_owned(),
+                index: header.ifi_index.cast_unsigned(),
+                group: link.get_group().unwrap_or_default(),
+                bridge: link.get_master().ok(),
+                is_up: header.ifi_flags & libc::IFF_UP.cast_unsigned() != 0,
+                is_loopback: header.ifi_flags & libc::IFF_LOOPBACK.cast_unsigned() != 0,
+            });
+        }
+        Ok(interfaces)
+    };
+
+    list().map_err(|error| explain(&error, "list the network interfaces"))
+}
+
+/// A handle with which to change a network interface.
 pub(super) struct Link<'a> {
     name: &'a str,
     index: u32,
@@ -59,6 +95,17 @@ impl<'a> Link<'a> {
         let index = if_nametoindex(name)
             .map_err(|errno| io::Error::other(format!("cannot find the interface {name}: {errno}")))?;
         Ok(Link { name, index })
+    }
+
+    pub(super) fn of(interface: &'a Interface) -> Link<'a> {
+        Link { name: &interface.name, index: interface.index }
+    }
+
+    /// Moves the interface to a link group. Does nothing if it has disappeared.
+    pub(super) fn set_group(&self, group: u32) -> io::Result<()> {
+        let mut request = rt_link::Request::new().op_setlink_do(&self.header());
+        request.encode().push_group(group);
+        send_unless(libc::ENODEV, &request, &format!("set the link group of {}", self.name)).map(drop)
     }
 
     /// Keeps the interface from getting a link-local IPv6 address when it comes up.
@@ -107,20 +154,30 @@ impl<'a> Link<'a> {
 
     /// Adds or replaces a route that makes all addresses in `destination` local.
     pub(super) fn replace_local_route(&self, destination: Ipv4Net) -> io::Result<()> {
-        let header = Rtmsg {
-            rtm_table: libc::RT_TABLE_LOCAL,
-            rtm_type: libc::RTN_LOCAL,
-            rtm_scope: libc::RT_SCOPE_HOST,
-            ..route_header(destination)
-        };
-
+        let header = local_route_header(destination);
         let mut request = rt_route::Request::new().set_create().set_replace().op_newroute_do(&header);
         request.encode().push_dst(destination.addr().into()).push_oif(self.index);
         send(&request, &format!("add a local route to {destination}"))
     }
 
+    /// Reverses [`Link::replace_local_route`]. Does nothing if there is no such route.
+    pub(super) fn delete_local_route(&self, destination: Ipv4Net) -> io::Result<()> {
+        let mut request = rt_route::Request::new().op_delroute_do(&local_route_header(destination));
+        request.encode().push_dst(destination.addr().into()).push_oif(self.index);
+        send_unless(libc::ESRCH, &request, &format!("delete the local route to {destination}")).map(drop)
+    }
+
     fn header(&self) -> Ifinfomsg {
         Ifinfomsg { ifi_index: self.index.cast_signed(), ..Ifinfomsg::default() }
+    }
+}
+
+fn local_route_header(destination: Ipv4Net) -> Rtmsg {
+    Rtmsg {
+        rtm_table: libc::RT_TABLE_LOCAL,
+        rtm_type: libc::RTN_LOCAL,
+        rtm_scope: libc::RT_SCOPE_HOST,
+        ..route_header(destination)
     }
 }
 
@@ -134,43 +191,57 @@ fn route_header(destination: Ipv4Net) -> Rtmsg {
 }
 
 /// A routing rule. See ip-rule(8).
-pub(super) struct Rule {
+pub(super) struct Rule<'a> {
     pub(super) priority: u32,
     pub(super) action: Action,
     pub(super) destination: Ipv4Net,
     pub(super) source: Option<Ipv4Net>,
-    pub(super) input_interface: Option<&'static str>,
+    pub(super) input_interface: Option<&'a str>,
     /// The first and the last destination port.
     pub(super) tcp_ports: Option<(u16, u16)>,
+    /// The rule ignores the routes through the interfaces in this link group.
+    pub(super) suppressed_group: Option<u32>,
 }
 
 pub(super) enum Action {
     LookUpMainTable,
+    /// Answers with an ICMP error.
     Prohibit,
+    Discard,
 }
 
-impl Rule {
-    pub(super) fn new(priority: u32, action: Action, destination: Ipv4Net) -> Rule {
-        Rule { priority, action, destination, source: None, input_interface: None, tcp_ports: None }
+impl Rule<'_> {
+    pub(super) fn new(priority: u32, action: Action, destination: Ipv4Net) -> Self {
+        Rule {
+            priority,
+            action,
+            destination,
+            source: None,
+            input_interface: None,
+            tcp_ports: None,
+            suppressed_group: None,
+        }
     }
 
-    /// Adds the rule. Fails with [`io::ErrorKind::AlreadyExists`] if the kernel has it.
-    pub(super) fn add(&self) -> io::Result<()> {
+    /// Adds the rule after the others of its priority. Returns false if the kernel has it already.
+    pub(super) fn add_if_missing(&self) -> io::Result<bool> {
         let mut request = rt_rule::Request::new().set_create().set_excl().op_newrule_do(&self.header());
         self.encode(request.encode());
-        send(&request, &format!("add the routing rule for {}", self.destination))
+        send_unless(libc::EEXIST, &request, &format!("add the routing rule for {}", self.destination))
     }
 
-    pub(super) fn delete(&self) -> io::Result<()> {
+    pub(super) fn delete_if_present(&self) -> io::Result<()> {
         let mut request = rt_rule::Request::new().op_delrule_do(&self.header());
         self.encode(request.encode());
-        send(&request, &format!("delete the routing rule for {}", self.destination))
+        let operation = format!("delete the routing rule for {}", self.destination);
+        send_unless(libc::ENOENT, &request, &operation).map(drop)
     }
 
     fn header(&self) -> FibRuleHdr {
         let (action, table) = match self.action {
             Action::LookUpMainTable => (FrAct::ToTbl, libc::RT_TABLE_MAIN),
             Action::Prohibit => (FrAct::Prohibit, libc::RT_TABLE_UNSPEC),
+            Action::Discard => (FrAct::Blackhole, libc::RT_TABLE_UNSPEC),
         };
         FibRuleHdr {
             family: AF_INET,
@@ -193,29 +264,47 @@ impl Rule {
             attributes =
                 attributes.push_ip_proto(IPPROTO_TCP).push_dport_range(FibRulePortRange { start, end });
         }
+        if let Some(group) = self.suppressed_group {
+            attributes = attributes.push_suppress_ifgroup(group);
+        }
         attributes.push_priority(self.priority).push_dst(self.destination.addr().into());
     }
 }
 
-/// Returns the single addresses that are destinations of the rules with this priority and input interface.
-pub(super) fn list_rule_destinations(priority: u32, input_interface: &str) -> io::Result<Vec<Ipv4Addr>> {
+/// The parts of an installed routing rule by which Berth recognizes its own.
+pub(super) struct ListedRule {
+    pub(super) input_interface: String,
+    /// The destination, if it is a single address.
+    pub(super) address: Option<Ipv4Addr>,
+    pub(super) suppressed_group: Option<u32>,
+}
+
+/// Returns the rules that have this priority and select an input interface.
+pub(super) fn list_rules(priority: u32) -> io::Result<Vec<ListedRule>> {
     let list = || {
         let header = FibRuleHdr { family: AF_INET, ..FibRuleHdr::default() };
         let request = rt_rule::Request::new().op_getrule_dump(&header);
         let mut socket = NetlinkSocket::new();
         let mut replies = socket.request(&request)?;
 
-        let mut destinations = Vec::new();
+        let mut rules = Vec::new();
         while let Some((header, rule)) = replies.recv().transpose()? {
-            if header.dst_len == 32
-                && rule.get_priority().is_ok_and(|found| found == priority)
-                && rule.get_iifname().is_ok_and(|name| name.to_bytes() == input_interface.as_bytes())
-                && let Ok(IpAddr::V4(destination)) = rule.get_dst()
-            {
-                destinations.push(destination);
+            let (Ok(found), Ok(interface)) = (rule.get_priority(), rule.get_iifname()) else { continue };
+            if found != priority {
+                continue;
             }
+
+            let address = match rule.get_dst() {
+                Ok(IpAddr::V4(address)) if header.dst_len == 32 => Some(address),
+                Ok(_) | Err(_) => None,
+            };
+            rules.push(ListedRule {
+                input_interface: interface.to_string_lossy().into_owned(),
+                address,
+                suppressed_group: rule.get_suppress_ifgroup().ok(),
+            });
         }
-        Ok(destinations)
+        Ok(rules)
     };
 
     list().map_err(|error| explain(&error, "list the routing rules"))
@@ -225,6 +314,16 @@ pub(super) fn list_rule_destinations(priority: u32, input_interface: &str) -> io
 fn send(request: &impl NetlinkRequest, operation: &str) -> io::Result<()> {
     let exchange = || NetlinkSocket::new().request(request)?.recv_ack();
     exchange().map_err(|error| explain(&error, operation))
+}
+
+/// Like [`send`], but returns false if the kernel answers with the error number that means there was nothing to do.
+fn send_unless(ignored_errno: i32, request: &impl NetlinkRequest, operation: &str) -> io::Result<bool> {
+    let exchange = || NetlinkSocket::new().request(request)?.recv_ack();
+    match exchange() {
+        Ok(()) => Ok(true),
+        Err(error) if error.as_io_error().raw_os_error() == Some(ignored_errno) => Ok(false),
+        Err(error) => Err(explain(&error, operation)),
+    }
 }
 
 /// Names the failed operation, and adds the kernel's explanation if it gave one.

@@ -3,11 +3,14 @@
 //! `iptables-save` does not print a rule as it was written, so each rule has a comment that identifies it: the tag of its
 //! set, followed by a checksum of its text.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::encoding::hash;
 
 use super::{Error, run_tool};
+
+/// Starts the names of the chains that Berth creates.
+const CHAIN_PREFIX: &str = "BERTH";
 
 /// The rules that are installed, for IPv4 or IPv6.
 #[derive(Debug)]
@@ -63,16 +66,59 @@ impl Installed {
         self.text.lines().any(|line| line.ends_with(text))
     }
 
-    /// Returns the table, the comment and the text of each rule with this tag. The text starts with the chain.
+    /// Removes the rules of all agents, and their chains.
+    pub(super) fn remove_all(&self) -> Result<(), Error> {
+        let mut commands: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for (table, _, text) in self.with_tag(is_berth_tag) {
+            commands.entry(table).or_default().push(format!("-D {text}\n"));
+        }
+
+        // A chain stays if the operator's own rules are in it or lead to it.
+        let own_rules = BTreeSet::from_iter(self.with_tag(is_berth_tag).map(|(.., text)| text));
+        let all_rules = self.text.lines().filter_map(|line| line.strip_prefix("-A "));
+        let foreign_words: BTreeSet<&str> =
+            all_rules.filter(|text| !own_rules.contains(text)).flat_map(|text| text.split(' ')).collect();
+        for (table, line) in self.lines() {
+            let Some((chain, _)) = line.strip_prefix(':').and_then(|rest| rest.split_once(' ')) else {
+                continue;
+            };
+            if chain.starts_with(CHAIN_PREFIX) && !foreign_words.contains(chain) {
+                commands.entry(table).or_default().push(format!("-X {chain}\n"));
+            }
+        }
+
+        let script = commands.iter().map(|(table, lines)| format!("*{table}\n{}COMMIT\n", lines.concat()));
+        self.restore(&Vec::from_iter(script).concat())
+    }
+
+    /// Runs a script of `iptables-restore`, which changes each table atomically.
+    fn restore(&self, script: &str) -> Result<(), Error> {
+        if script.is_empty() {
+            return Ok(());
+        }
+
+        run_tool(&format!("{}-restore", self.program), &["--noflush", "-w"], script).map(drop)
+    }
+
     fn tagged<'a>(&'a self, tag: &'a str) -> impl Iterator<Item = (&'a str, &'a str, &'a str)> {
+        self.with_tag(move |found| found == tag)
+    }
+
+    /// Returns the table, the comment and the text of each rule whose tag is selected. The text starts with the chain.
+    fn with_tag(&self, is_selected: impl Fn(&str) -> bool) -> impl Iterator<Item = (&str, &str, &str)> {
         self.lines().filter_map(move |(table, line)| {
             let rule = line.strip_prefix("-A ")?;
             let (_, rest) = line.split_once(" --comment ")?;
             let comment = rest.split(' ').next()?.trim_matches('"');
-            let (found_tag, _checksum) = comment.rsplit_once(':')?;
-            (found_tag == tag).then_some((table, comment, rule))
+            let (tag, checksum) = comment.rsplit_once(':')?;
+            let has_checksum = checksum.len() == 8 && checksum.bytes().all(|byte| byte.is_ascii_hexdigit());
+            (has_checksum && is_selected(tag)).then_some((table, comment, rule))
         })
     }
+}
+
+fn is_berth_tag(tag: &str) -> bool {
+    tag.starts_with("berth")
 }
 
 impl Ruleset {
@@ -104,12 +150,7 @@ impl Ruleset {
 
     /// Replaces the rules that have the set's tag, atomically within each table. Creates the chains that are missing.
     pub(super) fn install(&self, installed: &Installed) -> Result<(), Error> {
-        let script = self.script(installed);
-        if script.is_empty() {
-            return Ok(());
-        }
-
-        run_tool(&format!("{}-restore", installed.program), &["--noflush", "-w"], &script).map(drop)
+        installed.restore(&self.script(installed))
     }
 
     /// Returns the input for `iptables-restore`.
@@ -128,7 +169,7 @@ impl Ruleset {
             let chains: BTreeSet<&str> = rules().map(|rule| rule.chain).collect();
             let missing = chains
                 .iter()
-                .filter(|chain| chain.starts_with("BERTH") && !installed.has_chain(table, chain));
+                .filter(|chain| chain.starts_with(CHAIN_PREFIX) && !installed.has_chain(table, chain));
             let old = installed.tagged(&self.tag).filter(|(found, ..)| *found == table);
 
             script.push_str(&format!("*{table}\n"));

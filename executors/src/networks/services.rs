@@ -6,10 +6,8 @@
 //! ```
 //! All functions require root. `owner` distinguishes the agents on a host.
 
-use std::io::Read as _;
-use std::net::{Ipv4Addr, TcpStream};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::net::Ipv4Addr;
+use std::path::Path;
 use std::{fs, io};
 
 use berth_shim::process::Process;
@@ -19,15 +17,10 @@ use ipnet::Ipv4Net;
 
 use super::namespaces::{self, delete, inside, names};
 use super::netlink::Link;
-use super::{
-    Error, address, address_of, allocate_numbers, connect, lock, number_of, prefix, run_tool, set_up,
-};
+use super::{Error, address, address_of, allocate_numbers, connect, lock, number_of, prefix, run_tool};
 
 /// A container's interface for traffic to and from services.
 const CONTAINER_DEVICE: &str = "berth0";
-/// Precedes the number in the name of a [`Probe`]'s namespace.
-const PROBE: &str = "probe-";
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Makes all virtual IP addresses local to the host, so that the proxy can listen on one and connect from any.
 pub fn route_virtual_ips() -> Result<(), Error> {
@@ -35,50 +28,14 @@ pub fn route_virtual_ips() -> Result<(), Error> {
     routed.map_err(Error::Netlink)
 }
 
+/// Reverses [`route_virtual_ips`].
+pub(super) fn unroute_virtual_ips() -> Result<(), Error> {
+    let unrouted = Link::find("lo").and_then(|loopback| loopback.delete_local_route(virtual_range()));
+    unrouted.map_err(Error::Netlink)
+}
+
 fn virtual_range() -> Ipv4Net {
     VirtualIp::RANGE.parse().expect("the range is in CIDR notation")
-}
-
-/// A network namespace without a task, from which the agent tries the path that its tasks use to reach the proxy.
-#[derive(Debug)]
-pub struct Probe(PathBuf);
-
-impl Probe {
-    /// Creates the agent's namespace for probes, replacing an earlier one.
-    pub fn create(owner: &str) -> Result<Probe, Error> {
-        remove_probe(owner);
-
-        let prefix = prefix(owner);
-        let _guard = lock()?;
-        let number = allocate_numbers(1).pop().ok_or(Error::NoAddresses)?;
-        let name = format!("{prefix}{PROBE}{number}");
-
-        let namespace = namespaces::create(&name)?;
-        set_up(&prefix, number, &namespace)?;
-        Ok(Probe(namespace))
-    }
-
-    /// Connects to a virtual IP address, and waits for the proxy to answer. It resets the connection of a caller that it
-    /// does not know, whereas a missing rule or route refuses the connection or lets it time out.
-    pub fn connect(&self) -> Result<(), Error> {
-        let connect = || {
-            let mut stream =
-                TcpStream::connect_timeout(&(VirtualIp::PROXY.address(), 1).into(), PROBE_TIMEOUT)?;
-            stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
-            stream.read(&mut [0]).map(drop)
-        };
-
-        match inside(&self.0, connect) {
-            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => Err(Error::Probe(error)),
-            Ok(()) | Err(_) => Ok(()),
-        }
-    }
-}
-
-/// Deletes the namespace of an agent's [`Probe`].
-pub fn remove_probe(owner: &str) {
-    let start = prefix(owner) + PROBE;
-    delete(&Vec::from_iter(names().filter(|name| name.starts_with(&start))));
 }
 
 /// Lets the task in a namespace bind to its virtual IP address, on any port. The host still sees only the task's

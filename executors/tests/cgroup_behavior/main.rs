@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use berth_executors::cgroups::{Mounts, detect};
-use berth_test_support::skip;
+use berth_test_support::Capability;
 
 /// A test's name and function.
 type Case = (&'static str, fn());
@@ -46,14 +46,11 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
 
-    match detect(&root()) {
-        Ok(found) => println!("cgroups: {}", found.mode()),
-        Err(error) => {
-            skip(format!("cgroups are unavailable: {error}"));
-            println!("0 passed, 0 failed");
-            return ExitCode::SUCCESS;
-        }
+    if !Capability::Cgroups.require() {
+        println!("0 passed, 0 failed");
+        return ExitCode::SUCCESS;
     }
+    println!("cgroups: {}", detect(&root()).unwrap().mode());
 
     let mut passed = 0;
     let mut failed = 0;

@@ -17,7 +17,7 @@ use berth_executors::policy::{Grant, Tenants};
 use berth_executors::policy::{Policy, PortRange};
 use berth_executors::secrets::Secrets;
 use berth_shim::log::Stream;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use berth_types::assignment::{FileSource, LaunchFile, Part, Volume};
 use berth_types::job_spec::Port;
 use berth_types::reason::{EndReason, FailureSource};
@@ -34,7 +34,7 @@ const B: u32 = 1_900_000_022;
 
 fn privileged_fixture() -> Option<DockerFixture> {
     let fixture = DockerFixture::new()?;
-    require_root().then_some(fixture)
+    Capability::Sandboxes.require().then_some(fixture)
 }
 
 fn with_policy(fixture: &DockerFixture, policy: Policy) -> Agent {

@@ -9,7 +9,7 @@ berth_executors::contract_suite!(match DockerFixture::new() {
 
 #[test]
 fn freezes_thaws_and_kills() {
-    if berth_test_support::require_root()
+    if berth_test_support::Capability::Sandboxes.require()
         && let Some(fixture) = DockerFixture::new()
     {
         berth_executors::contract::freezing::freezes_thaws_and_kills(&fixture);

@@ -179,6 +179,7 @@ impl Drop for DockerFixture {
             // The engine may already be removing a container.
             let _ = self.engine(async |docker| docker.remove_container(&name, Some(options)).await);
         }
+        berth_executors::networks::remove(&self.agent);
     }
 }
 

@@ -17,7 +17,7 @@ use berth_executors::runtimes::{self, Runtimes};
 use berth_executors::secrets::Secrets;
 use berth_executors::{docker, exec, networks};
 use berth_shim::log::Stream;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use berth_types::id::AttemptHandle;
 use berth_types::model::ContainerRuntime;
 use berth_types::reason::EndReason;
@@ -61,7 +61,7 @@ struct Host {
 
 impl Host {
     fn new() -> Option<Host> {
-        if !require_root() {
+        if !Capability::Sandboxes.require() {
             return None;
         }
         let docker = DockerFixture::new()?;

@@ -20,7 +20,7 @@ use berth_executors::executor::{Executor, Health, Launch};
 use berth_executors::policy::{Grant, Policy, Tenants};
 use berth_executors::secrets::{SecretError, SecretSource, Secrets};
 use berth_shim::log::Stream;
-use berth_test_support::{require_root, skip};
+use berth_test_support::Capability;
 use berth_types::assignment::{FileSource, LaunchFile, Part, Volume};
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::SecurityOptions;
@@ -33,18 +33,17 @@ use crate::fixture::{Agent, ExecFixture};
 const A: u32 = 1_900_000_001;
 const B: u32 = 1_900_000_002;
 
-/// Starts an agent, or returns `None` if this user cannot create sandboxes.
+/// Starts an agent, or returns `None` if this host has no sandboxes.
 fn privileged_fixture() -> Option<(ExecFixture, Agent)> {
+    if !Capability::Sandboxes.require() {
+        return None;
+    }
+
     let fixture = ExecFixture::new(Best);
     let agent = fixture.start();
-    match agent.executor.health() {
-        Health::Ready { missing, .. } if missing.is_empty() => Some((fixture, agent)),
-        health => {
-            assert!(!nix::unistd::Uid::effective().is_root(), "sandboxes must work for root: {health:?}");
-            skip(format!("sandboxes are unavailable: {health:?}"));
-            None
-        }
-    }
+    let health = agent.executor.health();
+    assert!(matches!(&health, Health::Ready { missing, .. } if missing.is_empty()), "{health:?}");
+    Some((fixture, agent))
 }
 
 fn script(fixture: &ExecFixture, user: u32, script: &str) -> Launch {
@@ -78,7 +77,7 @@ fn tasks_in_a_reused_slot_are_isolated_like_other_tasks() {
 #[test]
 fn forked_tasks_are_isolated_like_other_tasks() {
     crate::fixture::FORKED.set(true);
-    if require_root() {
+    if Capability::Sandboxes.require() {
         check_isolation();
     }
 }
@@ -95,7 +94,7 @@ fn check_isolation() {
 
 #[test]
 fn agent_data_is_hidden_in_any_location() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
 
@@ -299,8 +298,8 @@ fn task_sees_policy_paths_and_error_explains_hidden_ones() {
     let path = program.to_str().unwrap();
 
     let mut agent = fixture.start();
-    if !matches!(agent.executor.health(), Health::Ready { missing, .. } if missing.is_empty()) {
-        return skip("sandboxes are unavailable");
+    if !Capability::Sandboxes.require() {
+        return;
     }
     let launch = fixture.command(&[path]);
     agent.executor.start(launch.clone());
@@ -316,6 +315,9 @@ fn task_sees_policy_paths_and_error_explains_hidden_ones() {
 
 #[test]
 fn agent_data_is_hidden_under_visible_directory() {
+    if !Capability::Sandboxes.require() {
+        return;
+    }
     let mut fixture = ExecFixture::new(Best);
     fs::set_permissions(fixture.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(fixture.path().join("journal"), "secret").unwrap();
@@ -327,9 +329,6 @@ fn agent_data_is_hidden_under_visible_directory() {
             Policy { host_paths: paths, ..Policy::default() }
         };
         let mut agent = fixture.start();
-        if !matches!(agent.executor.health(), Health::Ready { missing, .. } if missing.is_empty()) {
-            return skip("sandboxes are unavailable");
-        }
         let seen = run(&fixture, &mut agent, A, &format!("echo 1 > file; ls {}", fixture.path().display()));
         assert_eq!(seen, "");
     }
@@ -406,7 +405,7 @@ fn host_directory_files_belong_to_tenant_across_runs() {
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
     fixture.policy = Policy { writable_paths: vec![dir.path().to_owned().into()], ..Policy::default() };
     let mut agent = fixture.start();
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
 
@@ -520,7 +519,7 @@ fn private_network_reaches_remote_hosts_but_not_local_services_or_cloud_endpoint
 }
 
 fn on_new_host(check: fn()) {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     // A new network namespace stands in for the host. The real host may need the addresses that the test takes over: one is
@@ -528,6 +527,7 @@ fn on_new_host(check: fn()) {
     let test = move || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         ip("link set lo up");
+        fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap();
         check();
     };
     std::thread::spawn(test).join().unwrap();
@@ -539,8 +539,8 @@ fn ip(arguments: &str) {
 }
 
 fn check_private_network() {
-    let Some((mut fixture, mut agent)) = privileged_fixture() else { return };
     let remote = RemoteHost::new();
+    let Some((mut fixture, mut agent)) = privileged_fixture() else { return };
     let host_listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let name = format!("berth-test-{}", std::process::id());
     let _abstract_listener =
@@ -632,8 +632,8 @@ fn python_task(fixture: &ExecFixture, tenant: &str, user: u32, code: &str) -> La
 #[test]
 fn task_does_not_receive_replies_to_an_earlier_tenant() {
     on_new_host(|| {
-        let Some((fixture, mut agent)) = privileged_fixture() else { return };
         let remote = RemoteHost::new();
+        let Some((fixture, mut agent)) = privileged_fixture() else { return };
         let (victim_peer, attacker_peer) = (remote.bind_udp(5001), remote.bind_udp(5002));
         let send_to = |port: u16| {
             format!(

@@ -14,7 +14,7 @@ use berth_executors::executor::Executor;
 use berth_shim::OUTPUT_FILE;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::record::{EXIT_FILE, ExitRecord, Outcome, Record};
-use berth_test_support::skip;
+use berth_test_support::{Capability, skip};
 use berth_types::reason::EndReason;
 use nix::mount::{MsFlags, mount};
 
@@ -23,17 +23,16 @@ use crate::fixture::{ExecFixture, wait_for};
 /// Mounts a small tmpfs on `dir`, visible to this thread and to those that it spawns later. Returns false if
 /// that is not permitted.
 fn mount_small_disk(dir: &Path, bytes: u64) -> bool {
-    let none: Option<&str> = None;
-    let unshared = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS);
-    let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-    let size = format!("size={bytes}");
-    let mounted = unshared
-        .and_then(|()| mount(none, "/", none, private, none))
-        .and_then(|()| mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some(size.as_str())));
-    if let Err(error) = mounted {
-        skip(format!("cannot mount a tmpfs: {error}"));
+    if !Capability::Mounts.require() {
+        return false;
     }
-    mounted.is_ok()
+
+    let none: Option<&str> = None;
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+    let size = format!("size={bytes}");
+    mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some(size.as_str())).unwrap();
+    true
 }
 
 /// Unmounts lazily, because a shim reports its task's result before it has closed all of its files.
@@ -92,7 +91,7 @@ fn reported_result_survives_power_loss() {
             shell.args(["-ec", script]).env("DIR", &launch.dir).current_dir(&home).output().unwrap()
         };
         // This gives the thread its own mount namespace, which ends with the test.
-        if !mount_small_disk(&launch.dir, 4 << 10) {
+        if !Capability::LoopDevices.require() || !mount_small_disk(&launch.dir, 4 << 10) {
             return;
         }
         unmount(&launch.dir);

@@ -22,7 +22,7 @@ use berth_executors::secrets::Secrets;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::process::{Process, boot_id};
 use berth_shim::record::LogSizes;
-use berth_test_support::skip;
+use berth_test_support::{Capability, is_root_without_sandboxes};
 use berth_types::assignment;
 use berth_types::fixtures::test_launch;
 use berth_types::id::AttemptHandle;
@@ -122,7 +122,10 @@ impl ExecFixture {
             registry: None,
             firewall: Firewall::new(&self.cgroup_root, Vec::new(), self.policy.cloud_endpoints.clone()),
             uploads: self.dir.path().join("uploads"),
-            policy: self.policy.clone(),
+            policy: Policy {
+                no_sandbox: self.policy.no_sandbox || is_root_without_sandboxes(),
+                ..self.policy.clone()
+            },
             devices: Devices::default(),
             end_with: self.end_with,
             open_files: self.open_files,
@@ -293,17 +296,15 @@ impl Agent {
 
 /// Returns the cgroup mode available to the tests, or prints a skip message and returns `None`.
 pub(crate) fn has_cgroups() -> Option<Mode> {
+    if !Capability::Cgroups.require() {
+        return None;
+    }
+
     let number = FIXTURES.fetch_add(1, Ordering::Relaxed);
     let root = format!("berth-test-probe-{}-{number}", std::process::id());
     let found = cgroups::detect(&root);
     ExecFixture::remove_cgroups(&root);
-    match found {
-        Ok(cgroups) => Some(cgroups.mode()),
-        Err(error) => {
-            skip(format!("cgroups are unavailable: {error}"));
-            None
-        }
-    }
+    Some(found.unwrap().mode())
 }
 
 pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {

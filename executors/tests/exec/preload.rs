@@ -12,7 +12,7 @@ use berth_executors::executor::{Executor, Launch};
 use berth_executors::secrets::{self, SecretError, SecretSource, Secrets};
 use berth_shim::log::Stream;
 use berth_shim::record::{RUN_FILE, Record, RunRecord};
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use berth_types::assignment::{FileSource, LaunchFile, Part};
 use berth_types::id::AttemptHandle;
 use berth_types::reason::EndReason;
@@ -54,7 +54,7 @@ struct Node {
 impl Node {
     /// Appends `library` to the source of the module. Returns `None` without root.
     fn new(library: &str) -> Option<Node> {
-        let mut fixture = require_root().then(|| ExecFixture::new(Best))?;
+        let mut fixture = Capability::Sandboxes.require().then(|| ExecFixture::new(Best))?;
         fixture.secrets = Secrets::new(fixture.path().join("secrets"), Some(Arc::new(Token)));
         let upload = fixture.path().join("uploads/project/files");
         fs::create_dir_all(&upload).unwrap();

@@ -17,7 +17,7 @@ use berth_executors::executor::{AttemptResult, Event, Executor, Launch, Program}
 use berth_executors::secrets::{SecretError, SecretSource, Secrets};
 use berth_shim::log::Stream;
 use berth_shim::record::{RUN_FILE, Record, RunRecord};
-use berth_test_support::{require_root, require_variable};
+use berth_test_support::{Capability, require_variable};
 use berth_types::id::AttemptHandle;
 use berth_types::id::TenantId;
 use berth_types::job_spec::{Network, PackageIndex, Python, PythonEntry};
@@ -60,7 +60,7 @@ impl Node {
     }
 
     fn sandboxed() -> Option<Node> {
-        if !require_root() {
+        if !Capability::Sandboxes.require() {
             return None;
         }
         Node::new(Best)

@@ -11,7 +11,7 @@ use berth_executors::executor::{Executor, Launch, Recovered};
 use berth_shim::log::Stream;
 use berth_shim::record::RunRecord;
 use berth_shim::supervisor::shutdown::SHUTDOWN_FILE;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use nix::sys::signal::Signal::{SIGKILL, SIGTERM};
@@ -75,7 +75,7 @@ fn task_is_lost_if_it_exits_before_its_shim_is_signaled() {
 
 #[test]
 fn task_is_lost_if_its_init_and_then_its_shim_are_signaled_before_the_agent() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     let fixture = ExecFixture::new(Best);

@@ -14,12 +14,12 @@ use berth_executors::executor::{AttemptResult, Event, Executor, Health, Launch, 
 use berth_shim::log::Stream;
 use berth_shim::process::Process;
 use berth_shim::record::{RUN_FILE, Record, RunRecord};
-use berth_test_support::{require, skip};
+use berth_test_support::{Capability, require};
 use berth_types::model::Isolation;
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, Uid};
+use nix::unistd::Pid;
 
 use crate::fixture::{Agent, ExecFixture, TIMEOUT, wait_for};
 
@@ -41,16 +41,18 @@ impl Node {
     }
 
     fn of(fixture: ExecFixture) -> Option<Node> {
-        let agent = fixture.start();
         // The cgroup v2 guest has no task networks, which these tests do not need.
-        let is_isolated = match agent.executor.health() {
-            Health::Ready { missing, .. } => missing.iter().all(|kind| *kind == Isolation::Network),
-            Health::Unavailable { .. } => false,
-        };
-        if !is_isolated || !Uid::effective().is_root() {
-            skip("needs root, sandboxes and cgroups");
+        if !(Capability::Mounts.require() && Capability::Cgroups.require()) {
             return None;
         }
+
+        let agent = fixture.start();
+        let health = agent.executor.health();
+        let is_optional = |kind: &Isolation| *kind == Isolation::Network;
+        assert!(
+            matches!(&health, Health::Ready { missing, .. } if missing.iter().all(is_optional)),
+            "{health:?}"
+        );
         Some(Node { agent, fixture })
     }
 

@@ -120,9 +120,10 @@ struct Freezer(PathBuf);
 
 impl Freezer {
     fn new(name: &str) -> Option<Freezer> {
+        has_cgroups()?;
         let mounts = Mounts::read().unwrap();
-        if !mounts.v1.contains_key("freezer") || has_cgroups().is_none() {
-            skip("unkillable processes require the cgroup v1 freezer");
+        if !mounts.v1.contains_key("freezer") {
+            skip("needs the freezer of cgroup v1");
             return None;
         }
 

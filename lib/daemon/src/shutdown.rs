@@ -1,6 +1,6 @@
 //! Graceful shutdown on SIGINT and SIGTERM.
 
-use std::io;
+use std::{fs, io};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -18,6 +18,28 @@ pub fn on_signals(tasks: &Tasks) -> io::Result<()> {
     let interrupt = signal(SignalKind::interrupt())?;
     let terminate = signal(SignalKind::terminate())?;
     tasks.spawn_untracked("shutdown.signals", wait(interrupt, terminate, tasks.clone()));
+    Ok(())
+}
+
+/// Also starts a graceful shutdown when the terminal closes, unless the process was started with nohup(1).
+///
+/// # Errors
+/// Fails if the handler cannot be installed.
+pub fn on_hangup(tasks: &Tasks) -> io::Result<()> {
+    // The lowest bit of this mask stands for SIGHUP. See proc_pid_status(5).
+    let status = fs::read_to_string("/proc/self/status")?;
+    let ignored =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    if ignored.is_some_and(|mask| mask & 1 != 0) {
+        return Ok(());
+    }
+
+    let mut hangup = signal(SignalKind::hangup())?;
+    let stopped = tasks.clone();
+    tasks.spawn_untracked("shutdown.hangup", async move {
+        hangup.recv().await;
+        stopped.begin_shutdown();
+    });
     Ok(())
 }
 

@@ -202,6 +202,8 @@ impl Discovery {
     pub const OCCUPIED_ATTRIBUTE: &'static str = "berth.occupied_ports";
     /// The node attribute that lists the published ports that have recently been at a connection limit, separated by commas.
     pub const SATURATED_ATTRIBUTE: &'static str = "berth.saturated_ports";
+    /// The node attribute that says what the host's firewall keeps tasks from reaching, and how to admit them.
+    pub const FIREWALL_ATTRIBUTE: &'static str = "berth.firewall";
 
     /// Returns the items of one of the attributes that hold lists.
     pub fn listed<'a>(

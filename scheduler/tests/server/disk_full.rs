@@ -1,4 +1,4 @@
-//! Tests with a small disk that fills up. They need root to mount it, and are skipped with a message
+//! Tests with a small disk that fills up. They need to mount it, and are skipped with a message
 //! otherwise.
 //!
 //! The numbers passed to `request` and the `submit` functions are idempotency keys: the same number repeats a
@@ -14,7 +14,7 @@ use berth_proto::v1::{ErrorCode, ErrorDetail, StatusReply, StatusRequest};
 use berth_scheduler::clock;
 use berth_scheduler::raft_log::Request;
 use berth_scheduler::server::Server;
-use berth_test_support::skip;
+use berth_test_support::Capability;
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Origin, Submit, TenantSpec};
 use berth_types::id::{RequestId, RunId};
@@ -35,16 +35,14 @@ struct Disk {
 
 impl Disk {
     fn new() -> Option<Disk> {
+        if !Capability::Mounts.require() {
+            return None;
+        }
+
         let dir = tempfile::tempdir().unwrap();
         let size = format!("size={DISK_BYTES}");
-        let mounted = mount(Some("tmpfs"), dir.path(), Some("tmpfs"), MsFlags::empty(), Some(size.as_str()));
-        match mounted {
-            Ok(()) => Some(Disk { dir }),
-            Err(error) => {
-                skip(format!("cannot mount a tmpfs: {error}"));
-                None
-            }
-        }
+        mount(Some("tmpfs"), dir.path(), Some("tmpfs"), MsFlags::empty(), Some(size.as_str())).unwrap();
+        Some(Disk { dir })
     }
 
     fn ballast(&self) -> PathBuf {

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 
 use crate::table::{self, Counts, Table, Tolerance};
 
@@ -54,7 +54,7 @@ fn array(count: u32) -> String {
 }
 
 pub(crate) fn check(table: &Table) -> Result<()> {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return Ok(());
     }
     let mut counts = Counts::new();

@@ -1,15 +1,17 @@
-//! What the tests of all crates share: reporting that a test skips itself, and reserving ports.
+//! What the tests of all crates share: asking for a host's capabilities, reporting skips, and reserving ports.
 //!
 //! libtest cannot mark a running test as skipped. A test that lacks a prerequisite therefore calls one of the `require`
 //! functions or [`skip`], and returns. `cargo xtask test` finds the message in the test's output, counts the test as
-//! skipped, and fails in CI.
+//! skipped, and fails if `BERTH_TEST_NO_SKIPS` is set.
 
+mod capabilities;
 mod ports;
 
 use std::env;
 use std::fmt::Display;
 use std::path::PathBuf;
 
+pub use capabilities::{Capability, is_root_without_sandboxes};
 pub use ports::free_port;
 
 /// Precedes the reason in the output of a test that skips itself.
@@ -28,12 +30,6 @@ pub fn require(is_available: bool, what: &str) -> bool {
         skip(format_args!("needs {what}"));
     }
     is_available
-}
-
-/// Returns whether this process runs as root, and reports a skip if it does not.
-#[must_use]
-pub fn require_root() -> bool {
-    require(rustix::process::geteuid().is_root(), "root")
 }
 
 /// Returns an environment variable that `cargo xtask setup` prints, and reports a skip if it is not set.

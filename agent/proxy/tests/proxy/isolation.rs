@@ -274,6 +274,11 @@ fn queued_at(address: Ipv4Addr) -> u64 {
 
 #[test]
 fn a_tenant_that_does_not_read_holds_only_its_share_of_memory() {
+    let has_ss = std::process::Command::new("ss").arg("--version").output().is_ok();
+    if !berth_test_support::require(has_ss, "ss: install iproute2") {
+        return;
+    }
+
     let cluster = Cluster::start();
     let near = &cluster.near;
     let (sink, listener) = near.listen();

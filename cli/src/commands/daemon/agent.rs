@@ -81,7 +81,10 @@ impl Agent {
             tracing::info!(signal = "SIGUSR1", "the host is shutting down; stopping all tasks");
             started.handle.shut_down().await;
         }
-        wait_for_shutdown(&tasks).await
+
+        let result = wait_for_shutdown(&tasks).await;
+        tokio::task::block_in_place(|| started.firewall.shut_down());
+        result
     }
 
     fn flags(self, global: &Global) -> Vec<Flag> {

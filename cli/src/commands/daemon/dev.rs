@@ -1,5 +1,5 @@
-//! `berth dev`: a cluster with one server and one agent in this process. It leaves no files or processes
-//! behind, except for cached Python environments.
+//! `berth dev`: a cluster with one server and one agent in this process. It leaves no files, processes or
+//! network settings behind, except for cached Python environments.
 
 mod venv_cache;
 
@@ -87,7 +87,9 @@ impl Dev {
         let tasks = Tasks::new();
         let agents = tasks.group();
         let cgroup = daemons::unique_cgroup_name();
+        let had_container_bridge = berth_executors::networks::has_container_bridge();
         shutdown::on_signals(&tasks)?;
+        shutdown::on_hangup(&tasks)?;
 
         let result = tokio::select! {
             result = Box::pin(self.run_cluster(session, dir.path(), &cgroup, spec, &tasks, &agents)) => result,
@@ -102,6 +104,9 @@ impl Dev {
         }
 
         daemons::remove_cgroup(&cgroup);
+        if !had_container_bridge {
+            Box::pin(berth_executors::docker::remove_unused_network()).await;
+        }
         daemons::unmount_secrets(&agent_dir);
         Box::pin(berth_executors::docker::restore_ownership_with_default_engine(&agent_dir)).await;
         let path = dir.path().to_owned();

@@ -141,6 +141,10 @@ fn lost_node_is_a_problem_unless_drained() {
     assert_eq!(with(reporting("berth.unreachable_nodes", "gone,b")), "proxy_unreachable");
     assert_eq!(with(reporting("berth.occupied_ports", "443")), "port_occupied");
     assert_eq!(with(reporting("berth.saturated_ports", "443")), "port_saturated");
+    assert_eq!(with(reporting("berth.firewall", "run `nft ...`")), "firewall_blocks_tasks");
+
+    let facts = NodeFacts { executors: vec![ExecutorStatus::default(); 3], ..NodeFacts::default() };
+    assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "node_without_executor");
 
     let weak = ExecutorStatus { ready: true, missing: vec![1], ..ExecutorStatus::default() };
     let facts = NodeFacts { executors: vec![ExecutorStatus::default(), weak], ..NodeFacts::default() };

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Client, Config};
-use berth_test_support::{require_root, skip};
+use berth_test_support::{Capability, skip};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -46,7 +46,7 @@ impl Drop for CleanupGuard {
 
 #[test]
 fn array_tasks_reuse_slots_and_allow_huge_pages() -> Result<()> {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return Ok(());
     }
     let dir = tempfile::tempdir()?;
@@ -199,7 +199,7 @@ fn rootless_task_is_sandboxed_and_allows_exec() {
 
         let nodes = programs::command("berth").args(["node", "show", "dev", "--server", &listen]).output()?;
         if !String::from_utf8_lossy(&nodes.stdout).contains("sandbox (not root)") {
-            skip("unprivileged user namespaces are not available");
+            skip("needs unprivileged user namespaces: run on a host that allows them");
             return Ok(());
         }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::TaskFilter;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::waiting::until;
@@ -55,7 +55,7 @@ fn exec_runs_with_the_privileges_of_the_task() {
         std::io::Write::write_all(&mut uppercase.stdin.take().expect("stdin is piped"), b"loud\n")?;
         ensure!(uppercase.wait_with_output()?.stdout == b"LOUD\n");
 
-        if require_root() {
+        if Capability::Sandboxes.require() {
             let report = exec(
                 "id -u; grep -c . /proc/self/status; grep NoNewPrivs /proc/self/status; \
                               grep CapEff /proc/self/status; grep ^Seccomp: /proc/self/status; ls /proc | grep -c '^[0-9]'",
@@ -206,7 +206,7 @@ fn reports_usage_of_running_task() {
         let top: serde_json::Value = serde_json::from_slice(&top.stdout)?;
         let task = &top["tasks"][0];
         ensure!(task["run"] == *run && task["task"] == "work", "{top:#}");
-        if require_root() {
+        if Capability::Sandboxes.require() {
             // The bounds are loose: more than one page of memory, and 5% of a core for the busy loop.
             ensure!(task["usage"]["memory_bytes"].as_u64().is_some_and(|bytes| bytes > 4096), "{top:#}");
             ensure!(task["cpu_now_milli"].as_u64().is_some_and(|cpu| cpu > 50), "{top:#}");

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_test_support::{require_root, require_variable};
+use berth_test_support::{Capability, require_variable};
 use berth_types::model::ContainerRuntime;
 use serde_json::{Value, json};
 
@@ -30,7 +30,7 @@ struct Fixture<'a> {
 
 fn with_fixture(test: impl AsyncFnOnce(&mut Fixture<'_>) -> Result<()>) {
     let Some(host) = require_variable("DOCKER_HOST") else { return };
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::Upload;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use berth_types::blob::Digest;
 
 use crate::cli::command_line::check_output;
@@ -85,7 +85,7 @@ async fn wait_for_copies(cluster: &Cluster, count: usize) -> Result<()> {
 
 #[test]
 fn upload_survives_killed_leader_and_agent() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     let is_long = std::env::var("BERTH_TEST_SIZE").is_ok_and(|size| size == "long");
@@ -135,7 +135,7 @@ fn upload_survives_killed_leader_and_agent() {
 
 #[test]
 fn corrupt_copies_are_replaced_and_lost_blobs_are_reported() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_cluster(3, async |cluster| {

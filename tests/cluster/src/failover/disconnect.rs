@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::{AttemptView, NodeState};
 use berth_client::{Client, TaskFilter};
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::specs;
@@ -82,7 +82,7 @@ fn task_on_disconnected_node_is_rescheduled_once_node_is_declared_dead() {
 
 #[test]
 fn task_is_frozen_during_an_outage_of_the_servers_and_then_finishes() {
-    if !require_root() {
+    if !Capability::Cgroups.require() {
         return;
     }
     with_cluster(1, async |cluster| {

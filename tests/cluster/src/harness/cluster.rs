@@ -333,7 +333,7 @@ impl Cluster {
         }
 
         command.env("BERTH_SERVER", endpoints).env("BERTH_AGENT_CPU", &agent.cpu);
-        command.env("BERTH_POLICY_WRITABLE_PATHS", dir);
+        command.env("BERTH_POLICY_WRITABLE_PATHS", dir).envs(programs::agent_policy());
         command.env("BERTH_AGENT_CGROUP", &agent.cgroup).env("BERTH_AGENT_EXECUTORS", "exec");
         command.envs(agent.join.iter().map(|join| ("BERTH_AGENT_JOIN", join)));
 

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, Result};
-use berth_test_support::skip;
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
@@ -39,10 +38,7 @@ impl Drop for Hosts {
 impl Hosts {
     /// Creates hosts that keep their files in `dir`. Returns `None` if the test must be skipped.
     pub(crate) fn new(dir: &Path) -> Result<Option<Hosts>> {
-        let Some(network) = Network::new()? else {
-            skip("cannot create network namespaces as this user");
-            return Ok(None);
-        };
+        let Some(network) = Network::new()? else { return Ok(None) };
         Ok(Some(Hosts { dir: dir.to_owned(), network, daemon_env: Vec::new(), agents: Vec::new() }))
     }
 
@@ -78,6 +74,7 @@ impl Hosts {
             .env("BERTH_AGENT_EXECUTORS", "exec")
             .env("BERTH_AGENT_ATTRIBUTES", format!(r#"{{ zone = "{name}" }}"#))
             .env("BERTH_AGENT_CPU", "1")
+            .envs(programs::agent_policy())
             .env("BERTH_POLICY_WRITABLE_PATHS", self.dir.join("work"));
         command.args(join.iter().flat_map(|join| ["--join", join])).envs(self.daemon_env.clone());
         Daemon::start(name, &mut command, &self.dir.join(format!("{name}.log")))

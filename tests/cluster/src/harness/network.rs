@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::Result;
+use berth_test_support::Capability;
 use nix::sched::{CloneFlags, setns};
 
 use crate::cli::command_line::check_output;
@@ -30,13 +31,15 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Creates the hosts, or returns `None` if this user cannot create network namespaces.
+    /// Creates the hosts, or returns `None` if the test must be skipped.
     pub(crate) fn new() -> Result<Option<Network>> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("berth-test-{}-net{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        if ip(&format!("netns add {name}")).is_err() {
+        if !Capability::Networks.require() {
             return Ok(None);
         }
+
+        ip(&format!("netns add {name}"))?;
         let network = Network { name: name.clone() };
         // Without an address of its own, a bridge takes that of a port, and changes it in a partition.
         ip(&format!("-n {name} link add {BRIDGE} address 02:00:00:00:00:01 up type bridge"))?;

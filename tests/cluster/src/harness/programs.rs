@@ -30,6 +30,14 @@ pub(crate) fn command_at(program: &Path) -> Command {
     command
 }
 
+/// Returns the variables with which an agent runs tasks on this host. As root, it needs permission to do without isolation.
+pub(crate) fn agent_policy() -> Vec<(&'static str, &'static str)> {
+    if !berth_test_support::is_root_without_sandboxes() {
+        return Vec::new();
+    }
+    vec![("BERTH_POLICY_NO_SANDBOX", "true"), ("BERTH_POLICY_HOST_NETWORK", "true")]
+}
+
 /// Copies a binary into `dir`, where other users can run it, and returns its new path.
 ///
 /// A separate process writes the copy. If this one did, a child that another test forks would inherit the open file, and

@@ -114,7 +114,7 @@ impl SecureServer {
         agent.arg("--data-dir").arg(&data_dir).stdout(Stdio::null());
         agent.env("BERTH_AGENT_CGROUP", &cgroup).env("BERTH_AGENT_EXECUTORS", "exec");
         agent.env("BERTH_POLICY_HOST_NETWORK", "true").env("BERTH_POLICY_WRITABLE_PATHS", &self.dir);
-        agent.envs(variables.iter().copied());
+        agent.envs(programs::agent_policy()).envs(variables.iter().copied());
         let daemon = Daemon::start(&format!("agent {name}"), &mut agent, &data_dir.with_extension("log"))?;
         until("a node", READY_TIMEOUT, async || {
             Ok(self.local(&["node", "show", name])?.status.success().then_some(()))

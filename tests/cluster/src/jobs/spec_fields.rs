@@ -6,7 +6,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::ensure;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 
 use crate::harness::cluster::with_cluster;
 use crate::harness::exit;
@@ -55,7 +55,7 @@ fn distinct_array_tasks_run_on_separate_nodes_with_their_files() {
 
 #[test]
 fn task_over_disk_limit_fails_with_disk_exceeded() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_cluster(1, async |cluster| {

@@ -8,7 +8,7 @@
 use std::fs;
 
 use anyhow::{Context as _, ensure};
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
@@ -36,7 +36,7 @@ const SCRIPT: &str = "echo \"$BERTH_PARAM_REGION has a key of ${#KEY} bytes\"; e
 
 #[test]
 fn children_run_the_parents_upload_with_their_own_values_and_secrets() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_cluster(0, async |cluster| {

@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::ensure;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 
 use crate::harness::cluster::with_cluster;
 
@@ -25,7 +25,7 @@ tasks:
 
 #[test]
 fn uploaded_scripts_reach_every_node() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_cluster(3, async |cluster| {

@@ -7,7 +7,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::ensure;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use berth_types::job_spec::VolumeMount;
 
 use crate::harness::cluster::with_cluster;
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn volume_persists_on_its_node_until_deleted() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_cluster(1, async |cluster| {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::TenantSpec;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use berth_types::job_spec::{JobSpec, VolumeMount};
 use berth_types::reason::EndReason;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -139,7 +139,7 @@ fn quota_applies_only_when_disk_is_low_and_hint_names_right_directory() {
 
 /// Runs a test with one node, whose data directory is a disk of 128 MiB and 4,096 inodes.
 fn with_small_node(test: impl AsyncFnOnce(&mut Cluster, &Path) -> Result<()>) {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_cluster(1, async |cluster| {

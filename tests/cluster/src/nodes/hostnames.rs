@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
@@ -27,7 +27,7 @@ tasks:
 
 #[test]
 fn task_binds_to_its_hostname() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_cluster(1, async |cluster| {

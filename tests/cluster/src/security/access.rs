@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use berth_types::job_spec::JobSpec;
 
 use crate::cli::command_line::check_output;
@@ -45,7 +45,7 @@ fn rejects_unauthenticated_requests() {
             )?;
 
             // The socket does not admit other local users either.
-            if require_root() {
+            if Capability::OtherUsers.require() {
                 let program = secure.dir.join("berth");
                 if !program.exists() {
                     programs::install("berth", &secure.dir)?;
@@ -320,7 +320,7 @@ fn contains_text(dir: &Path, text: &str) -> Result<bool> {
         let found = if path.is_dir() {
             contains_text(&path, text)?
         } else {
-            fs::read(&path)?.windows(text.len()).any(|part| part == text.as_bytes())
+            memchr::memmem::find(&fs::read(&path)?, text.as_bytes()).is_some()
         };
         if found {
             return Ok(true);

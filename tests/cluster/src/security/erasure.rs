@@ -10,7 +10,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::ErasureState;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use serde_json::json;
 
 use crate::cli::command_line::check_output;
@@ -61,7 +61,7 @@ exec sleep 600
 
 #[test]
 fn erasure_leaves_no_marker_despite_a_failover_and_absent_hosts() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
 

@@ -1,7 +1,7 @@
 //! Grants in a node's policy that name tenants, from the agent's settings to a running task.
 
 use anyhow::ensure;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
@@ -10,7 +10,7 @@ use crate::harness::secure_cluster::SecureServer;
 
 #[test]
 fn only_the_named_tenant_runs_tasks_with_a_privilege() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
 

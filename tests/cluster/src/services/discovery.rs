@@ -15,7 +15,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use berth_test_support::{require_root, require_variable};
+use berth_test_support::{Capability, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -191,7 +191,7 @@ fn running_tasks_learn_new_names_and_survive_a_crash_of_the_proxy() {
 #[test]
 fn rootless_dev_publishes_ports_and_leaves_no_proxy() {
     const NOBODY: &str = "65534";
-    if require_variable("BERTH_TEST_SERVICE_TOOLS").is_none() || !require_root() {
+    if require_variable("BERTH_TEST_SERVICE_TOOLS").is_none() || !Capability::OtherUsers.require() {
         return;
     }
     with_cluster(0, async |_| {

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_test_support::{require_root, require_variable};
+use berth_test_support::{Capability, require_variable};
 use berth_types::model::ContainerRuntime;
 use serde_json::Value;
 
@@ -117,7 +117,7 @@ async fn exercise(cluster: &mut Cluster, program: &str) -> Result<()> {
     }
 
     // Only root can create the cgroups that measure memory.
-    let leak = require_root().then_some(("leaky", "leak"));
+    let leak = Capability::Cgroups.require().then_some(("leaky", "leak"));
     let faults: Vec<_> = [("stuck", "sick")].into_iter().chain(leak).collect();
     for (name, file) in &faults {
         wait_for(cluster, name, |service| service["ready"] == 2).await?;

@@ -108,15 +108,19 @@ async fn reload_firewall(tenant: &Tenant) -> Result<()> {
         wait_for_response(&responses).await.context(damage)?;
     }
 
-    // It also restores a deleted routing rule and IP forwarding. Six rules deny traffic at priority 191: two
+    // It also restores a deleted routing rule and the forwarding of replies. Six rules deny traffic at priority 191: two
     // for the tasks' addresses, and four for the clouds' host endpoints.
     on_node(
         tenant,
         "a",
-        "iptables -D INPUT -i berth+ -j DROP; ip rule del priority 191; sysctl -w net.ipv4.ip_forward=0",
+        "iptables -D INPUT -i berth+ -j DROP; ip rule del priority 191; sysctl -w net.ipv4.ip_forward=0 net.ipv4.conf.eth0.forwarding=0",
     )?;
     eventually("the routing rules", || {
-        Ok(on_node(tenant, "a", "ip rule | grep -c ^191; sysctl -n net.ipv4.ip_forward")? == "6\n1\n")
+        Ok(on_node(
+            tenant,
+            "a",
+            "ip rule | grep -c ^191; sysctl -n net.ipv4.conf.eth0.forwarding net.ipv4.ip_forward",
+        )? == "6\n1\n0\n")
     })
     .await?;
     ensure!(app::lines(&evil.dir.join("stolen")).is_empty(), "a task reached another tenant's");
@@ -135,6 +139,22 @@ fn node_that_cannot_repair_its_network_is_unhealthy_and_says_why() {
         wait_for_reports(tenant, cause, "node a is unhealthy", true).await?;
         on_node(tenant, "a", &format!("iptables -D {rule}"))?;
         wait_for_reports(tenant, cause, "node a is unhealthy", false).await
+    });
+}
+
+#[test]
+fn firewall_that_blocks_tasks_is_reported_and_left_alone() {
+    with_tenant(Lease::exclusive, async |tenant| {
+        let doctor =
+            || Ok::<_, anyhow::Error>(String::from_utf8(tenant.command("operator doctor").output()?.stdout)?);
+        let firewall = "nft 'add table inet mine; add chain inet mine pass { type filter hook forward priority 10; }; \
+                        add rule inet mine pass ct state new reject'";
+        on_node(tenant, "a", firewall)?;
+        eventually("the report", || Ok(doctor()?.contains("insert rule inet mine pass"))).await?;
+        ensure!(!doctor()?.contains("unhealthy"), "the node should keep running tasks");
+
+        on_node(tenant, "a", "nft delete table inet mine")?;
+        eventually("the end of the report", || Ok(!doctor()?.contains("inet mine"))).await
     });
 }
 

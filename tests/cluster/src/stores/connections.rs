@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use berth_test_support::{require_root, require_variable};
+use berth_test_support::{Capability, require_variable};
 use ring::hmac;
 
 use super::transfers::{ACCOUNT, KEY, StoreServer};
@@ -233,7 +233,7 @@ fn queue_triggers_one_event_per_message_despite_agent_crashes() {
 
 #[test]
 fn bundled_connector_runs_in_the_sandbox_and_under_a_read_grant() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_cluster(0, async |cluster| {

@@ -20,7 +20,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use berth_daemon::tasks::{OnFailure, Tasks};
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -169,7 +169,7 @@ fn node_identity_is_lent_to_named_tenants_and_renewed_across_agent_restarts() {
 
 #[test]
 fn read_grant_opens_only_its_paths_to_its_tenants() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_cluster(0, async |cluster| {
@@ -243,7 +243,7 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
 
 #[test]
 fn task_cannot_write_to_the_file_system_that_holds_secrets() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_cluster(0, async |cluster| {

@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use berth_test_support::{require_root, require_variable};
+use berth_test_support::{Capability, require_variable};
 use nix::unistd::{Uid, User, chown};
 use serde_json::Value;
 
@@ -442,7 +442,7 @@ fn task_waits_for_preconditions_and_postconditions() {
         check_output(&cluster.berth(&["logs", "load", "--task", "last"])?, exit::OK, &["a\nb\n"])?;
 
         // A path that the sandbox hides must not count as absent.
-        if require_root() {
+        if Capability::Sandboxes.require() {
             for (path, code, words) in [
                 (format!("{shown}/*.lock"), exit::OK, "succeeded"),
                 ("/srv/lock".into(), exit::RUN_FAILED, "is not visible to tasks"),

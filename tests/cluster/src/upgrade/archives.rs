@@ -18,7 +18,7 @@ use berth_daemon::tasks::Tasks;
 use berth_raft::config::Settings;
 use berth_scheduler::config::{Bootstrap, Config};
 use berth_scheduler::server::Server;
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use berth_types::job_spec::{JobSpec, VolumeMount};
 use nix::unistd::Uid;
 use tokio::time::timeout;
@@ -47,8 +47,8 @@ tasks:
 
 #[test]
 fn starts_on_own_archive_and_release_archives() {
-    // This test needs root, because the archived files are owned by per-run user IDs.
-    if !require_root() {
+    // The archived files are owned by per-run user IDs.
+    if !Capability::Sandboxes.require() {
         return;
     }
     let scratch = tempfile::tempdir().unwrap();

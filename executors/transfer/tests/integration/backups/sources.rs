@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 
 use super::{BACKUP, Paused, RESTORE, generations, source};
 use crate::support::exit;
@@ -100,7 +100,7 @@ fn unreadable_entries_stop_nothing_else_and_excluded_ones_are_not_read() -> Resu
 
 #[test]
 fn owners_that_cannot_be_restored_are_reported() -> Result<()> {
-    if !require_root() {
+    if !Capability::OtherUsers.require() {
         return Ok(());
     }
     let workspace = source("echo 1 > a; echo 2 > tool; chmod 4755 tool")?;

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Client, Config};
-use berth_test_support::require_root;
+use berth_test_support::Capability;
 use berth_types::job_spec::JobSpec;
 use berth_types::time::{Millis, Timestamp};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ use crate::harness::{exit, specs};
 
 #[test]
 fn hostile_services_cannot_fail_the_locks_conditions_or_schedules_of_a_sibling() {
-    if !require_root() {
+    if !Capability::Sandboxes.require() {
         return;
     }
     with_only_cluster(0, async |cluster| {
