@@ -177,13 +177,22 @@ fn tenant(name: &str) -> TenantSpec {
     TenantSpec { name: name.into(), weight: 1, limit: [].into(), notify: Vec::new() }
 }
 
+/// Repeats the write until it succeeds, because an election leaves its outcome unknown.
+async fn apply_tenant(running: &Running, name: &str) {
+    let started = Instant::now();
+    while let Err(error) = write(&running.server, None, Command::apply_tenant(tenant(name))).await {
+        assert!(started.elapsed() < DEADLINE, "{error:?}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 /// Runs a cluster in which one of three members has diverged. `is_leader` makes that member the leader.
 async fn assert_diverged_member_stops(is_leader: bool) {
     let dir = tempfile::tempdir().unwrap();
     let configs = three_configs(dirs(&dir));
     let mut servers = start_all(&configs).await;
     let at = (leader(&servers).await + 1) % 3;
-    write(&servers[0].server, None, Command::apply_tenant(tenant("odd"))).await.unwrap();
+    apply_tenant(&servers[0], "odd").await;
     catch_up(&servers[at], applied(&servers[0])).await;
 
     // Alter a follower's log while it is down. Replaying that log gives it a different state from the others.
@@ -217,7 +226,7 @@ async fn assert_diverged_member_stops(is_leader: bool) {
     assert!(error.contains("`berth operator remove`"), "the error includes the remedy: {error}");
 
     leader(&healthy).await;
-    write(&healthy[0].server, None, Command::apply_tenant(tenant("more"))).await.unwrap();
+    apply_tenant(&healthy[0], "more").await;
     for running in healthy {
         assert_eq!(running.tasks.failure(), None, "healthy members keep running");
         running.stop().await;
