@@ -39,8 +39,8 @@ jobs:
       matrix:
         # A test of xtask checks that this list is complete.
         suite: [
-          default, airflow, cgroup-v2, client, cluster, connectors, counts, databases, docker, docs, images, mongodb, mysql, packages,
-          python, remote, sdk-examples, search, service-examples, services, simulation, stores, systemd, upgrade, web
+          default, airflow, cgroup-v2, client, cluster, connectors, counts, databases, docker, docs, exhaustive, hosts, images,
+          mongodb, mysql, packages, python, remote, sdk-examples, search, service-examples, services, simulation, stores, systemd, upgrade, web
         ]
     steps:
       - uses: actions/checkout@v4
@@ -54,6 +54,28 @@ jobs:
         with:
           name: logs-${{ matrix.suite }}
           path: target/test-logs
+
+  # The README's two commands, on the hosts where a part of the tests must skip. The jobs above cover root on a full host.
+  readme:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        host: [user, container-root, container-user]
+    env:
+      COMMANDS: cargo run -- dev --run examples/wordcount.yaml && cargo xtask test --install
+      DOCKER_RUN: docker run --rm --volume ${{ github.workspace }}:/berth --workdir /berth --env CARGO_INCREMENTAL
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - if: matrix.host == 'user'
+        run: sh -c "$COMMANDS"
+      - if: matrix.host == 'container-root'
+        run: $DOCKER_RUN rust:1-bookworm sh -c "$COMMANDS"
+      - if: matrix.host == 'container-user'
+        run: $DOCKER_RUN --user "$(id -u):$(id -g)" rust:1-bookworm sh -c "$COMMANDS"
 
   macos:
     uses: ./.github/workflows/macos.yml

@@ -38,7 +38,7 @@ const BENCHMARKS: [&str; 22] = [
 /// Cargo arguments that optimize the crates where the simulation spends most of its time.
 pub(crate) const SIMULATION_PROFILE: [&str; 2] = ["--config", ".cargo/simulation.toml"];
 
-pub(crate) fn run(arguments: &[&str]) -> Result<()> {
+pub(crate) fn run(arguments: &[&str], host: Host) -> Result<()> {
     let name = match arguments.first() {
         Some(name) if BENCHMARKS.contains(name) => *name,
         Some(name) => bail!("unknown benchmark `{name}`; choose one of {}", BENCHMARKS.join(", ")),
@@ -50,16 +50,16 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     }
     if name == "failover" {
         return match arguments[1..] {
-            [] => measure_failover("long"),
-            ["--short"] => measure_failover("default"),
+            [] => measure_failover("long", host),
+            ["--short"] => measure_failover("default", host),
             _ => bail!("the only option of the benchmark `failover` is --short"),
         };
     }
-    run_release_build(name, arguments)
+    run_release_build(name, arguments, host)
 }
 
 /// Builds the release programs that a benchmark needs, and passes `arguments` to `berth-bench`.
-fn run_release_build(name: &str, arguments: &[&str]) -> Result<()> {
+fn run_release_build(name: &str, arguments: &[&str], host: Host) -> Result<()> {
     // `all --build` also times a clean build, which `berth-bench` does not do itself.
     let (build, arguments): (Vec<&str>, Vec<&str>) =
         arguments.iter().partition(|argument| name == "all" && **argument == "--build");
@@ -67,7 +67,7 @@ fn run_release_build(name: &str, arguments: &[&str]) -> Result<()> {
         durations::measure_first_build()?;
     }
 
-    let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
+    let mut environment = Environment::new(host, Lifetime::Scoped);
     dist::require(&environment.host, false)?;
     let mut programs = [&binaries::MAIN[..], &["berth-bench"]].concat();
     if ["all", "transfers"].contains(&name) {
@@ -92,9 +92,9 @@ fn run_release_build(name: &str, arguments: &[&str]) -> Result<()> {
 }
 
 /// This benchmark is part of the cluster tests, because it needs their simulated hosts.
-fn measure_failover(size: &str) -> Result<()> {
+fn measure_failover(size: &str, host: Host) -> Result<()> {
     use Prerequisite::{Etcd, Patroni, Postgres, ServiceTools, SystemTools};
-    let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
+    let mut environment = Environment::new(host, Lifetime::Scoped);
     ensure!(environment.host.is_root, "cannot create network namespaces; run this benchmark as root");
     for prerequisite in [SystemTools, ServiceTools, Postgres, Patroni, Etcd] {
         environment.provide(prerequisite)?;

@@ -35,11 +35,11 @@ pub(crate) fn package_crates() -> Result<()> {
     run(package.env("CARGO_TARGET_DIR", target_dir()))
 }
 
-/// Installs Rust's standard library for macOS in CI, and requires it elsewhere.
+/// Installs Rust's standard library for macOS, if installing is allowed.
 pub(crate) fn require_macos_target(host: &Host) -> Result<()> {
     let libraries = quiet(&mut command("rustc", &["--print=target-libdir", "--target", MACOS]))?;
     if !Path::new(libraries.trim()).exists() {
-        if !host.is_ci {
+        if !host.may_install {
             bail!(Missing {
                 what: "Rust's macOS target".to_owned(),
                 remedy: format!("rustup target add {MACOS}")

@@ -30,11 +30,11 @@ const TOOLS: [(&str, &str); 3] = [("dpkg-deb", "dpkg"), ("apt-get", "apt"), ("ob
 const TEST_TOOLS: [(&str, &str); 3] =
     [("mmdebstrap", "mmdebstrap"), ("mkfs.ext4", "e2fsprogs"), ("qemu-system-x86_64", "qemu-system-x86")];
 
-pub(crate) fn run(arguments: &[&str]) -> Result<()> {
+pub(crate) fn run(arguments: &[&str], host: Host) -> Result<()> {
     let with_tests = arguments.ends_with(&["--test"]);
     let options = arguments.strip_suffix(&["--test"]).unwrap_or(arguments);
 
-    let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
+    let mut environment = Environment::new(host, Lifetime::Scoped);
     require(&environment.host, with_tests)?;
 
     let binaries = match options {

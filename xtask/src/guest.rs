@@ -48,8 +48,8 @@ enum Outcome {
 }
 
 /// Runs `cargo xtask guest [--test NAME | PROGRAM] [ARG..]`.
-pub(crate) fn run(arguments: &[&str]) -> Result<()> {
-    require(&Host::detect(false))?;
+pub(crate) fn run(arguments: &[&str], host: &Host) -> Result<()> {
+    require(host)?;
     match arguments {
         [] => run_tests(),
         ["--test"] => bail!("--test requires the name of a test target"),

@@ -2,17 +2,21 @@
 
 use std::cell::Cell;
 use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use std::{env, fmt, thread};
+use std::{fmt, fs, thread};
 
 use anyhow::Result;
 
-use crate::command::{command, find, quiet};
+use crate::command::{command, find, program, quiet};
+use crate::workspace;
 
 /// How long to wait for another process, such as unattended-upgrades, to release the apt and dpkg locks.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The default of `DPkg::Path` in apt.conf(5).
+const DPKG_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A prerequisite that is missing and cannot be installed automatically. Steps that need it are skipped.
 #[derive(Clone, Debug)]
@@ -32,20 +36,16 @@ impl std::error::Error for Missing {}
 
 #[derive(Debug)]
 pub(crate) struct Host {
-    /// True if `CI=true`, which makes a skipped test a failure.
-    pub(crate) is_ci: bool,
     pub(crate) is_root: bool,
-    may_install: bool,
+    /// True if the user has asked for system packages to be installed.
+    pub(crate) may_install: bool,
     has_package_lists: Cell<bool>,
 }
 
 impl Host {
-    /// Detects the host. Installing system packages is allowed as root, in CI, or if `install` is set.
-    pub(crate) fn detect(install: bool) -> Self {
+    pub(crate) fn detect(may_install: bool) -> Self {
         let is_root = rustix::process::geteuid().is_root();
-        let is_ci = env::var("CI").is_ok_and(|value| value == "true" || value == "1");
-        let may_install = (install || is_root || is_ci) && find("apt-get").is_some();
-        Self { is_ci, is_root, may_install, has_package_lists: Cell::new(false) }
+        Self { is_root, may_install, has_package_lists: Cell::new(false) }
     }
 
     /// Takes `(executable, Debian package)` pairs and installs the packages for any missing executables.
@@ -66,7 +66,15 @@ impl Host {
     pub(crate) fn install(&self, what: &str, packages: &[&str]) -> Result<()> {
         self.update_package_lists(what, packages)?;
         println!("installing {}", packages.join(" "));
-        self.apt_get(&[&["install", "-y", "-qq", "--no-install-recommends"], packages].concat())
+
+        // A package's scripts enable and start its services through a few commands, which this directory replaces. Unlike
+        // policy-rc.d(8), that also prevents enabling, and leaves nothing to undo if this process is killed.
+        let replacements = workspace::root().join("xtask/src/host/no-services");
+        quiet(&mut program(&replacements.join("invoke-rc.d")))?;
+        let path = format!("DPkg::Path={}:{DPKG_PATH}", replacements.display());
+
+        let install = ["install", "-y", "-qq", "--no-install-recommends", "-o", &path];
+        self.apt_get(&[&install, packages].concat())
     }
 
     /// Runs `apt-get update` once, so that the packages that provide `what` can be installed or downloaded.
@@ -74,10 +82,10 @@ impl Host {
     /// # Errors
     /// Returns [`Missing`] if installing is not allowed.
     pub(crate) fn update_package_lists(&self, what: &str, packages: &[&str]) -> Result<()> {
-        if !self.may_install {
+        if !self.may_install || find("apt-get").is_none() {
             let packages = packages.join(" ");
             let remedy = match find("apt-get") {
-                Some(_) => format!("pass --install, or run `sudo apt-get install {packages}`"),
+                Some(_) => format!("pass --install, or install {packages}"),
                 None => format!("install your distribution's equivalent of Debian's {packages}"),
             };
             return Err(Missing { what: what.to_owned(), remedy }.into());
@@ -103,6 +111,13 @@ impl Host {
         let words = [sudo, &apt_get, arguments].concat();
         retry_while_locked(&mut command(words[0], &words[1..]), LOCK_TIMEOUT)
     }
+}
+
+/// Returns the mount points in this process's namespace, parents first.
+pub(crate) fn mount_points() -> Vec<PathBuf> {
+    let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let points = table.lines().filter_map(|line| line.split(' ').nth(1));
+    points.map(|point| point.replace("\\040", " ").into()).collect()
 }
 
 /// Runs `apt-get`, retrying while apt is locked. Apt's own `DPkg::Lock::Timeout` does not cover the locks on
@@ -132,6 +147,8 @@ fn retry_while_locked(apt_get: &mut Command, timeout: Duration) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::env;
+
     use super::*;
 
     const LOCKED: &str = "echo 'E: Could not get lock /var/lib/dpkg/lock-frontend.' >&2; exit 100";
@@ -153,7 +170,7 @@ mod tests {
 
     #[test]
     fn missing_error_names_the_package() {
-        let host = Host { may_install: false, ..Host::detect(false) };
+        let host = Host::detect(false);
         let error = host.require(&[("sh", "dash"), ("no-such-program", "some-package")]).unwrap_err();
         let missing = error.downcast::<Missing>().unwrap();
         assert_eq!(missing.what, "no-such-program");

@@ -26,7 +26,12 @@ const CHECKS: [(&str, Check); 6] = [
 ];
 
 /// Runs all checks, even if one fails.
-pub(crate) fn run() -> Result<()> {
+pub(crate) fn run(host: &Host) -> Result<()> {
+    // Without npm, the checks that use it fail below, and the others still run.
+    if let Err(error) = host.require(&[("npm", "npm")]) {
+        eprintln!("{error:#}");
+    }
+
     let mut failed = Vec::new();
     for (name, check) in CHECKS {
         println!("\n==> {name}");
@@ -45,8 +50,6 @@ fn check_formatting() -> Result<()> {
 }
 
 fn run_buf() -> Result<()> {
-    Host::detect(false).require(&[("npm", "npm")])?;
-
     let mut npm =
         command("npm", &["exec", "--yes", "--ignore-scripts", "--prefer-offline", "--package", BUF]);
     run_command(npm.args(["--", "buf", "lint", "proto/api/proto"]))

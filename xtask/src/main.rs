@@ -19,20 +19,21 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 
+use self::host::Host;
+
 const USAGE: &str = "\
-usage: cargo xtask COMMAND
+usage: cargo xtask COMMAND [--install]
 
   test [SUITE..]             run the default tests, the named suites, or `all` suites
       stale                  run only the steps that have not passed on this commit, failed ones first
       --status               show when each step last passed
       --list                 list the suites and their steps
       --step NAME            select only the steps whose name contains NAME, from any suite if none is named
-      --install              install missing system packages with sudo (implied when running as root)
       --long                 run much larger versions of the tests; this takes hours
   test-cloud TARGET          run the object store tests in your own account; TARGET is az, s3://BUCKET or
                              gs://BUCKET, and docs/reference/stores.md lists the variables for credentials
   lint                       check the formatting, the dependency graph, the .proto files, clippy's lints and the web UI
-  setup [--install] [SUITE]  prepare for running `cargo test` directly, and leave a Docker engine running
+  setup [SUITE]              prepare for running `cargo test` directly, and leave a Docker engine running
   setup --stop               stop that engine
   guest [--test NAME | PROGRAM] [ARG..]
                              run the cgroup v2 tests, another test target or PROGRAM in a QEMU guest
@@ -50,12 +51,16 @@ usage: cargo xtask COMMAND
                              binaries; --test installs and tests each package, which requires root
   keep-release NAME          archive this build's data directories in tests/releases; requires root
 
-With CI=true, missing packages are installed and a skipped test is a failure, unless this host cannot run it.
+--install lets any command install missing Debian packages, with sudo if necessary. None of them starts or enables a service.
+BERTH_TEST_NO_SKIPS=1 makes a skipped test a failure, unless no setup could make it run on this host.
 RUST_TEST_THREADS=1 runs one test at a time.";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match run(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
+    let (install, arguments): (Vec<&str>, Vec<&str>) =
+        arguments.iter().map(String::as_str).partition(|argument| *argument == "--install");
+
+    match run(&arguments, Host::detect(!install.is_empty())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("xtask: {error:#}");
@@ -64,23 +69,23 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(arguments: &[&str]) -> Result<()> {
+fn run(arguments: &[&str], host: Host) -> Result<()> {
     match arguments {
         ["help", ..] | [.., "--help" | "-h"] => {
             println!("{USAGE}");
             Ok(())
         }
-        ["test", rest @ ..] => test::run(rest),
-        ["test-cloud", rest @ ..] => test::cloud::run(rest),
+        ["test", rest @ ..] => test::run(rest, host),
+        ["test-cloud", rest @ ..] => test::cloud::run(rest, host),
         [test::RUN_STEP, name] => test::run_custom_step(name),
-        ["lint"] => lint::run(),
+        ["lint"] => lint::run(&host),
         ["lint", ..] => bail!("`cargo xtask lint` takes no arguments"),
-        ["setup", rest @ ..] => setup::run(rest),
-        ["guest", rest @ ..] => guest::run(rest),
+        ["setup", rest @ ..] => setup::run(rest, host),
+        ["guest", rest @ ..] => guest::run(rest, &host),
         ["sim"] => bail!("`cargo xtask sim` needs --seed, --seeds or --explore; see `cargo xtask help`"),
         ["sim", rest @ ..] => bench::simulate(rest),
-        ["bench", rest @ ..] => bench::run(rest),
-        ["dist", rest @ ..] => dist::run(rest),
+        ["bench", rest @ ..] => bench::run(rest, host),
+        ["dist", rest @ ..] => dist::run(rest, host),
         ["keep-release", rest @ ..] => dist::archive_data_directories(rest),
         [other, ..] => bail!("unknown command `{other}`\n{USAGE}"),
         [] => bail!("missing command\n{USAGE}"),

@@ -13,10 +13,11 @@ mod stores;
 mod venv;
 
 use std::ffi::OsString;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fmt, fs};
 
 use anyhow::{Context as _, Result, bail};
+use berth_test_support::Capability;
 
 use self::docker::Engine;
 pub(crate) use self::docker::Lifetime;
@@ -89,6 +90,16 @@ pub(crate) enum Prerequisite {
 
 use Prerequisite::*;
 
+/// Marks the one kind of setup error that is Berth's fault, and so fails the steps instead of skipping them.
+#[derive(Debug)]
+pub(crate) struct BuildFailed;
+
+impl fmt::Display for BuildFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("cannot build a part of Berth")
+    }
+}
+
 pub(crate) const STORES: &[Prerequisite] =
     &[Postgres, MariaDb, Azurite, SeaweedFs, FakeGcs, Rclone, Sshd, StoreTools];
 
@@ -120,6 +131,7 @@ impl Environment {
                 return host.require(&[
                     ("ip", "iproute2"),
                     ("iptables", "iptables"),
+                    ("nft", "nftables"),
                     ("mkfs.ext4", "e2fsprogs"),
                     ("mkfs.xfs", "xfsprogs"),
                     ("mkfs.btrfs", "btrfs-progs"),
@@ -141,6 +153,7 @@ impl Environment {
             Docker => return self.provide_docker(),
             Python => {
                 Venv::require(host)?;
+                Venv::require_index()?;
                 return host.require(&[("openssl", "openssl")]);
             }
             GoAndNode => {
@@ -169,9 +182,6 @@ impl Environment {
             Nginx => ("BERTH_TEST_NGINX", nginx::require(host)?),
             Wrk => return host.require(&[("wrk", "wrk")]),
             Haproxy => return host.require(&[("haproxy", "haproxy")]),
-            Strace if !host.is_root => {
-                bail!(Missing { what: "root".to_owned(), remedy: "run as root".to_owned() })
-            }
             Strace => return host.require(&[("strace", "strace")]),
             Cachegrind => {
                 host.require(&[("valgrind", "valgrind")])?;
@@ -179,7 +189,7 @@ impl Environment {
             }
             Connect => {
                 connect::require(host)?;
-                return connect::build();
+                return connect::build().context(BuildFailed);
             }
             Qemu => return guest::require(host),
             PackagingTools => return dist::require(host, true),
@@ -219,6 +229,7 @@ impl Environment {
                     ("openssl", "openssl"),
                     ("python3", "python3"),
                 ])?;
+                test::node::install_browser_modules()?;
                 ("BERTH_TEST_CHROMIUM", find("chromium").context("cannot find chromium")?)
             }
         };
@@ -227,8 +238,16 @@ impl Environment {
         Ok(())
     }
 
-    /// Uses a running Docker engine or, as root, starts a private one. Then imports the test image.
+    /// Uses a running Docker engine, or starts a private one. Then imports the test image.
     fn provide_docker(&mut self) -> Result<()> {
+        let running = Engine::running();
+        if running.is_none() && !Capability::Mounts.is_available() {
+            bail!(Missing {
+                what: "a Docker engine".to_owned(),
+                remedy: "start one that your user may access, or run as root on a host".to_owned(),
+            });
+        }
+
         let mut programs = vec![
             ("busybox", "busybox-static"),
             ("curl", "curl"),
@@ -237,19 +256,14 @@ impl Environment {
             ("ip", "iproute2"),
             ("iptables", "iptables"),
         ];
-        if Engine::running().is_none() {
+        if running.is_none() {
             programs.push(("dockerd", "docker.io"));
         }
         self.host.require(&programs)?;
 
-        let engine = match Engine::running() {
+        let engine = match running {
             Some(engine) => engine,
-            None if self.host.is_root => Engine::start(self.engine_lifetime)?,
-            None => bail!(Missing {
-                what: "access to a running Docker engine".to_owned(),
-                remedy: "run `sudo systemctl start docker`, and add your user to the `docker` group"
-                    .to_owned(),
-            }),
+            None => Engine::start(self.engine_lifetime)?,
         };
         image::ensure_imported(engine.socket())?;
 
@@ -320,18 +334,16 @@ fn system_python(host: &Host) -> Result<&'static str> {
 }
 
 /// `cargo xtask setup`: prepares for running `cargo test` directly.
-pub(crate) fn run(arguments: &[&str]) -> Result<()> {
-    let (install, suites) = match arguments {
-        ["--stop"] => return Engine::stop_detached(),
-        ["--install", suites @ ..] => (true, suites),
-        suites => (false, suites),
-    };
-    let prerequisites = match suites {
+pub(crate) fn run(arguments: &[&str], host: Host) -> Result<()> {
+    if arguments == ["--stop"] {
+        return Engine::stop_detached();
+    }
+    let prerequisites = match arguments {
         [] => [&[SystemTools], STORES, &[Docker]].concat(),
-        _ => test::prerequisites(suites)?,
+        _ => test::prerequisites(arguments)?,
     };
 
-    let mut environment = Environment::new(Host::detect(install), Lifetime::Detached);
+    let mut environment = Environment::new(host, Lifetime::Detached);
     environment.provide_available(&prerequisites)?;
 
     println!("\nSet these variables before you run `cargo test`:");

@@ -14,8 +14,9 @@ pub(crate) mod cloud;
 mod counts;
 mod executables;
 mod history;
+mod leftovers;
 mod libtest;
-mod node;
+pub(crate) mod node;
 mod pool;
 mod python;
 mod report;
@@ -31,20 +32,24 @@ use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use berth_test_support::Capability;
 
 use self::executables::Executable;
 use self::history::{History, Outcome};
+use self::leftovers::Leftovers;
 use self::pool::Job;
 use self::report::Report;
 use self::suites::{Action, SUITES, Sharing, Step};
 use crate::bench::durations;
 use crate::command::program;
 use crate::host::{Host, Missing};
-use crate::setup::{Environment, Lifetime, Prerequisite};
+use crate::setup::{BuildFailed, Environment, Lifetime, Prerequisite};
 use crate::workspace;
 
 /// The internal command with which xtask starts itself to run a custom step.
 pub(crate) const RUN_STEP: &str = "run-test-step";
+/// If this variable is 1, a skipped test is a failure.
+const NO_SKIPS: &str = "BERTH_TEST_NO_SKIPS";
 /// `--long` multiplies each timeout by this factor.
 const LONG_FACTOR: u32 = 50;
 
@@ -66,7 +71,6 @@ struct Options {
     words: Vec<String>,
     /// Selects only the steps that have not passed on this commit.
     stale: bool,
-    install: bool,
     long: bool,
     list: bool,
     status: bool,
@@ -79,7 +83,6 @@ impl Options {
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.next() {
             match argument {
-                "--install" => options.install = true,
                 "--long" => options.long = true,
                 "--list" => options.list = true,
                 "--status" => options.status = true,
@@ -111,7 +114,7 @@ impl Options {
     }
 }
 
-pub(crate) fn run(arguments: &[&str]) -> Result<()> {
+pub(crate) fn run(arguments: &[&str], host: Host) -> Result<()> {
     let options = Options::parse(arguments)?;
     let selected = options.steps();
     ensure!(!selected.is_empty(), "no step in the selected suites matches; see `cargo xtask test --list`");
@@ -141,7 +144,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
             return Ok(());
         }
     }
-    let elapsed = run_steps(&steps, &options, &history)?;
+    let elapsed = run_steps(&steps, &options, &history, host)?;
     // `cargo xtask bench all` tracks how long the default tier takes.
     if arguments.is_empty() {
         durations::record("tests", elapsed)?;
@@ -150,10 +153,10 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
 }
 
 /// Runs the steps, starting them in order. Returns how long they took, without the setup and the build.
-fn run_steps(steps: &[&'static Step], options: &Options, history: &History) -> Result<Duration> {
+fn run_steps(steps: &[&'static Step], options: &Options, history: &History, host: Host) -> Result<Duration> {
     let started = Instant::now();
-    let mut environment = Environment::new(Host::detect(options.install), Lifetime::Scoped);
-    let mut report = Report::new(history, environment.host.is_ci);
+    let mut environment = Environment::new(host, Lifetime::Scoped);
+    let mut report = Report::new(history, env::var_os(NO_SKIPS).is_some_and(|value| value == "1"));
     // Downloads leave the CPUs idle, so they overlap with the build. The setup stays on the main thread, because a private
     // Docker engine stops when the thread that started it exits.
     let (unavailable, executables) = thread::scope(|scope| {
@@ -192,27 +195,40 @@ fn run_steps(steps: &[&'static Step], options: &Options, history: &History) -> R
     }
 
     let tests_started = Instant::now();
-    pool::run(jobs, pool::concurrency(), |finished| report.add(finished));
+    let leftovers = Leftovers::watch()?;
+    pool::run(
+        jobs,
+        pool::concurrency(),
+        |running| drop(leftovers.reap(running)),
+        |finished| report.add(finished),
+    );
+    let tests_elapsed = tests_started.elapsed();
+
+    drop(environment);
+    leftovers.remove();
     report.finish(started.elapsed())?;
-    Ok(tests_started.elapsed())
+    Ok(tests_elapsed)
 }
 
 /// Provides the prerequisites of the steps. For each one that is unavailable, returns the outcome of the steps that need it,
 /// and the reason.
 fn set_up(steps: &[&Step], environment: &mut Environment) -> BTreeMap<Prerequisite, (Outcome, String)> {
     let mut wanted: BTreeSet<_> = steps.iter().flat_map(|step| step.needs).copied().collect();
-    // No step requires these tools, because only tests that run as root use them.
-    if environment.host.is_root {
+    // No step requires these tools, because the tests that use them ask for a capability.
+    if Capability::Mounts.is_available() {
         wanted.insert(Prerequisite::SystemTools);
     }
+
     let mut unavailable = BTreeMap::new();
     for prerequisite in wanted {
         let Err(error) = environment.provide(prerequisite) else { continue };
-        eprintln!("cannot set up {prerequisite:?}: {error:#}");
         let consequence = if error.is::<Missing>() {
             (Outcome::Skipped, error.to_string())
         } else {
-            (Outcome::Failed, format!("cannot set up {prerequisite:?}: {error}"))
+            // A tool that cannot be downloaded or started says nothing about Berth.
+            eprintln!("cannot set up {prerequisite:?}: {error:#}");
+            let outcome = if error.is::<BuildFailed>() { Outcome::Failed } else { Outcome::Skipped };
+            (outcome, format!("needs {prerequisite:?}: its setup failed, as shown before the tests"))
         };
         unavailable.insert(prerequisite, consequence);
     }
@@ -235,10 +251,14 @@ fn variables(environment: &Environment, options: &Options) -> Vec<(&'static str,
 fn commands(step: &Step, executables: &[Executable]) -> Result<Vec<(String, Command)>> {
     let command = match step.action {
         Action::CrateTests => {
-            let unclaimed = executables.iter().filter(|executable| !suites::is_claimed(&executable.target));
-            let job =
-                |executable: &Executable| (format!("{}: {executable}", step.name), executable.run_tests());
-            return Ok(unclaimed.map(job).collect());
+            let mut commands = Vec::new();
+            for executable in executables.iter().filter(|executable| !suites::is_claimed(&executable.target))
+            {
+                let mut command = executable.run_tests();
+                libtest::skip(&mut command, &suites::claimed_filters(&executable.target));
+                commands.push((format!("{}: {executable}", step.name), command));
+            }
+            return Ok(commands);
         }
         Action::Tests { target, filters } => {
             let executable = executables::find(executables, target)?;
@@ -247,9 +267,7 @@ fn commands(step: &Step, executables: &[Executable]) -> Result<Vec<(String, Comm
             if step.sharing == Sharing::Serial {
                 libtest::set_threads(&mut command, 1);
             }
-            command
-                .args(filters)
-                .args(suites::skipped_filters(step).iter().flat_map(|filter| ["--skip", filter]));
+            libtest::skip(command.args(filters), &suites::skipped_filters(step));
             command
         }
         // A custom step runs in its own process too, so that it has a log and a timeout.

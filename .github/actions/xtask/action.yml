@@ -1,5 +1,5 @@
 name: cargo xtask
-description: Prepares a runner, and runs `cargo xtask` as root.
+description: Prepares a runner, and runs `cargo xtask --install` as root. A skipped test is a failure.
 
 inputs:
   arguments:
@@ -24,9 +24,10 @@ runs:
     - shell: bash
       env:
         ARGUMENTS: ${{ inputs.arguments }}
+        BERTH_TEST_NO_SKIPS: 1
       run: |
         chmod o+x "$HOME"
         sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
         read -ra arguments <<< "$ARGUMENTS"
-        sudo --preserve-env=CI,CARGO_INCREMENTAL env PATH="$PATH" RUSTUP_HOME="$HOME/.rustup" CARGO_HOME="$HOME/.cargo" \
-          cargo xtask "${arguments[@]}"
+        sudo --preserve-env=BERTH_TEST_NO_SKIPS,CARGO_INCREMENTAL env PATH="$PATH" RUSTUP_HOME="$HOME/.rustup" CARGO_HOME="$HOME/.cargo" \
+          cargo xtask "${arguments[@]}" --install

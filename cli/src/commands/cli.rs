@@ -196,11 +196,12 @@ mod tests {
         let rows =
             include_str!("../../../docs/guides/migration.md").lines().filter(|line| line.starts_with("| "));
         let ours = rows.filter_map(|row| row.split(" | ").nth(1));
+        let field_paths = berth_spec::field_paths();
         for code in ours.flat_map(|cell| cell.split('`').skip(1).step_by(2)) {
             if code.starts_with("berth ") {
                 assert!(Cli::try_parse_from(split_args(&code.replace(" RUN", " 1z"))).is_ok(), "{code}");
             } else if !code.contains([' ', '$']) {
-                assert!(berth_spec::field_paths().iter().any(|path| path == code), "{code}");
+                assert!(field_paths.iter().any(|path| path == code), "{code}");
             }
         }
     }

@@ -9,6 +9,7 @@
 mod cli;
 mod docker;
 mod failover;
+mod first_job;
 mod harness;
 mod jobs;
 mod nodes;

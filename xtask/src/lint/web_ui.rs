@@ -5,12 +5,9 @@ use std::fs;
 use anyhow::Result;
 
 use crate::command::{cargo, command, program, quiet, run};
-use crate::host::Host;
 use crate::workspace;
 
 pub(super) fn check() -> Result<()> {
-    Host::detect(false).require(&[("npm", "npm")])?;
-
     // Work on a copy, so that the packages and the generated types stay out of the source tree.
     let dir = workspace::fresh_dir("web-lint")?;
     quiet(command("cp", &["-R", "scheduler/web/."]).arg(&dir))?;

@@ -13,8 +13,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 
 use crate::command::{command, find, quiet};
-use crate::workspace;
+use crate::{host, workspace};
 
+/// The path in the engine's API of the network that agents create.
+const NETWORK: &str = "/networks/berth";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,6 +60,8 @@ pub(crate) struct Engine {
     socket: PathBuf,
     /// The engine's process, if xtask started it and must stop it.
     child: Option<Child>,
+    /// True if Berth's network is to be removed at the end, because the engine did not have it before.
+    removes_network: bool,
 }
 
 impl Engine {
@@ -70,11 +74,12 @@ impl Engine {
         let defaults = [engine_dir().join("docker.sock"), "/var/run/docker.sock".into()];
 
         let socket = named.chain(defaults).find(|socket| is_responsive(socket))?;
-        Some(Self { socket, child: None })
+        let has_network = request(&socket, "GET", NETWORK, b"").is_ok_and(|(status, _)| status == 200);
+        Some(Self { socket, child: None, removes_network: !has_network })
     }
 
-    /// Starts a private engine with its own data, socket and PID file. It creates no bridge or firewall
-    /// rules, so it changes nothing outside `target/docker`.
+    /// Starts a private engine with its own data, socket and PID file. It adds no firewall rules, and
+    /// does not enable forwarding.
     pub(crate) fn start(lifetime: Lifetime) -> Result<Self> {
         let engine_dir = engine_dir();
         fs::create_dir_all(&engine_dir)?;
@@ -87,7 +92,7 @@ impl Engine {
         let dockerd = find("dockerd").context("cannot find dockerd")?;
         let mut child = lifetime
             .program(&dockerd.to_string_lossy())
-            .args(["--iptables=false", "--ip6tables=false", "--bridge=none"])
+            .args(["--iptables=false", "--ip6tables=false", "--bridge=none", "--ip-forward=false"])
             .arg("--pidfile")
             .arg(engine_dir.join("dockerd.pid"))
             .arg("--data-root")
@@ -104,7 +109,7 @@ impl Engine {
 
         wait_until_responsive(&mut child, &socket, &log_path)?;
         println!("started a Docker engine (process {}, log {})", child.id(), log_path.display());
-        Ok(Self { socket, child: Some(child) })
+        Ok(Self { socket, child: Some(child), removes_network: true })
     }
 
     /// Returns the engine's address in the format of `BERTH_TEST_DOCKER_HOST`.
@@ -119,6 +124,7 @@ impl Engine {
     /// Leaves a private engine running after xtask exits.
     pub(crate) fn detach(mut self) {
         self.child = None;
+        self.removes_network = false;
     }
 
     /// Stops the private engine that [`Engine::detach`] left running.
@@ -128,6 +134,7 @@ impl Engine {
             return Ok(());
         };
 
+        remove_network(&engine_dir().join("docker.sock"));
         quiet(&mut command("kill", &["-TERM", &pid.to_string()]))?;
         let started = Instant::now();
         while private_pid(&engine_dir()).is_some() {
@@ -135,6 +142,7 @@ impl Engine {
             thread::sleep(POLL_INTERVAL);
         }
 
+        unmount_engine_dir();
         println!("stopped the Docker engine (process {pid})");
         Ok(())
     }
@@ -142,12 +150,33 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
+        if self.removes_network {
+            remove_network(&self.socket);
+        }
+
         let Some(child) = &mut self.child else { return };
         match terminate(child) {
             Ok(()) => println!("stopped the Docker engine"),
             Err(error) => {
                 eprintln!("cannot stop the Docker engine (process {}) gracefully: {error:#}", child.id())
             }
+        }
+        unmount_engine_dir();
+    }
+}
+
+/// Removes the network that agents create for containers. Its bridge would outlive the engine.
+fn remove_network(socket: &Path) {
+    // The network may never have been created.
+    let _ = request(socket, "DELETE", NETWORK, b"");
+}
+
+/// Removes the mounts that a private engine leaves when it stops.
+fn unmount_engine_dir() {
+    let engine_dir = engine_dir();
+    for point in host::mount_points().iter().rev().filter(|point| point.starts_with(&engine_dir)) {
+        if let Err(error) = quiet(command("umount", &[]).arg(point)) {
+            eprintln!("{error:#}");
         }
     }
 }

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 
 use crate::command::{command, quiet};
-use crate::host::Host;
+use crate::host::{Host, Missing};
 use crate::workspace;
 
 #[derive(Debug)]
@@ -18,6 +18,18 @@ impl Venv {
             Ok(_) => Ok(()),
             Err(_) => host.install("Python 3.11 or later with venv", &["python3", "python3-venv"]),
         }
+    }
+
+    /// Fails unless pip can reach its package index.
+    pub(crate) fn require_index() -> Result<()> {
+        let mut list = Venv::named("test")?.command("pip", &["index", "versions", "--retries=1", "pip"]);
+        if quiet(&mut list).is_err() {
+            bail!(Missing {
+                what: "Python's package index".to_owned(),
+                remedy: "check the network".to_owned()
+            });
+        }
+        Ok(())
     }
 
     /// Returns the named environment, creating it if necessary.

@@ -6,12 +6,12 @@ use crate::command::{self, cargo};
 use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 
-pub(crate) fn run(arguments: &[&str]) -> Result<()> {
+pub(crate) fn run(arguments: &[&str], host: Host) -> Result<()> {
     let [target] = arguments else {
         bail!("`cargo xtask test-cloud` takes one of az, s3://BUCKET and gs://BUCKET");
     };
 
-    let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
+    let mut environment = Environment::new(host, Lifetime::Scoped);
     environment.host.require(&[("curl", "curl")])?;
     environment.provide(Prerequisite::Rclone)?;
 

@@ -3,7 +3,7 @@
 //! Going through `cargo test` for each step would take the build lock and check every fingerprint again.
 
 use std::cmp::Reverse;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{fmt, fs};
 
@@ -12,6 +12,10 @@ use serde_json::Value;
 
 use super::libtest;
 use crate::command::{cargo, program, quiet};
+
+/// The targets whose tests only compute. They run at a lower priority, so that the tests with deadlines get a CPU in time.
+const COMPUTE_BOUND: [&str; 6] =
+    ["berth_planner", "berth_state", "clocks", "fuzz", "properties", "simulation"];
 
 #[derive(Debug)]
 pub(super) struct Executable {
@@ -34,6 +38,10 @@ impl Executable {
     /// Returns a command that runs in the package's directory, as Cargo's does.
     fn command(&self) -> Command {
         let mut command = program(&self.path);
+        if COMPUTE_BOUND.contains(&self.target.as_str()) {
+            command = program(Path::new("nice"));
+            command.arg(&self.path);
+        }
         command.current_dir(&self.package_dir);
         command
     }

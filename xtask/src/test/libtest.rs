@@ -25,6 +25,11 @@ pub(super) fn configure(command: &mut Command) {
     command.env("RUSTC_BOOTSTRAP", "libtest");
 }
 
+/// Leaves out the tests whose names contain one of the `filters`.
+pub(super) fn skip(command: &mut Command, filters: &[&str]) {
+    command.args(filters.iter().flat_map(|filter| ["--skip", filter]));
+}
+
 /// Sets how many tests run at once.
 pub(super) fn set_threads(command: &mut Command, threads: usize) {
     command.env("RUST_TEST_THREADS", threads.to_string());

@@ -11,14 +11,17 @@ use crate::workspace;
 const BROWSER_MODULES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.1"];
 const GRPC_PACKAGES: [&str; 2] = ["grpcio-tools==1.86.1", "grpcio-status==1.86.1"];
 
-/// Runs one script of `scheduler/web/tests`. Screenshots are written to `target/web/screenshots`.
-pub(super) fn test_web_ui(script: &str) -> Result<()> {
+/// Installs the modules that drive the browser.
+pub(crate) fn install_browser_modules() -> Result<()> {
     let dir = workspace::target().join("web");
     fs::create_dir_all(&dir)?;
     let install = ["install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefer-offline", "--prefix"];
-    let lock = workspace::lock("web")?;
-    quiet(command("npm", &install).arg(&dir).args(BROWSER_MODULES))?;
-    drop(lock);
+    quiet(command("npm", &install).arg(&dir).args(BROWSER_MODULES)).map(drop)
+}
+
+/// Runs one script of `scheduler/web/tests`. Screenshots are written to `target/web/screenshots`.
+pub(super) fn test_web_ui(script: &str) -> Result<()> {
+    let dir = workspace::target().join("web");
     run(command("node", &["--test-reporter=spec", &format!("scheduler/web/tests/{script}")])
         .env("NODE_PATH", dir.join("node_modules"))
         .env("BERTH_TEST_SCREENSHOTS", dir.join("screenshots")))

@@ -52,8 +52,13 @@ pub(super) fn concurrency() -> usize {
 }
 
 /// Starts the jobs in order, at most `slots` at once, and calls `on_finished` as each one ends. A job whose step is not
-/// [`Sharing::Shared`] runs alone.
-pub(super) fn run(jobs: Vec<Job>, slots: usize, mut on_finished: impl FnMut(Finished)) {
+/// [`Sharing::Shared`] runs alone. While it waits, it calls `on_poll` with the processes of the running jobs.
+pub(super) fn run(
+    jobs: Vec<Job>,
+    slots: usize,
+    on_poll: impl Fn(&[Pid]),
+    mut on_finished: impl FnMut(Finished),
+) {
     let mut waiting = VecDeque::from(jobs);
     let mut running: Vec<Running> = Vec::new();
 
@@ -66,7 +71,9 @@ pub(super) fn run(jobs: Vec<Job>, slots: usize, mut on_finished: impl FnMut(Fini
             running.push(Running::start(job));
             continue;
         }
+
         thread::sleep(POLL_INTERVAL);
+        on_poll(&Vec::from_iter(running.iter().flat_map(|one| &one.child).map(Pid::from_child)));
         for mut one in std::mem::take(&mut running) {
             match one.poll() {
                 None => running.push(one),
@@ -114,7 +121,7 @@ impl Running {
 }
 
 /// Kills a process and its descendants. Each is stopped first, so that it starts no further ones.
-fn kill_tree(pid: Pid) {
+pub(super) fn kill_tree(pid: Pid) {
     let _ = kill_process(pid, Signal::STOP);
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let status = fs::read_to_string(process.path().join("status")).unwrap_or_default();
@@ -150,7 +157,7 @@ mod tests {
 
     fn failures(jobs: Vec<Job>) -> Vec<String> {
         let mut failures = Vec::new();
-        run(jobs, 3, |finished| failures.extend(finished.failure));
+        run(jobs, 3, |_| {}, |finished| failures.extend(finished.failure));
         failures
     }
 

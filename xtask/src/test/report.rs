@@ -18,8 +18,8 @@ const SLOWEST_SHOWN: usize = 10;
 #[derive(Debug)]
 pub(super) struct Report<'a> {
     history: &'a History,
-    /// In CI, a skip is a failure unless the host cannot run the test.
-    is_ci: bool,
+    /// If true, a skip is a failure unless the host cannot run the test.
+    forbids_skips: bool,
     steps: BTreeMap<&'static str, Progress>,
 }
 
@@ -41,8 +41,8 @@ impl Progress {
 }
 
 impl<'a> Report<'a> {
-    pub(super) fn new(history: &'a History, is_ci: bool) -> Report<'a> {
-        Report { history, is_ci, steps: BTreeMap::new() }
+    pub(super) fn new(history: &'a History, forbids_skips: bool) -> Report<'a> {
+        Report { history, forbids_skips, steps: BTreeMap::new() }
     }
 
     /// Announces how many jobs a step has.
@@ -78,9 +78,12 @@ impl<'a> Report<'a> {
 
     fn record(&mut self, step: &Step, job: &str, duration: Duration, mut tests: Vec<Test>) {
         for test in &mut tests {
-            if self.is_ci && test.outcome == Outcome::Skipped && !is_impossible_on_this_host(&test.name) {
+            if self.forbids_skips
+                && test.outcome == Outcome::Skipped
+                && !is_impossible_on_this_host(&test.name)
+            {
                 test.outcome = Outcome::Failed;
-                test.reason = format!("skipped in CI: {}", test.reason);
+                test.reason = format!("skipped: {}", test.reason);
             }
         }
         println!("{:<7} {:>7}  {job}", overall(&tests), format_duration(duration));
@@ -122,17 +125,15 @@ impl<'a> Report<'a> {
         }
 
         let with = |outcome| tests.iter().filter(move |(_, test)| test.outcome == outcome);
-        let mut skips: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for (step, test) in with(Outcome::Skipped) {
-            skips.entry(&test.reason).or_default().push(qualified_name(step, test));
+        let mut skips: BTreeMap<&str, usize> = BTreeMap::new();
+        for (_, test) in with(Outcome::Skipped) {
+            *skips.entry(&test.reason).or_default() += 1;
         }
         if !skips.is_empty() {
-            println!("\n==> skipped tests");
+            println!("\n==> skipped tests; target/test-logs names them");
         }
-        for (reason, names) in skips {
-            let others =
-                if names.len() > 1 { format!(" and {} more", names.len() - 1) } else { String::new() };
-            println!("{:>15}  {reason}\n{:>19}{}{others}", names.len(), "", names[0]);
+        for (reason, count) in skips {
+            println!("{count:>15}  {reason}");
         }
 
         println!(
@@ -201,11 +202,11 @@ mod tests {
     const SKIPS: &str = r#"{ "type": "test", "name": "b", "event": "ok", "stdout": "SKIPPED: needs root" }"#;
 
     /// Returns whether a run with one job succeeds. The job has printed `log`, and `failure` is its exit
-    /// status unless that was 0. `is_ci` applies the stricter rule for skips.
-    fn succeeds(log: &str, failure: Option<&str>, is_ci: bool) -> bool {
+    /// status unless that was 0. `forbids_skips` applies the stricter rule for skips.
+    fn succeeds(log: &str, failure: Option<&str>, forbids_skips: bool) -> bool {
         let dir = tempfile::tempdir().unwrap();
         let history = History::at(dir.path(), || "abc".to_owned());
-        let mut report = Report::new(&history, is_ci);
+        let mut report = Report::new(&history, forbids_skips);
         report.expect(&STEP, 1);
         let tests = collect_tests("job", Duration::ZERO, failure.map(str::to_owned), Output::parse(log));
         report.record(&STEP, "job", Duration::ZERO, tests);
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn skips_fail_only_in_ci() {
+    fn skips_fail_only_if_they_are_forbidden() {
         for log in [SKIPS, &format!("{PASSES}\n{SKIPS}"), "guest| SKIPPED: needs cgroups"] {
             assert!(succeeds(log, None, false), "{log}");
             assert!(!succeeds(log, None, true), "{log}");

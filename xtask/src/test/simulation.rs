@@ -18,14 +18,14 @@ const RANDOM_COMMANDS: [(&str, &str, u32); 3] = [
     ("berth_planner", "placement::tests::random::", 256),
 ];
 
-/// Reruns the Raft driver's randomized tests with the full set of seeds. The crate tests run a few of them.
+/// Reruns the Raft driver's randomized tests with the full set of seeds. The other suites run a few of them.
 pub(super) fn test_raft_seeds() -> Result<()> {
     let executables = executables::build(&["--tests"])?;
     let mut raft = executables::find(&executables, "berth_raft")?.run_tests();
     run(raft.arg("driver::").env("BERTH_TEST_SIZE", size()))
 }
 
-/// Reruns the slowest property tests with all of their cases. The crate tests run a quarter of them.
+/// Reruns the slowest property tests with all of their cases. The `exhaustive` suite runs a quarter of them.
 pub(super) fn test_random_commands() -> Result<()> {
     let executables = executables::build(&["--tests"])?;
     for (target, module, cases) in RANDOM_COMMANDS {

@@ -1,8 +1,8 @@
 //! The test suites and their steps.
 //!
 //! Every Rust test belongs to exactly one step. A step with filters claims the matching tests, a step without
-//! filters runs the rest of its executable, and [`Action::CrateTests`] runs all executables that no step
-//! lists. New tests therefore run without being registered here.
+//! filters runs the rest of its executable, and [`Action::CrateTests`] runs the rest of all other
+//! executables. New tests therefore run without being registered here.
 
 use std::env;
 use std::path::Path;
@@ -51,7 +51,7 @@ pub(super) enum Sharing {
 
 #[derive(Debug)]
 pub(super) enum Action {
-    /// All test executables that no [`Action::Tests`] step lists.
+    /// All tests that no [`Action::Tests`] step selects.
     CrateTests,
     /// Runs the tests of a Cargo test target that match one of the libtest `filters`. If there are no
     /// filters, runs all of the target's tests that no other step selects.
@@ -152,6 +152,94 @@ pub(super) const SUITES: &[Suite] = &[
             tests("smoke: Azurite", 1, &[Azurite], "integration", &["verifies_blob_uploads_and_downloads"]),
             custom("smoke: Chromium", 1, &[Chromium], || node::test_web_ui("smoke.js")),
             custom("smoke: Python wheel", 2, &[Python], python::test_guide),
+        ],
+    },
+    Suite {
+        name: "exhaustive",
+        about: "the slowest property tests, fuzz targets and tests with large inputs",
+        steps: &[
+            tests(
+                "exhaustive: state machine",
+                3,
+                &[],
+                "berth_state",
+                &[
+                    "apply::tests::cascades::",
+                    "apply::tests::random::",
+                    "apply::tests::erasure::erasures_among_random_commands_finish",
+                    "lineage::tests::random::",
+                    "recovery::tests::recovered_successes_never_rerun",
+                    "runs::tests::admission::model::",
+                    "runs::tests::flow::graphs::random_graph_matches_model",
+                    "runs::tests::flow::model::",
+                    "store::shares::tests::finished_runs_of_one_child",
+                ],
+            ),
+            tests(
+                "exhaustive: planner",
+                2,
+                &[],
+                "berth_planner",
+                &[
+                    "placement::tests::planner::incremental_planner_matches_fresh_one",
+                    "placement::tests::planner::events_can_be_observed_late_in_batches",
+                    "placement::tests::random::",
+                    "placement::tests::week::",
+                    "placement::tests::weights::",
+                ],
+            ),
+            tests(
+                "exhaustive: Raft",
+                1,
+                &[],
+                "berth_raft",
+                &["acknowledged_writes_survive_crashes_loss_and_partitions"],
+            ),
+            tests("exhaustive: diverged servers", 1, &[], "server", &["three_servers::diverged_"]),
+            tests(
+                "exhaustive: fuzz targets",
+                1,
+                &[],
+                "fuzz",
+                &["extreme_commands_keep_the_state_consistent", "parser_accepts_what_the_server_accepts"],
+            ),
+            tests(
+                "exhaustive: spec parser",
+                1,
+                &[],
+                "properties",
+                &[
+                    "mutated_input_never_panics",
+                    "rejects_malicious_input_quickly",
+                    "canonical_yaml_round_trips",
+                ],
+            ),
+            tests("exhaustive: calendars", 1, &[], "clocks", &["exception_excludes_exactly_its_own_times"]),
+            tests(
+                "exhaustive: search index",
+                1,
+                &[],
+                "equal",
+                &[
+                    "index_recovers_from_kills_corruption_and_deletions",
+                    "index_matches_full_scan_for_all_term_pairs",
+                ],
+            ),
+            tests(
+                "exhaustive: simulation",
+                2,
+                &[],
+                "simulation",
+                &[
+                    "coverage::",
+                    "elects_and_commits_in_batches_with_slow_disks",
+                    "erasures_reach_all_nodes_under_faults",
+                    "invariants_hold_on_all_seeds",
+                    "services_stay_within_their_budget_and_recover",
+                    "switchovers_lose_nothing",
+                    "fences_late_reports_of_replaced_agents_without_loss",
+                ],
+            ),
         ],
     },
     Suite {
@@ -334,6 +422,11 @@ pub(super) const SUITES: &[Suite] = &[
         ],
     },
     Suite {
+        name: "hosts",
+        about: "a new user's first jobs as root, as another user, in containers, and on unusual hosts",
+        steps: &[tests("hosts", 2, &[Docker], "cluster", &["first_job::"])],
+    },
+    Suite {
         name: "upgrade",
         about: "a rolling upgrade to a patched next release, and archived data directories",
         steps: &[tests("upgrade", 7, &[], "cluster", &["upgrade::"]).exclusive()],
@@ -408,7 +501,7 @@ pub(super) const SUITES: &[Suite] = &[
     },
 ];
 
-/// Returns whether a test may skip itself in CI, because xtask cannot provide what it needs on this host.
+/// Returns whether a test may skip itself even where skips are failures, because xtask cannot provide what it needs on this host.
 pub(super) fn is_impossible_on_this_host(test: &str) -> bool {
     // Only the freezer of cgroup v1 can make a process unkillable.
     if test.starts_with("stuck::") {
@@ -435,9 +528,14 @@ fn claims() -> impl Iterator<Item = (&'static Step, &'static str, &'static [&'st
     })
 }
 
-/// Returns whether a step lists this Cargo test target.
+/// Returns whether a step runs the rest of this Cargo test target, so that [`Action::CrateTests`] runs none of it.
 pub(super) fn is_claimed(target: &str) -> bool {
-    claims().any(|(_, claimed, _)| claimed == target)
+    claims().any(|(_, claimed, filters)| claimed == target && filters.is_empty())
+}
+
+/// Returns the filters of all steps for this Cargo test target.
+pub(super) fn claimed_filters(target: &str) -> Vec<&'static str> {
+    claims().filter(|(_, claimed, _)| *claimed == target).flat_map(|(.., filters)| filters).copied().collect()
 }
 
 /// Returns the filters for tests that `step` must skip because another step runs them. If filters overlap,
@@ -479,7 +577,8 @@ mod tests {
     #[test]
     fn every_test_runs_in_exactly_one_step() {
         for (_, target, filters) in claims() {
-            for test in filters.iter().chain(&["a_test_that_was_just_added"]) {
+            let new_test = is_claimed(target).then_some(&"a_test_that_was_just_added");
+            for test in filters.iter().chain(new_test) {
                 assert_eq!(steps_for(target, test).len(), 1, "{target}: {test}");
             }
         }
@@ -509,7 +608,7 @@ mod tests {
     fn contributor_guide_lists_every_suite_and_whether_ci_runs_it() {
         let in_ci = list(include_str!("../../../.ci/run"), "suites=(", ')');
         for Suite { name, .. } in SUITES {
-            let mut rows = include_str!("../../../CONTRIBUTING.md").lines();
+            let mut rows = include_str!("../../../docs/contributing/tests.md").lines();
             let row = rows.find(|row| row.starts_with(&format!("| `{name}` |"))).expect(name);
             assert_eq!(row.ends_with("| yes |"), *name == DEFAULT || in_ci.contains(name), "{row}");
         }
