@@ -404,15 +404,10 @@ pub enum ExecutorKind {
 canonical!(enum ExecutorKind { 1: Exec, 2: Container, 3: Fake, 4: Transfer });
 
 impl TaskSpec {
-    /// Returns the bytes of memory that the kernel lets the task use beyond its request. A task without any memory
-    /// limit counts as larger than every node.
+    /// Returns the bytes of memory that the kernel lets the task use beyond its request.
     pub fn memory_burst(&self) -> u64 {
-        const UNLIMITED: u64 = 1 << 50;
         let request = self.resources.get(MEMORY).copied().unwrap_or(0);
-        match self.memory_max.unwrap_or(request) {
-            0 => UNLIMITED,
-            max => max.saturating_sub(request),
-        }
+        self.memory_max.map_or(0, |max| max.saturating_sub(request))
     }
 }
 

@@ -53,7 +53,7 @@ pub fn unschedulable_tasks(state: &State, spec: &JobSpec) -> Vec<UnschedulableTa
 fn over_limit(state: &State, tenant: &str, task: &TaskSpec) -> Option<Obstacle> {
     let excess = Quota::of(state, state.tenant_named(tenant)?).never_fits(task)?;
     Some(Obstacle::Limit {
-        tenant: tenant.to_owned(),
+        tenant: excess.tenant.to_owned(),
         resource: excess.resource.to_owned(),
         requested: excess.requested,
         limit: excess.limit,

@@ -121,6 +121,11 @@ impl<'a> Quota<'a> {
 
     /// Returns every resource of a task that does not fit on top of current usage.
     pub fn excesses(self, task: &'a TaskSpec) -> Vec<Excess<'a>> {
+        // A task that runs on no node starts even while its tenant is over a limit.
+        if task.control().is_some() {
+            return Vec::new();
+        }
+
         let requests = task.resources.iter();
         let mut excesses: Vec<_> = requests
             .filter_map(|(name, &requested)| self.check_resource(name, self.handle(name), requested))

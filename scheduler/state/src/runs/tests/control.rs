@@ -25,10 +25,11 @@ use berth_types::model::{NotificationEvent, Retention, Role, RootCause, RunCause
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
+use crate::cluster::quota::Quota;
 use crate::recovery::tests::original::OriginalCluster;
 use crate::runs::assignment::date_in_utc;
 use crate::runs::control;
-use crate::testing::{Cluster, every, submit};
+use crate::testing::{Cluster, every, parse_job, submit};
 
 const OK: EndReason = EndReason::Succeeded;
 const BAD: EndReason = EndReason::FailedExit(1);
@@ -717,4 +718,41 @@ fn approval_stays_pending_if_its_outputs_do_not_fit() {
     fixture.execute(Command::SetStateMemory { bytes: 1 << 30 }).unwrap();
     fixture.decide(None, true).unwrap();
     assert_eq!(fixture.next(), StepState::Open);
+}
+
+#[test]
+fn tasks_without_a_node_fit_the_limits_of_a_tenant_and_its_ancestors() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n");
+    let mut shop = TenantInTree::new("shop");
+    shop.spec.limit = [("cpu".to_owned(), 100), ("memory".to_owned(), 256 << 20)].into();
+    let team = TenantInTree { parent: "shop".into(), ..TenantInTree::new("team") };
+    assert_eq!(cluster.execute(Command::replace_tenants(vec![shop, team], false)), Reply::Done);
+
+    for tenant in ["shop", "team"] {
+        let job = |name, task| parse_job(name, &format!("tenant: {tenant}\ntasks: [{{ name: t, {task} }}]"));
+        let busy = cluster.run(job("busy", "fake: {}"));
+        let attempt = cluster.place(cluster.task(busy, 0, 0), node).unwrap();
+
+        for (name, task) in [
+            ("approval", "approval: { message: Ship? }"),
+            ("delay", "delay: 1s"),
+            ("call", "job: { name: busy }"),
+            ("await", "wait_for_run: busy"),
+            ("group", "tasks: [{ name: inner, delay: 1s }]"),
+        ] {
+            let spec = job(name, task);
+            let quota = Quota::of(&cluster.state, cluster.state.tenant_named(tenant).unwrap());
+            assert!(spec.tasks.iter().all(|task| quota.excesses(task).is_empty()), "{name}");
+
+            let run = cluster.run(spec);
+            cluster.start_control_tasks();
+            cluster.sleep(MINUTE);
+            cluster.start_control_tasks();
+            if matches!(name, "delay" | "group") {
+                assert_eq!(cluster.result_of(run), Some(OK), "{name}");
+            }
+        }
+        cluster.end(attempt, OK);
+    }
 }

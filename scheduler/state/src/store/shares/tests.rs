@@ -364,11 +364,9 @@ fn memory_limit_counts_memory_max_unless_overcommit_is_allowed() {
     };
     cluster.accepts(limit(false));
 
-    // The task requests only 16 MiB, but could grow beyond the tenant's 1 GiB. 0 means no maximum.
-    for memory_max in [12 * GIB, 0] {
-        let reply = cluster.execute(submit(bursting("evil-a", memory_max), None));
-        assert!(matches!(reply, Reply::Rejected(Rejection::NeverFits { .. })), "{reply:?}");
-    }
+    // The task requests only 16 MiB, but could grow beyond the tenant's 1 GiB.
+    let reply = cluster.execute(submit(bursting("evil-a", 12 * GIB), None));
+    assert!(matches!(reply, Reply::Rejected(Rejection::NeverFits { .. })), "{reply:?}");
 
     // Each of these counts as the family's whole limit, so they run one at a time.
     let [first, second, third] = ["evil-a", "evil-b", "evil-c"].map(|tenant| {
