@@ -105,7 +105,7 @@ mod tests {
         cluster.place(cluster.task(run, 0, 0), node).unwrap();
 
         let registry = Registry::new();
-        registry.component("scheduler").collect(Box::new(Fixed(cluster.state)));
+        registry.component("scheduler").collect(Box::new(Fixed(cluster.state.clone())));
         let text = registry.encode();
         assert!(text.contains(r#"allocated_resources{tenant="default",resource="cpu"} 1.0"#), "{text}");
         assert!(text.contains(r#"pending_resources{tenant="default",resource="cpu"} 2.0"#), "{text}");

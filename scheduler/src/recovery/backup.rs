@@ -351,7 +351,7 @@ mod tests {
         let metadata = Metadata::new(&identity, EntryId { term: 2, index: 9 }, &members, None);
         let mut cluster = Cluster::new();
         cluster.store_blobs(&["content"], None);
-        let backup = Backup::new(metadata, cluster.state);
+        let backup = Backup::new(metadata, cluster.state.clone());
         let mut bytes = Vec::new();
         backup.write(|_| Ok(Some(&b"content"[..])), |piece| bytes.write_all(&piece)).unwrap();
 

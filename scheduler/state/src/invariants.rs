@@ -1,5 +1,5 @@
-//! Invariants for every state and every state transition. The property tests and the simulation check them
-//! after each command. Each function is named after its invariant.
+//! Invariants for every state and every state transition. The property tests and the simulation check them.
+//! Each function is named after its invariant.
 
 use crate::apply::erasure::deleted_tenants_are_erased;
 use crate::cluster::{check_cluster, epochs_and_reports_are_monotonic};

@@ -1,4 +1,7 @@
-//! Test harness: applies commands to a state and checks the invariants after each one.
+//! Test harness: applies commands to a state and checks the invariants.
+//!
+//! Every transition is checked. The invariants of a whole state take time in proportion to its size, so they are
+//! checked after every command only while the state is small, then at growing intervals, and always at the end.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 pub mod lake;
@@ -13,10 +16,13 @@ use berth_types::command::{
 };
 use berth_types::fixtures;
 use berth_types::fixtures::{SimpleCalendar, image_report, test_node};
-use berth_types::id::{AttemptHandle, EntryId, NodeHandle, RequestId, RunHandle, StepHandle, TaskHandle};
+use berth_types::id::{
+    AttemptHandle, EntryId, NodeHandle, RequestId, RunHandle, StepHandle, TaskHandle, TenantHandle,
+};
 use berth_types::job_spec::{JobSpec, Overlap, Schedule};
 use berth_types::model::{AuditEvent, AuditEventKind, RunState};
 use berth_types::reason::{EndReason, FailureSource};
+use berth_types::resources::{CPU, MEMORY, NamedResources};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::apply;
@@ -26,11 +32,26 @@ use crate::{State, invariants};
 
 pub use crate::state::Fixture;
 
+/// A state with at most this many records is checked after every command.
+const SMALL_STATE_RECORDS: u64 = 32;
+/// A larger state is checked once it has had one command for this many of its records.
+const RECORDS_PER_COMMAND: u64 = 4;
+
 #[derive(Debug)]
 pub struct Cluster {
     pub state: State,
     pub index: u64,
     pub now: Timestamp,
+    /// The number of commands since the whole state was checked, or `None` if nothing is ever checked.
+    unchecked: Option<u64>,
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.check_state();
+        }
+    }
 }
 
 impl Default for Cluster {
@@ -40,11 +61,36 @@ impl Default for Cluster {
 }
 
 impl Cluster {
+    /// Returns a cluster whose default tenant has [`tenant_limits`].
     pub fn new() -> Cluster {
+        let mut cluster = Cluster::unlimited();
+        let state = &mut cluster.state;
+        Fixture(&mut state.tables)
+            .tenants()
+            .update(&TenantHandle(0), |tenant| tenant.limit = tenant_limits());
+        state.rebuild_index();
+        cluster
+    }
+
+    /// Returns a cluster whose default tenant has no limits.
+    pub fn unlimited() -> Cluster {
         let mut state = State::new();
         // A test that sleeps for weeks skips the hourly commands of an idle leader.
         state.limits.time_gap = Millis(u64::MAX);
-        Cluster { state, index: 0, now: Timestamp(1_000_000) }
+        Cluster { state, index: 0, now: Timestamp(1_000_000), unchecked: Some(0) }
+    }
+
+    /// Turns off all checks. This is for a twin that is compared with a checked cluster.
+    #[must_use]
+    pub fn without_checks(mut self) -> Cluster {
+        self.unchecked = None;
+        self
+    }
+
+    /// Returns a cluster that continues from this one's log index and time with another state.
+    #[must_use]
+    pub fn with_state(&self, state: State) -> Cluster {
+        Cluster { state, index: self.index, now: self.now, unchecked: Some(0) }
     }
 
     pub fn execute(&mut self, command: Command) -> Reply {
@@ -76,9 +122,27 @@ impl Cluster {
 
         let before = self.state.clone();
         let applied = apply(&mut self.state, EntryId { term: 1, index: self.index }, envelope);
-        invariants::check(&self.state).unwrap();
-        invariants::check_transition(&before, &self.state).unwrap();
+        self.check_command(&before);
         applied
+    }
+
+    fn check_command(&mut self, before: &State) {
+        let Some(unchecked) = &mut self.unchecked else { return };
+        invariants::check_transition(before, &self.state).unwrap();
+
+        *unchecked += 1;
+        let records = self.state.tables.records();
+        if records <= SMALL_STATE_RECORDS || *unchecked * RECORDS_PER_COMMAND >= records {
+            self.check_state();
+        }
+    }
+
+    /// Checks the whole state, unless no command has been applied since the last check.
+    fn check_state(&mut self) {
+        if self.unchecked.is_some_and(|commands| commands > 0) {
+            self.unchecked = Some(0);
+            invariants::check(&self.state).unwrap();
+        }
     }
 
     pub fn sleep(&mut self, duration: Millis) {
@@ -179,6 +243,9 @@ impl Cluster {
 
     /// Rebuilds the state from its tables, as loading a snapshot does.
     pub fn restore(&mut self) {
+        // Rebuilding would hide a wrong index.
+        self.check_state();
+
         let limits = self.state.limits;
         self.state = State::from_tables(self.state.tables().clone());
         self.state.limits = limits;
@@ -265,6 +332,12 @@ impl Cluster {
     }
 }
 
+/// Returns CPU and memory limits that no test reaches by accident. Real tenants have limits, and a tenant without
+/// any skips the quota checks.
+pub fn tenant_limits() -> NamedResources {
+    [(CPU.to_owned(), 100_000_000), (MEMORY.to_owned(), 100 << 40)].into()
+}
+
 pub fn submit(spec: JobSpec, start: Option<RequestId>) -> Command {
     Command::Submit(Submit {
         tenant: spec.tenant.clone(),
@@ -292,4 +365,43 @@ impl Cluster {
 pub(crate) fn parse_job(name: &str, fields: &str) -> JobSpec {
     let text = format!("apiVersion: berth/v1\nkind: Job\nname: {name}\n{fields}\n");
     berth_spec::parse(text.as_bytes(), name).unwrap_or_else(|report| panic!("{}", report.render(false))).job
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::fixtures::{test_job, test_task};
+
+    use super::*;
+
+    /// Returns a cluster that has just checked a state with this many runs, and whose index is now wrong.
+    fn with_wrong_index(runs: u32) -> Cluster {
+        let mut cluster = Cluster::new();
+        for _ in 0..runs {
+            cluster.run(test_job("j", vec![test_task("a", &[])]));
+        }
+        cluster.check_state();
+        // The index forgets that the tenant has limits.
+        cluster.state.index.quotas.delete_tenant(TenantHandle(0));
+        cluster
+    }
+
+    #[test]
+    #[should_panic(expected = "the index matches the tables")]
+    fn small_state_is_checked_after_each_command() {
+        std::mem::ManuallyDrop::new(with_wrong_index(1)).advance();
+    }
+
+    #[test]
+    #[should_panic(expected = "the index matches the tables")]
+    fn large_state_is_checked_at_the_end() {
+        with_wrong_index(50).advance();
+    }
+
+    #[test]
+    #[should_panic(expected = "the index matches the tables")]
+    fn large_state_is_checked_before_its_index_is_rebuilt() {
+        let mut cluster = with_wrong_index(50);
+        cluster.advance();
+        cluster.restore();
+    }
 }

@@ -1,6 +1,6 @@
 //! Invariants of nodes, blobs and the audit log.
 //!
-//! The property tests and the simulation run these checks after every command.
+//! The property tests and the simulation run these checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

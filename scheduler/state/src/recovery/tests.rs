@@ -186,7 +186,7 @@ fn promotion_lists_and_skips_times_that_may_have_fired_elsewhere() {
         });
         let mut promoted = original.restore(&[]);
         // A recovery before the resume must not forget the promotion.
-        promoted.state = promoted.state.promoted(3, None).restored(4);
+        promoted.state = promoted.state.clone().promoted(3, None).restored(4);
         original.report_attempts(&mut promoted, 0);
         let forecast = forecast::plan_resume(
             &promoted.state,
@@ -509,7 +509,7 @@ fn volumes_created_after_backup_are_adopted_or_left_alone() {
         "default.data.0000000000000000.7".into(),
         "new-tenant.data.0000000000000009.8".into(),
     ];
-    let state = original.restore(&[0]).resumed().state;
+    let state = original.restore(&[0]).resumed().state.clone();
     assert_eq!(state.volume(TenantHandle(0), "data").unwrap().number, 7);
     assert_eq!(
         **state.tables().unknown_volumes().get(&NodeHandle(0)).unwrap(),

@@ -1,6 +1,6 @@
 //! Invariants of jobs, runs, steps, tasks and attempts.
 //!
-//! The property tests and the simulation run these checks after every command. A run has one step for each
+//! The property tests and the simulation run these checks. A run has one step for each
 //! entry of its job's `tasks`, a step has one task for each array index, and an attempt is one execution of a
 //! task. There are three kinds of checks:
 //!

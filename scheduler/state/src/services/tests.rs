@@ -75,7 +75,7 @@ impl World {
     fn new(nodes: u32, spec: JobSpec) -> World {
         let mut world =
             World { cluster: Cluster::new(), is_backend_down: false, bad_node: None, extremes: (0, 0) };
-        // The invariants rehash the audit log after every command.
+        // The invariants rehash the audit log, so keep it short.
         world.cluster.state.limits.audit_bytes = 1024;
         for node in 0..nodes {
             world.cluster.node(&format!("n{node}"));

@@ -13,7 +13,7 @@ use berth_types::model::{BatchState, RunState, TenantScope, Window};
 use berth_types::reason::EndReason;
 use berth_types::time::window::Size;
 
-use super::{Cluster, submit};
+use super::{Cluster, submit, tenant_limits};
 use crate::lineage;
 
 pub const HOURS: &str = "${window:%Y/%m/%d/%H}";
@@ -67,7 +67,7 @@ impl Lake {
             cluster.execute(Command::apply_tenant(TenantSpec {
                 name: name.into(),
                 weight: 1,
-                limit: [].into(),
+                limit: tenant_limits(),
                 notify: Vec::new(),
             }));
         }

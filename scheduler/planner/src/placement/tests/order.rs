@@ -15,7 +15,7 @@ use super::*;
 impl TestLeader {
     /// Returns the order in which these tenants would be served if each submitted one small task.
     fn order(&self, tenants: &str) -> String {
-        let cluster = Cluster { state: self.state().clone(), ..self.cluster };
+        let cluster = self.cluster.with_state(self.state().clone());
         let mut leader = TestLeader { planner: Planner::new(&cluster.state), cluster, events: Vec::new() };
         for tenant in tenants.split(' ') {
             leader.submit(tenant, tasks(1, "0.001"));

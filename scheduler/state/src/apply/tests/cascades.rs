@@ -57,7 +57,7 @@ impl Metered {
 
     /// Applies a command that only prepares a test, whatever it costs. Returns the reply and the cost.
     fn prepare(&mut self, command: Command) -> (Reply, usize) {
-        let Cluster { state, index, now } = &mut self.cluster;
+        let Cluster { state, index, now, .. } = &mut self.cluster;
         *index += 1;
         let envelope = Envelope {
             feature_level: 1,

@@ -361,7 +361,7 @@ fn erased_producer_leaves_the_windows_of_its_readers() {
 fn identities_differ_if_a_backup_is_restored_twice() {
     let [first, second] = [2, 3].map(|epoch| {
         let mut cluster = Cluster::new();
-        cluster.state = cluster.state.restored(epoch);
+        cluster.state = cluster.state.clone().restored(epoch);
         add_tenant(&mut cluster, "acme", "")
     });
     assert_ne!(first, second);

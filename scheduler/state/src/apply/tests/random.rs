@@ -1,7 +1,7 @@
 //! Property tests with random commands: the invariants always hold, and the same commands produce the same
 //! state.
 //!
-//! `Cluster` checks the invariants after every command. Steps are generated without knowing the state, so
+//! `Cluster` checks the invariants. Steps are generated without knowing the state, so
 //! their numbers select from a few names or from the records that exist. Many commands are rejected, which is
 //! intended.
 
@@ -592,7 +592,6 @@ pub(crate) fn settle(cluster: &mut Cluster) {
         cluster.start_control_tasks();
         cluster.resolve_conditions();
 
-        // Each command checks the whole state, so use as few as possible.
         for node in 0..4 {
             let steps = (0..64).take(cluster.state.index().queue().len());
             let placements: Vec<_> = steps.flat_map(|step| placements(cluster, step, node)).collect();
@@ -620,7 +619,7 @@ proptest! {
         steps in prop::collection::vec(step(), 1..120)
     ) {
         let mut cluster = Cluster::new();
-        let mut twin = Cluster::new();
+        let mut twin = Cluster::new().without_checks();
 
         for step in &steps {
             let reply = perform(&mut cluster, step);

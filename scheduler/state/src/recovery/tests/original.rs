@@ -102,7 +102,7 @@ impl OriginalCluster {
     /// Restores the backup, and has the given nodes report their attempts.
     pub(crate) fn restore(&self, nodes: &[u32]) -> Cluster {
         // The original cluster has epoch 1, so the restored one gets epoch 2.
-        let mut restored = Cluster { state: self.backup.clone().restored(2), ..self.cluster };
+        let mut restored = self.cluster.with_state(self.backup.clone().restored(2));
         for node in nodes {
             self.report_attempts(&mut restored, *node);
         }

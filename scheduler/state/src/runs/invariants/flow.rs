@@ -2,8 +2,7 @@
 //!
 //! An array step can follow another item by item: its task 3 is `Blocked` until task 3 upstream has finished.
 //! Nothing polls blocked tasks, so a missed wakeup would hang the run. A failure is "tolerated" if
-//! `allow_failure` keeps it from failing the run. The property tests and the simulation run these checks
-//! after every command.
+//! `allow_failure` keeps it from failing the run. The property tests and the simulation run these checks.
 
 use berth_types::id::StepHandle;
 use berth_types::model::{BlockedOn, RunState, Step, StepState, Task, TaskState, Timer, WorkItem};

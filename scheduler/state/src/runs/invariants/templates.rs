@@ -3,7 +3,7 @@
 //! A template is a job with `for_each_tenant`. It never runs itself. Instead, each child tenant gets a job
 //! derived from it, called an instance. Queued work items update the instances one at a time, so an instance
 //! may lag behind its template, but must never be forgotten. The property tests and the simulation run these
-//! checks after every command.
+//! checks.
 
 use std::iter::successors;
 

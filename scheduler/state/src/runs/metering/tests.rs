@@ -157,7 +157,7 @@ fn attempt_that_no_node_recovers_is_charged_until_the_backup() {
         // Only a command moves the state's time forward. Registering a node serves as one.
         cluster.node("before");
         if is_restored {
-            cluster.state = cluster.state.restored(2);
+            cluster.state = cluster.state.clone().restored(2);
         }
 
         cluster.sleep(HOUR);

@@ -25,7 +25,7 @@ use berth_types::model::{NotificationEvent, Retention, Role, RootCause, RunCause
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
-use crate::cluster::quota::Quota;
+use crate::cluster::Quota;
 use crate::recovery::tests::original::OriginalCluster;
 use crate::runs::assignment::date_in_utc;
 use crate::runs::control;

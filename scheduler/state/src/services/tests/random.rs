@@ -1,7 +1,7 @@
 //! Whatever happens to a service, the invariants hold, and it converges once its spec and its nodes work again.
 //!
 //! The test performs random operations, heals all nodes, and applies a working version: the original `v1` or
-//! the new `fixed`. The fixture checks the invariants after every command.
+//! the new `fixed`. The fixture checks the invariants.
 //!
 //! - The version `exits` crashes at once, and `hangs` never becomes ready.
 //! - `run_for(seconds)` simulates the planner and the agents. `deploy` is `apply` followed by 600 such

@@ -150,7 +150,7 @@ fn deleted_children_count_toward_the_share() {
 
 #[test]
 fn ordinary_sign_up_does_not_rebuild_the_tree() {
-    let state = cluster().state;
+    let state = cluster().state.clone();
     let mut limited = TenantInTree::new("shop--acme");
     limited.spec.limit.insert("cpu".into(), 1_000);
 
