@@ -8,7 +8,6 @@
 apiVersion: berth/v1
 kind: Job
 name: wordcount
-tenant: default
 tasks:
   - name: split
     exec: { command: ["sh", "${spec.dir}/wordcount/split.sh", "${run.dir}"] }

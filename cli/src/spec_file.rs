@@ -5,13 +5,12 @@
 //! caller sends both to the cluster.
 //!
 //! A YAML or JSON file defines one job. It has an upload if `--upload` is given, or if a `python` task refers
-//! to files next to the spec. `${spec.dir}` is replaced before parsing: by a path in the mounted upload if
-//! there is one, and otherwise by the file's local directory. A Python file is executed, may define several
+//! to files next to the spec. `${spec.dir}` is a path in the mounted upload if
+//! there is one, and otherwise the file's local directory. A Python file is executed, may define several
 //! jobs, and is always uploaded with its project.
 
 mod pins;
 mod python;
-mod spec_dir;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -22,14 +21,13 @@ use std::sync::Arc;
 use berth_client::{Error, Upload, Violation, api};
 use berth_proto::convert::job_spec;
 use berth_spec::limits::TEXT_BYTES_MAX;
-use berth_spec::{Code, Diagnostic, Parsed, Report, Severity};
+use berth_spec::{Code, Diagnostic, Parsed, Report, SPEC_DIR, Severity};
 use berth_types::job_spec::JobSpec;
 use berth_types::job_spec::upload::Manifest;
 use berth_types::name::pluralize;
 
 pub(crate) use self::pins::Pinner;
 use self::python::Python;
-pub(crate) use self::spec_dir::with_spec_dir;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::{Output, units};
@@ -158,24 +156,27 @@ impl Loader {
         }
 
         // Only the parsed spec shows whether it needs an upload anyway. If it does, it is parsed again below,
-        // because `${spec.dir}` then has another value.
+        // because `${spec.dir}` then has another value, and a local path that was rejected does not matter.
         if !self.upload.is_enabled() {
-            let parsed = parse(&with_spec_dir(text.clone(), &dir)?, name)?;
-            if !parsed.job.needs_upload() {
-                return self.assign_tenant(file, parsed);
+            let needs_upload = |parsed: &Parsed| parsed.job.needs_upload();
+            let in_upload = || parse(&text, name, Path::new(Upload::MOUNT_PATH));
+            match parse(&text, name, &dir) {
+                Ok(parsed) if !needs_upload(&parsed) => return self.assign_tenant(file, parsed),
+                Err(failure) if !in_upload().as_ref().is_ok_and(needs_upload) => return Err(failure),
+                Ok(_) | Err(_) => {}
             }
         }
 
         let root = self.upload.explicit_dir()?.unwrap_or_else(|| dir.clone());
         let dir_in_upload = dir.strip_prefix(&root).unwrap_or(Path::new(""));
         let mounted = Path::new(Upload::MOUNT_PATH).join(dir_in_upload);
-        let text = with_spec_dir(text, &mounted)?;
-        let spec = self.assign_tenant(file, parse(&text, name)?)?;
+        let spec = self.assign_tenant(file, parse(&text, name, &mounted)?)?;
 
         let mut upload = self.read_directory(&root)?;
         if spec.parsed.job.service.is_some() {
             self.leave_out_specs(&spec.parsed.job, &root, Arc::make_mut(&mut upload))?;
         }
+        let text = String::from_utf8_lossy(&text).replace(SPEC_DIR, &mounted.to_string_lossy());
         Ok(spec.with_upload(&root, upload, &text))
     }
 
@@ -235,11 +236,16 @@ impl Loader {
 
         let mut specs = Vec::new();
         for job in export.jobs {
-            let text = with_spec_dir(format!("{:#}", job.spec).into_bytes(), Path::new(Upload::MOUNT_PATH))?;
-            let parsed =
-                berth_spec::parse_generated(&text, file, job.origins_by_line()).map_err(Failure::spec)?;
+            let text = format!("{:#}", job.spec);
+            let dir = Some(Path::new(Upload::MOUNT_PATH));
+            let parsed = berth_spec::parse_generated(text.as_bytes(), file, dir, job.origins_by_line())
+                .map_err(Failure::spec)?;
             let spec = Spec { warnings: job.warnings, ..self.assign_tenant(file, check_size(parsed)?)? };
-            specs.push(spec.with_upload(&export.root, Arc::clone(&upload), &text));
+            specs.push(spec.with_upload(
+                &export.root,
+                Arc::clone(&upload),
+                &text.replace(SPEC_DIR, Upload::MOUNT_PATH),
+            ));
         }
         Ok(specs)
     }
@@ -294,9 +300,8 @@ impl Loader {
 
 impl Spec {
     /// Adds the upload of `root`, and warns of the files that `text`, the spec, names but the upload leaves out.
-    fn with_upload(mut self, root: &Path, upload: Arc<Upload>, text: &[u8]) -> Spec {
+    fn with_upload(mut self, root: &Path, upload: Arc<Upload>, text: &str) -> Spec {
         // This is a heuristic: every word of the spec is tried as a path relative to the upload's root.
-        let text = String::from_utf8_lossy(text);
         let words = text.split(|c: char| !c.is_alphanumeric() && !"._-/".contains(c)).map(Path::new);
         let paths = words
             .map(|word| word.strip_prefix(Upload::MOUNT_PATH).or(word.strip_prefix(".")).unwrap_or(word));
@@ -397,8 +402,8 @@ pub(crate) fn cannot_read(file: &str, error: &io::Error) -> Failure {
 }
 
 /// Parses a spec and runs the checks that need no cluster.
-fn parse(text: &[u8], name: &str) -> Result<Parsed, Failure> {
-    check_size(berth_spec::parse(text, name).map_err(Failure::spec)?)
+fn parse(text: &[u8], name: &str, dir: &Path) -> Result<Parsed, Failure> {
+    check_size(berth_spec::parse_in(text, name, dir).map_err(Failure::spec)?)
 }
 
 fn check_size(parsed: Parsed) -> Result<Parsed, Failure> {
@@ -530,8 +535,8 @@ tasks:
             let arguments = format!("\"{}\", ", "x".repeat(60_000)).repeat(bytes / 60_000);
             TEXT.replacen("[\"true\"]", &format!("[{arguments}\"true\"]"), 1)
         };
-        assert!(parse(long(720_000).as_bytes(), "fits.yaml").is_ok());
-        let failure = parse(long(840_000).as_bytes(), "long.yaml").unwrap_err();
+        assert!(parse(long(720_000).as_bytes(), "fits.yaml", Path::new("/")).is_ok());
+        let failure = parse(long(840_000).as_bytes(), "long.yaml", Path::new("/")).unwrap_err();
         assert_eq!(failure.exit(), Exit::InvalidSpec);
         let text = failure.render(false);
         assert!(text.starts_with("error[E705]: the encoded spec is 840"), "{}", &text[..200]);

@@ -11,7 +11,6 @@ use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
 
 use crate::commands::cli::Cli;
 use crate::config::Settings;
-use crate::spec_file::with_spec_dir;
 
 /// Placeholders that readers replace with their own values.
 const PLACEHOLDERS: [(&str, &str); 3] = [("RUN", "1z"), ("IP", "10.0.0.1"), ("ID", "1")];
@@ -47,8 +46,10 @@ fn all_specs_and_task_lists_are_valid() {
 
     assert_all_pass(10, specs, |spec| {
         let spec = spec.replace("sha256:...", &format!("sha256:{:064}", 0));
-        let text = with_spec_dir(spec.into(), Path::new("/jobs")).unwrap();
-        let parsed = berth_spec::parse(&text, "block").map_err(|report| report.render(false))?;
+        // Every example must work in a directory with spaces and punctuation.
+        let dir = Path::new("/home/Ann O'Neil/my jobs");
+        let parsed =
+            berth_spec::parse_in(spec.as_bytes(), "block", dir).map_err(|report| report.render(false))?;
         // A server receives the spec in this form.
         job_spec::from_proto(job_spec::to_proto(&parsed.job)).map(drop).map_err(|error| error.to_string())
     });

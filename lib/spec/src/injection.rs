@@ -17,7 +17,7 @@ use crate::limits::DIAGNOSTICS_MAX;
 use crate::parse::Parsed;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Language {
+pub(crate) enum Language {
     Shell,
     /// A shell on another host, which does not receive the task's environment.
     RemoteShell,
@@ -149,7 +149,7 @@ fn interpreter(program: &str) -> Option<(Language, &'static str)> {
 }
 
 /// Returns the positions of the arguments that are code, in order.
-fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
+pub(crate) fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
     let mut scripts = interpreter_scripts(words);
 
     // In `rsync -e ssh`, the remaining arguments are not those of `ssh`.
@@ -262,9 +262,8 @@ fn skip_options(arguments: &[String], mut index: usize, short: &str, long: &[&st
 /// command `words` uses it.
 fn file_language(file: &TaskFile, words: &[String]) -> Option<Language> {
     let text = file.template().to_string();
-    if let Some(shebang) = text.lines().next().and_then(|line| line.strip_prefix("#!")) {
-        let known = shebang.split_whitespace().find_map(interpreter);
-        return Some(known.map_or(Language::Other, |(language, _)| language));
+    if text.starts_with("#!") {
+        return script_language(&file.path, &text);
     }
 
     // Look for `PROGRAM FILE`, also within inline scripts. Options are dropped, so `bash -e ./run` matches.
@@ -276,14 +275,21 @@ fn file_language(file: &TaskFile, words: &[String]) -> Option<Language> {
         program => Some(interpreter(program)?.0),
     });
 
-    by_use.or_else(|| match file.path.rsplit_once('.').map(|(_, extension)| extension) {
-        Some("sh" | "bash") => Some(Language::Shell),
-        Some("sql") => Some(Language::Sql),
-        Some(extension) if INTERPRETERS.iter().any(|(.., known)| *known == extension) => {
-            Some(Language::Other)
-        }
-        _ => file.executable.then_some(Language::Shell),
-    })
+    by_use.or_else(|| script_language(&file.path, &text)).or(file.executable.then_some(Language::Shell))
+}
+
+/// Returns the language that a file's first line or its name declares.
+pub(crate) fn script_language(name: &str, text: &str) -> Option<Language> {
+    if let Some(shebang) = text.lines().next().and_then(|line| line.strip_prefix("#!")) {
+        let known = shebang.split_whitespace().find_map(interpreter);
+        return Some(known.map_or(Language::Other, |(language, _)| language));
+    }
+
+    match name.rsplit_once('.')?.1 {
+        "sh" | "bash" => Some(Language::Shell),
+        "sql" => Some(Language::Sql),
+        extension => INTERPRETERS.iter().any(|(.., known)| *known == extension).then_some(Language::Other),
+    }
 }
 
 fn warning(parsed: &Parsed, task: &TaskSpec, script: &Script<'_>, variable: &Variable) -> Diagnostic {

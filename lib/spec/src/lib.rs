@@ -30,6 +30,7 @@ mod defaults;
 mod duckdb;
 mod injection;
 mod jinja;
+mod spec_dir;
 
 mod parse;
 mod schema;
@@ -38,11 +39,12 @@ mod write;
 
 pub use crate::diagnostic::wording::{escape, nearest};
 pub use crate::diagnostic::{Diagnostic, Related, Report};
-pub use crate::parse::{Parsed, is_spec, parse, parse_generated, too_long};
+pub use crate::parse::{Parsed, is_spec, parse, parse_generated, parse_in, too_long};
 pub use crate::schema::explain::{NoSuchField, explain, field_paths};
 pub use crate::schema::{json_schema, reference};
 pub use crate::shape::job::TODO;
 pub use crate::shape::standalone::{ParseValueError, parse_amount, parse_duration};
+pub use crate::spec_dir::SPEC_DIR;
 pub use crate::syntax::source::{Origin, Source, Span};
 pub use crate::tenants::parse_tenants;
 pub use crate::width::truncate;

@@ -3,7 +3,7 @@
 //! A job spec passes through these stages, which collect diagnostics instead of stopping at the first error:
 //!
 //! 1. The text is parsed as YAML, into a tree in which every value has its location.
-//! 2. The tree is rewritten to expand `duckdb` tasks and to copy `defaults` into the tasks.
+//! 2. The tree is rewritten to replace `${spec.dir}`, to expand `duckdb` tasks and to copy `defaults` into the tasks.
 //! 3. The tree is read into typed fields, and all services, groups and handlers become one list of tasks.
 //! 4. The fields are checked against each other, and the `JobSpec` is built.
 //! 5. The built job is checked with the same rules that the server applies.
@@ -11,6 +11,7 @@
 //! A `JobSpec` has no locations, so `Parsed` keeps the tree, in which later errors are located by field path.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use berth_types::job_spec::rules::Violation;
@@ -31,7 +32,7 @@ use crate::syntax::source::{self, Origin, Source, Span};
 use crate::syntax::tree::{Node, Value};
 use crate::syntax::yaml::{self, Documents};
 use crate::write::count_field;
-use crate::{defaults, duckdb, injection, jinja};
+use crate::{defaults, duckdb, injection, jinja, spec_dir};
 
 /// A successfully parsed spec.
 #[derive(Debug)]
@@ -48,14 +49,27 @@ pub struct Parsed {
 /// # Errors
 /// If the text is invalid, returns a report of all diagnostics, in source order.
 pub fn parse(text: &[u8], name: &str) -> Result<Parsed, Report> {
-    parse_generated(text, name, BTreeMap::new())
+    parse_generated(text, name, None, BTreeMap::new())
+}
+
+/// Parses a spec in which `${spec.dir}` stands for the absolute path `dir`.
+///
+/// # Errors
+/// The same as for [`parse()`].
+pub fn parse_in(text: &[u8], name: &str, dir: &Path) -> Result<Parsed, Report> {
+    parse_generated(text, name, Some(dir), BTreeMap::new())
 }
 
 /// Parses a spec that a program has generated. Reports show the `origins` of its lines, which are numbered from 1.
 ///
 /// # Errors
 /// The same as for [`parse()`].
-pub fn parse_generated(text: &[u8], name: &str, origins: BTreeMap<u32, Origin>) -> Result<Parsed, Report> {
+pub fn parse_generated(
+    text: &[u8],
+    name: &str,
+    dir: Option<&Path>,
+    origins: BTreeMap<u32, Origin>,
+) -> Result<Parsed, Report> {
     let mut source = source::decode(text, name).map_err(|error| {
         let (source, error) = *error;
         Report::new(source, vec![error])
@@ -64,7 +78,7 @@ pub fn parse_generated(text: &[u8], name: &str, origins: BTreeMap<u32, Origin>) 
 
     let documents = yaml::read(&source);
     let mut reader = Reader::new(&source);
-    let job = read(&documents, &mut reader);
+    let job = read(&documents, dir, &mut reader);
     let failed = reader.has_errors();
     let diagnostics = reader.into_diagnostics();
     let report = Report::new(source, diagnostics);
@@ -105,7 +119,7 @@ pub fn too_long(name: &str, bytes: Option<u64>) -> Report {
 }
 
 /// Returns the job, and its document with the defaults applied.
-fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<Node>)> {
+fn read(documents: &Documents, dir: Option<&Path>, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<Node>)> {
     for problem in &documents.problems {
         reader.report(problem.clone());
     }
@@ -141,6 +155,10 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
         return None;
     }
 
+    let root = &match dir {
+        Some(dir) => spec_dir::expand(root, dir, reader)?,
+        None => Arc::clone(root),
+    };
     let (root, mut fields, services) = if job::is_service(root) {
         let (fields, services) = Services::read_document(root, reader)?;
         (Arc::clone(root), fields, services)

@@ -86,7 +86,7 @@ const VARIABLES: [(&str, &str); 27] = [
     ),
     (
         "spec.dir",
-        "The directory that was uploaded with the spec, or else the spec's own. The client replaces it.",
+        "The directory that was uploaded with the spec, or else the spec's own. It is replaced when the spec is read.",
     ),
 ];
 

@@ -12,7 +12,7 @@ from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, fake, shell
+from cluster import Cluster, fake, shell, write
 
 import berth
 from berth._logs import LineSplitter
@@ -22,8 +22,8 @@ def test_runs_file_with_parameters_in_token_tenant(client: berth.Client, tmp_pat
     job = berth.Job("file", params={"day": {"type": "date"}, "dry": {"type": "bool"}})
     words = ["${params.day}", "${params.dry}", "${run.date}", "${spec.dir}", "$${spec.dir}"]
     job.add("work", exec={"command": ["echo", *words]}, timeout=timedelta(minutes=5))
-    (tmp_path / "job.json").write_text(job.text)
-    spec = berth.Spec.read(tmp_path / "job.json")
+    home = write(tmp_path / "Ann O'Neil", {"job.json": job.text})
+    spec = berth.Spec.read(home / "job.json")
 
     # Both calls return version 1, and only the first reports a change.
     assert [client.apply(spec), client.apply(spec)] == [
@@ -35,7 +35,7 @@ def test_runs_file_with_parameters_in_token_tenant(client: berth.Client, tmp_pat
 
     # A prefix of the ID is enough to name a run.
     assert client.wait(run[:12]).status == "succeeded"
-    assert list(map(str, client.logs(run))) == [f"work | 2026-01-31 true 2025-03-01 {tmp_path} ${{spec.dir}}"]
+    assert list(map(str, client.logs(run))) == [f"work | 2026-01-31 true 2025-03-01 {home} ${{spec.dir}}"]
 
 
 def test_invalid_spec_lists_all_errors_with_lines(client: berth.Client) -> None:

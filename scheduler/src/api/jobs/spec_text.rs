@@ -22,6 +22,10 @@ pub(in crate::api) fn parse(
     if request.name.len() > NAME_BYTES_MAX {
         return Err(invalid("name", "must be at most 4,096 bytes"));
     }
+    if request.spec_dir.len() > NAME_BYTES_MAX {
+        return Err(invalid("spec_dir", "must be at most 4,096 bytes"));
+    }
+
     // A waiting request occupies one of its tenant's few threads, so no tenant can make this queue long.
     let _turn =
         (request.text.len() > LARGE_BYTES).then(|| parsing.lock().unwrap_or_else(PoisonError::into_inner));
@@ -30,7 +34,12 @@ pub(in crate::api) fn parse(
 
 fn reply(request: v1::ParseRequest) -> v1::ParseReply {
     let name = if request.name.is_empty() { "<spec>" } else { request.name.as_str() };
-    let (spec, report) = match berth_spec::parse(request.text.as_bytes(), name) {
+    let parsed = match request.spec_dir.as_str() {
+        "" => berth_spec::parse(request.text.as_bytes(), name),
+        dir => berth_spec::parse_in(request.text.as_bytes(), name, dir.as_ref()),
+    };
+
+    let (spec, report) = match parsed {
         Ok(mut parsed) => {
             if !parsed.has_field("tenant") {
                 parsed.job.tenant = request.tenant;

@@ -34,7 +34,7 @@ from ._logs import LogLine, LogReader
 from ._method import Reply, Request, StreamingMethod, UnaryMethod
 from ._pool import Pool
 from ._rejections import describe, errors_among
-from ._spec import Job, Spec, as_text, resolved_text
+from ._spec import Job, Spec, as_text, spec_dir
 from ._views import (
     Applied,
     Calendar,
@@ -909,7 +909,7 @@ class AsyncClient:
 
     async def _parse_and_validate(self, spec: Spec | Job) -> JobSpec:
         text = jobs_pb2.ParseRequest(
-            text=resolved_text(spec), name=spec.name, tenant=await self._default_tenant()
+            text=spec.text, name=spec.name, tenant=await self._default_tenant(), spec_dir=spec_dir(spec)
         )
         parsed = await self._pool.call(stubs.Jobs.Parse, text)
         if isinstance(spec, Job):

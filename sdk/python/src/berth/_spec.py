@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import math
 import os
-import re
 from collections.abc import Mapping
 from datetime import date, timedelta
 from pathlib import Path
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
     StrPath = str | os.PathLike[str]
 
 MOUNT_POINT = "/berth/files"
-_SPEC_DIR = re.compile(r"(?<!\$)\$\{spec\.dir\}")
 
 
 class Spec:
@@ -36,6 +34,7 @@ class Spec:
         self.text = text
         self.name = name
         self.upload = None if upload is None else Path(upload).absolute()
+        self._directory = ""
 
     def __repr__(self) -> str:
         return f"<Spec {self.name}>"
@@ -43,17 +42,9 @@ class Spec:
     @staticmethod
     def read(path: StrPath, *, upload: StrPath | None = None) -> Spec:
         """Reads a file. Without `upload`, `${spec.dir}` is its directory, which must exist on the nodes."""
-        text = Path(path).read_text("utf-8")
-        if upload is not None:
-            return Spec(text, os.fspath(path), upload=upload)
-
-        directory = str(Path(path).resolve().parent)
-        parts = _SPEC_DIR.split(text)
-        if len(parts) > 1 and not re.fullmatch(r"[\w ./+=@~-]+", directory):
-            raise Invalid(
-                f"{directory!r} is not allowed in a spec; use only letters, digits, spaces and ./_-+=@~"
-            )
-        return Spec(directory.join(parts), os.fspath(path))
+        spec = Spec(Path(path).read_text("utf-8"), os.fspath(path), upload=upload)
+        spec._directory = str(Path(path).resolve().parent)
+        return spec
 
 
 class Job:
@@ -105,9 +96,11 @@ class Job:
         return self._document
 
 
-def resolved_text(spec: Spec | Job) -> str:
-    """Returns the spec's text, with `${spec.dir}` replaced by the mount point of its upload."""
-    return _SPEC_DIR.sub(MOUNT_POINT, spec.text) if spec.upload else spec.text
+def spec_dir(spec: Spec | Job) -> str:
+    """Returns the path that `${spec.dir}` stands for, or an empty string if there is none."""
+    if spec.upload:
+        return MOUNT_POINT
+    return spec._directory if isinstance(spec, Spec) else ""
 
 
 def as_text(value: object) -> str:

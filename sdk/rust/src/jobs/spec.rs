@@ -22,7 +22,8 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the spec is invalid. Its message has the line and column of every error.
     pub async fn parse_spec(&self, name: &str, text: &str) -> Result<JobSpec, Error> {
-        let request = ParseRequest { text: text.to_owned(), name: name.to_owned(), tenant: String::new() };
+        let request =
+            ParseRequest { text: text.to_owned(), name: name.to_owned(), ..ParseRequest::default() };
         let reply = self.read(call!(JobsClient::parse, request)).await?;
 
         let violations = reply.violations.into_iter().map(Violation::from).collect();

@@ -61,7 +61,7 @@ fn report_about(text: &str) -> String {
 #[test]
 fn hostile_specs_are_safe() {
     check_parser(&[NESTED_SPEC, SPECS[1], SPECS[6]], |text| {
-        let parsed = berth_spec::parse(text.as_bytes(), "job.yaml");
+        let parsed = berth_spec::parse_in(text.as_bytes(), "job.yaml", "/Ann O'Neil".as_ref());
         parsed.map(|parsed| berth_spec::to_yaml(&parsed.job)).map_err(|report| report.render(false)).is_ok()
     });
 }
