@@ -32,6 +32,7 @@ mod output;
 mod progress;
 mod session;
 mod spec_file;
+mod temp_dir;
 mod transfer_program;
 mod view;
 

@@ -249,7 +249,7 @@ impl ExecExecutor {
             )
             .ok();
         let host = Arc::new(Host {
-            python: PythonTasks::new(config.python.clone()),
+            python: PythonTasks::new(config.python.clone(), config.policy.search_path()),
             identities: Identities::new(&config.policy, config.transfer_program.clone()),
             config,
             isolation,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+use berth_shim::DEFAULT_PATH;
 use berth_types::job_spec::{Permission, SecurityOptions};
 use serde::{Deserialize, Serialize};
 
@@ -73,6 +74,19 @@ pub struct Policy {
     /// The ports that the other sections of the configuration assign to Berth.
     #[serde(skip)]
     pub berth_ports: Vec<u16>,
+    /// Set only by `berth dev`.
+    #[serde(skip)]
+    pub workstation: Option<Workstation>,
+}
+
+/// Lets tasks run the programs of the user who started the agent, and read their host paths as the owners of those
+/// paths would (ADR 202).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Workstation {
+    /// The `PATH` of tasks outside containers.
+    pub search_path: String,
+    /// The files and directories that those programs need.
+    pub program_paths: Vec<PathBuf>,
 }
 
 /// Lets transfers read a directory regardless of file permissions.
@@ -105,6 +119,11 @@ impl Identity {
 }
 
 impl Policy {
+    /// Returns the default `PATH` of tasks outside containers.
+    pub(crate) fn search_path(&self) -> &str {
+        self.workstation.as_ref().map_or(DEFAULT_PATH, |workstation| &workstation.search_path)
+    }
+
     /// Returns the node attributes that the servers use to place tasks that need these privileges.
     pub fn attributes(&self) -> BTreeMap<String, String> {
         let mut lists: BTreeMap<String, Vec<String>> = BTreeMap::new();

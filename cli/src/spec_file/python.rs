@@ -21,6 +21,7 @@ use tempfile::TempDir;
 use super::cannot_read;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
+use crate::temp_dir;
 
 /// The path and text of each source file of the SDK.
 const SDK: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/python_sdk.rs"));
@@ -197,7 +198,9 @@ impl Python {
 }
 
 fn unpack_sdk() -> Result<TempDir, Failure> {
-    let dir = tempfile::Builder::new().prefix("berth-python-").tempdir()?;
+    // The virtual environments in this directory may have compiled modules.
+    let parent = temp_dir::for_programs().unwrap_or_else(env::temp_dir);
+    let dir = tempfile::Builder::new().prefix("berth-python-").tempdir_in(parent)?;
     for (path, text) in SDK {
         let path = dir.path().join("sdk").join(path);
         let cannot_write = |error: std::io::Error| Failure::cannot_write(&path, &error);

@@ -94,7 +94,7 @@ pub(crate) enum Error {
     NotInPath { program: String, path: String },
     #[error(
         "`{0}` exists on the node but is not visible in the sandbox: upload its directory with \
-         `--upload`, or add the directory to `host_paths` in the agent's policy"
+         `--upload`, or add the directory to `host_paths` in the agent's policy (under `berth dev`, with `--readable`)"
     )]
     NotVisible(String),
     #[error("{0}")]

@@ -52,7 +52,7 @@ pub use entry::{PROBE, VOLUME, is_shim, main};
 pub use launch::{DEFAULT_PATH, INPUTS_DIR, OUTPUT_FILE, WORK_DIR};
 pub use progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX, bind as hear_at, drain_datagrams};
 pub use sandbox::container::WRITABLE_LAYER_DIR;
-pub use sandbox::idmap::{EngineMount, EngineMountKind};
+pub use sandbox::idmap::{EngineMount, EngineMountKind, can_read_as_owner};
 pub use sandbox::ids::{LargeIds, Owner, SMALL_IDS, UnusableId, VOLUME_OWNER};
 pub use sandbox::probe::{KERNEL_MIN, Probe};
 pub use sandbox::rootfs::{SANDBOX_DIR, TASK_DIR, TMP_DIR};

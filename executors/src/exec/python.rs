@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use berth_shim::DEFAULT_PATH;
 use berth_shim::launch::is_proxy;
 use berth_shim::record::{BuildSpec, FailureSource, FileSource, FileSpec, LaunchSpec, Part};
 use berth_shim::venv::{BUILD_DIR, BUILDER_DIR, ERROR_FILE, VENV_DIR, VENV_IN_SANDBOX};
@@ -223,13 +222,15 @@ fn read(upload: Option<&Path>, path: &str) -> Result<Option<String>, Error> {
 #[derive(Debug)]
 pub(super) struct PythonTasks {
     config: PythonConfig,
+    /// The default `PATH` of tasks, in which the builder finds its interpreter.
+    task_path: String,
     /// Set once uv has been found, so that it can be installed while the agent runs.
     uv: OnceLock<PathBuf>,
 }
 
 impl PythonTasks {
-    pub(super) fn new(config: PythonConfig) -> PythonTasks {
-        PythonTasks { config, uv: OnceLock::new() }
+    pub(super) fn new(config: PythonConfig, task_path: &str) -> PythonTasks {
+        PythonTasks { config, task_path: task_path.to_owned(), uv: OnceLock::new() }
     }
 
     /// Adds the script or module to run, the virtual environment and the preloader to a launch spec.
@@ -387,7 +388,7 @@ impl PythonTasks {
         let index = python.index.as_ref();
         let path = |path: &PathBuf| Part::Text(path.display().to_string());
         let own = [
-            ("PATH", Some(Part::Text(DEFAULT_PATH.to_owned()))),
+            ("PATH", Some(Part::Text(self.task_path.clone()))),
             ("SSL_CERT_FILE", self.config.ca_file.as_ref().map(path)),
             ("UV_PYTHON_INSTALL_DIR", self.config.interpreters.as_ref().map(path)),
             (INDEX_VARIABLE, index.map(|index| Part::Text(format!("berth={}", index.url)))),
@@ -402,7 +403,7 @@ impl PythonTasks {
     fn interpreters(&self) -> Vec<PathBuf> {
         let installed = self.config.interpreters.iter().flat_map(fs::read_dir).flatten().flatten();
         let mut paths: Vec<PathBuf> = installed.map(|entry| entry.path()).collect();
-        paths.extend(find_program(INTERPRETER, std::env::split_paths(DEFAULT_PATH)));
+        paths.extend(find_program(INTERPRETER, std::env::split_paths(&self.task_path)));
         paths.sort();
         paths
     }

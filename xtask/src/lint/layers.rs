@@ -158,6 +158,7 @@ const LAYERS: &[Layers] = &[
             "session",
             "view",
             "progress",
+            "temp_dir",
             "spec_file",
             "transfer_program",
             "host",

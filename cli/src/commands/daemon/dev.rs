@@ -1,6 +1,8 @@
 //! `berth dev`: a cluster with one server and one agent in this process. It leaves no files, processes or
 //! network settings behind, except for cached Python environments.
 
+mod dead_ends;
+mod programs;
 mod venv_cache;
 
 use std::fs::{self, Permissions};
@@ -9,7 +11,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use berth_client::api::{NodeState, RunView, TaskView, TenantSpec};
+use berth_client::api::{ExecutorKind, Isolation, NodeState, NodeView, RunView, TaskView, TenantSpec};
 use berth_client::{Client, Config, Error, LogQuery, LogStream, TaskFilter};
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
@@ -30,8 +32,8 @@ use crate::output::{info, units, warn};
 use crate::progress::run_progress::{self, WaitOutcome};
 use crate::session::Session;
 use crate::session::local_socket;
-use crate::spec_file::{Loader, Spec, UploadArgs};
-use crate::view;
+use crate::spec_file::{Loader, Spec, UploadArgs, cannot_read};
+use crate::{temp_dir, view};
 use venv_cache::VenvCache;
 
 /// Timeout for the node to become ready.
@@ -57,6 +59,9 @@ pub(crate) struct Dev {
     /// Unix socket for the CLI [default: the path where the CLI looks for a local server]
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
+    /// Host file or directory that tasks may read, besides the spec's directory and the programs in your PATH
+    #[arg(long, value_name = "PATH")]
+    readable: Vec<PathBuf>,
     /// Host directory that tasks may write to; created if missing (as root, with mode 777), and kept on exit
     #[arg(long, value_name = "DIR")]
     writable: Vec<PathBuf>,
@@ -80,9 +85,12 @@ impl Dev {
         let spec = self.run.as_deref().map(load).transpose()?.map(Box::new);
         telemetry::init(&self.log()).map_err(|error| Failure::new(Exit::Usage, None, error.to_string()))?;
 
-        let dir = tempfile::Builder::new().prefix("berth-dev-").tempdir()?;
+        let parent = temp_parent();
+        let dir = tempfile::Builder::new().prefix("berth-dev-").tempdir_in(&parent).map_err(|error| {
+            Failure::cannot_write(&parent, &error).help("set TMPDIR to a directory that you can write to")
+        })?;
         let agent_dir = dir.path().join("agent");
-        let _venvs = VenvCache::link(&std::env::temp_dir(), &agent_dir)
+        let _venvs = VenvCache::link(&parent, &agent_dir)
             .inspect_err(|error| warn(&format!("cannot keep Python environments after exiting: {error}")));
         let tasks = Tasks::new();
         let agents = tasks.group();
@@ -138,10 +146,15 @@ impl Dev {
             None => Some(bind_loopback(0).await?),
         };
         let config = config::Server { ui_url: ui.as_ref().map(Listener::url), ..self.server(dir) };
+        if let Err(error) = std::os::unix::net::SocketAddr::from_pathname(&config.socket) {
+            let failure = Failure::other(format!("cannot listen on {}: {error}", config.socket.display()));
+            return Err(failure.help("choose a shorter path with --socket, or set TMPDIR to one"));
+        }
+
         let socket = local_socket::address(&config.socket);
+        let policy = self.policy()?;
         let server = daemons::start_server(&config, tasks).await?;
 
-        let policy = self.policy()?;
         let agent = agent(dir, cgroup, socket.clone());
         let agent =
             daemons::start_agent(&agent, &policy, &self.log(), TaskLifetime::StopWithAgent, agents).await?;
@@ -154,7 +167,8 @@ impl Dev {
         }
 
         let client = Client::connect(Config::new([socket]))?;
-        wait_until_ready(&client, &agent.name).await?;
+        let node = wait_until_ready(&client, &agent.name).await?;
+        check_readable_paths(&node, &policy, dir, spec.as_deref())?;
         let name = spec.as_ref().map_or("default", |spec| &spec.parsed.job.tenant).to_owned();
         if client.tenant(&name).await.is_err() {
             client.apply_tenant(TenantSpec { name, ..TenantSpec::default() }).await?;
@@ -162,8 +176,7 @@ impl Dev {
         client.set_stop_after(DISCONNECT_TIMEOUT).await?;
 
         match spec {
-            Some(spec) if spec.parsed.job.service.is_some() => Box::pin(serve(session, &client, *spec)).await,
-            Some(spec) => Box::pin(run_once(session, &client, spec)).await,
+            Some(spec) => Box::pin(self.run_spec(session, &client, spec)).await,
             None => {
                 let login_methods =
                     LoginMethods { by_link: Some(client.clone()), by_token: Some(client), by_sso: false };
@@ -178,23 +191,56 @@ impl Dev {
         }
     }
 
+    /// Runs a job until it ends, or a service until it is stopped. Fails if either can never get that far.
+    async fn run_spec(&self, session: &Session, client: &Client, spec: Box<Spec>) -> Result<Exit, Failure> {
+        let job = spec.parsed.job.clone();
+        let dead_end = Box::pin(dead_ends::watch(client, &job, self.socket.is_some()));
+        if job.service.is_none() {
+            return tokio::select! {
+                result = Box::pin(run_once(session, client, spec)) => result,
+                failure = dead_end => Err(failure),
+            };
+        }
+
+        let service = tokio::select! {
+            service = Box::pin(deploy(session, client, *spec)) => service?,
+            failure = dead_end => return Err(failure),
+        };
+        let shown = view::service::show(&service, units::now_ms());
+        session.output.info(&format!("\n{shown}\nPress Ctrl-C to stop the service."));
+        Box::pin(follow_service(session, client, service)).await
+    }
+
     /// Returns a permissive node policy, and creates the writable directories.
     fn policy(&self) -> Result<config::Policy, Failure> {
         let mounted = self.mounted_dir()?;
         let image_dir = mounted.join("images");
-        let is_root = mounted.parent().is_none();
+
+        let mut readable = vec![mounted];
+        for path in &self.readable {
+            let cannot_read = |error| cannot_read(&path.display().to_string(), &error);
+            readable.push(path.canonicalize().map_err(cannot_read)?);
+            // Programs may also refer to it through a symlink.
+            if path.is_absolute() && !readable.contains(path) {
+                readable.push(path.clone());
+            }
+        }
+        // A policy cannot grant the root directory.
+        readable.retain(|path| path.parent().is_some());
+        check_hides_home(&readable)?;
 
         let mut writable_paths = Vec::new();
         for dir in &self.writable {
             writable_paths.push(create_writable_dir(dir)?.into());
         }
 
+        let user_path = std::env::var_os("PATH").unwrap_or_default();
         let all_ports = || vec![Grant { value: PortRange(1..=u16::MAX), tenants: Tenants::all() }];
         Ok(config::Policy {
             writable_paths,
             image_dir: Some(image_dir),
-            // A policy cannot grant the root directory.
-            host_paths: if is_root { Vec::new() } else { vec![mounted.into()] },
+            host_paths: readable.into_iter().map(Grant::from).collect(),
+            workstation: Some(programs::find(&user_path, std::env::home_dir().as_deref())),
             // Run tasks even where sandboxes and network namespaces are unavailable.
             host_network: true.into(),
             no_sandbox: true,
@@ -253,6 +299,17 @@ impl Dev {
     }
 }
 
+/// Returns the directory in which to keep the cluster's files, which include the programs of tasks.
+fn temp_parent() -> PathBuf {
+    temp_dir::for_programs().unwrap_or_else(|| {
+        warn(
+            "the temporary directory is mounted noexec, so tasks cannot run their own programs or compiled Python \
+             packages; set TMPDIR to another directory",
+        );
+        std::env::temp_dir()
+    })
+}
+
 fn agent(dir: &Path, cgroup: &str, server: String) -> config::Agent {
     config::Agent {
         name: Some("dev".to_owned()),
@@ -267,14 +324,14 @@ fn agent(dir: &Path, cgroup: &str, server: String) -> config::Agent {
     }
 }
 
-async fn wait_until_ready(client: &Client, node: &str) -> Result<(), Failure> {
+async fn wait_until_ready(client: &Client, node: &str) -> Result<NodeView, Failure> {
     let started = tokio::time::Instant::now();
     loop {
         let reason = match client.node(node).await {
             Ok(view) if view.facts.as_ref().is_some_and(|facts| facts.shutting_down) => {
                 "the agent has not registered since its last shutdown".to_owned()
             }
-            Ok(view) if view.state() == NodeState::Ready => return Ok(()),
+            Ok(view) if view.state() == NodeState::Ready => return Ok(view),
             Ok(_) | Err(Error::NotFound { .. }) => "the agent has not registered".to_owned(),
             Err(error) if error.is_retryable() => error.to_string(),
             Err(error) => return Err(error.into()),
@@ -288,14 +345,63 @@ async fn wait_until_ready(client: &Client, node: &str) -> Result<(), Failure> {
     }
 }
 
-/// Starts a service and prints its output.
-async fn serve(session: &Session, client: &Client, spec: Spec) -> Result<Exit, Failure> {
-    let service = Box::pin(deploy(session, client, spec)).await?;
-    session.output.info(&format!(
-        "\n{}\nPress Ctrl-C to stop the service.",
-        view::service::show(&service, units::now_ms())
-    ));
-    Box::pin(follow_service(session, client, service)).await
+/// Rejects a path above root's home directory, because tasks would read the keys there as their owner.
+fn check_hides_home(readable: &[PathBuf]) -> Result<(), Failure> {
+    let Some(home) = std::env::home_dir().and_then(|home| home.canonicalize().ok()) else { return Ok(()) };
+    let is_private = home.metadata().is_ok_and(|dir| dir.mode() & 0o004 == 0);
+    let has_secrets = is_private || home.join(".ssh").exists();
+    if !has_secrets || !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+
+    let Some(outer) = readable.iter().find(|path| **path != home && home.starts_with(path)) else {
+        return Ok(());
+    };
+    let message = format!("cannot let tasks read {}: it contains your home directory", outer.display());
+    Err(Failure::usage(message).help("move the job to a directory of its own, and start `berth dev` there"))
+}
+
+/// Reports the private host paths that the tasks of a root agent, which run as other users, cannot read. That is an
+/// error if `spec` names the path. `dir` is the cluster's directory.
+fn check_readable_paths(
+    node: &NodeView,
+    policy: &config::Policy,
+    dir: &Path,
+    spec: Option<&Spec>,
+) -> Result<(), Failure> {
+    let mut executors = node.facts.iter().flat_map(|facts| &facts.executors);
+    let exec = executors.find(|status| status.kind() == ExecutorKind::Exec);
+    let has_sandbox =
+        exec.is_some_and(|status| status.missing().all(|missing| missing != Isolation::Sandbox));
+    if !has_sandbox || !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+
+    // A container may run as root on a Docker engine.
+    let tasks = spec.iter().flat_map(|spec| &spec.parsed.job.tasks);
+    let sandboxed =
+        tasks.filter(|task| task.executor() != Some(berth_types::job_spec::ExecutorKind::Container));
+    let texts: Vec<String> = sandboxed.flat_map(|task| task.templates()).map(ToString::to_string).collect();
+
+    for Grant { value: path, .. } in &policy.host_paths {
+        let is_private = path.metadata().is_ok_and(|file| file.mode() & 0o004 == 0);
+        if !is_private || berth_shim::can_read_as_owner(path, dir) {
+            continue;
+        }
+
+        let path = path.display().to_string();
+        let message = format!(
+            "tasks cannot read {path}: it is private, and it is a home or system directory, or its file system has no \
+             ID-mapped mounts"
+        );
+        let help = "move the job to a directory of its own, or run `berth dev` as an ordinary user who owns it; if it holds \
+                    no secrets, you can also open it with `chmod -R o+rX`";
+        if texts.iter().any(|text| text.contains(&path)) {
+            return Err(Failure::other(message).help(help));
+        }
+        warn(&format!("{message}; {help}"));
+    }
+    Ok(())
 }
 
 async fn run_once(session: &Session, client: &Client, spec: Box<Spec>) -> Result<Exit, Failure> {

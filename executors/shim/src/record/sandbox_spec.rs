@@ -19,6 +19,9 @@ pub struct SandboxSpec {
     pub minimal_root: bool,
     /// Additional host files and directories to mount read-only.
     pub read_only_paths: Vec<PathBuf>,
+    /// If true, the files of each read-only path's owner appear to belong to the task's user, where the file system
+    /// supports ID-mapped mounts.
+    pub reads_as_owner: bool,
     /// Host directories to mount writable, subject to their permissions.
     pub writable_paths: Vec<PathBuf>,
     /// The UID that owns the files in `writable_paths` on disk. Inside the sandbox, these files appear to

@@ -1,6 +1,8 @@
 //! ID-mapped mounts for volumes, image layers and writable host directories. On disk, their files belong to IDs
 //! that no task runs as, and each task sees them as its own. See mount_setattr(2).
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ffi::{CStr, CString};
 use std::fs::{self, File};
 use std::io;
@@ -127,6 +129,56 @@ impl AsFd for DetachedMount {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
+}
+
+/// Creates read-only mounts in which the files of a path's owner appear to belong to one user.
+#[derive(Debug)]
+pub(crate) struct OwnerMounts<'a> {
+    user: Owner,
+    /// A directory of the agent. No mount may contain it, because the cluster's keys are next to it.
+    agent_dir: &'a Path,
+    /// The mapping for each owner so far. Creating one takes a process.
+    mappings: BTreeMap<u32, UserNamespace>,
+}
+
+impl<'a> OwnerMounts<'a> {
+    pub(crate) fn new(user: u32, agent_dir: &'a Path) -> OwnerMounts<'a> {
+        OwnerMounts { user: Owner::both(user), agent_dir, mappings: BTreeMap::new() }
+    }
+
+    /// Returns `None` if the path does not exist, holds secrets, or is on a file system without ID-mapped mounts.
+    pub(crate) fn open(&mut self, path: &Path) -> Option<DetachedMount> {
+        let path = path.canonicalize().ok()?;
+        if holds_host_secrets(&path) || self.agent_dir.canonicalize().ok()?.starts_with(&path) {
+            return None;
+        }
+
+        let mapping = match self.mappings.entry(fs::metadata(&path).ok()?.uid()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let mapping = UserNamespace::exchanging(*entry.key(), self.user).ok()?;
+                entry.insert(mapping)
+            }
+        };
+        DetachedMount::new(&path, MountAttributes::READ_ONLY, Some(mapping), Submounts::Included).ok()
+    }
+}
+
+/// Returns true for a home directory and for the system's directories, whose permissions protect keys and sockets.
+fn holds_host_secrets(path: &Path) -> bool {
+    const TREES: [&str; 5] = ["/dev", "/etc", "/proc", "/run", "/sys"];
+    const DIRS: [&str; 7] = ["/home", "/opt", "/root", "/tmp", "/usr", "/var/lib", "/var/tmp"];
+
+    let is_home =
+        path.parent().is_some_and(|parent| parent == Path::new("/home")) || path.join(".ssh").exists();
+    is_home
+        || TREES.iter().any(|tree| path.starts_with(tree))
+        || DIRS.iter().any(|dir| Path::new(dir).starts_with(path))
+}
+
+/// Returns true if the agent with this directory can mount a path so that a task reads it as its owner.
+pub fn can_read_as_owner(path: &Path, agent_dir: &Path) -> bool {
+    OwnerMounts::new(VOLUME_OWNER, agent_dir).open(path).is_some()
 }
 
 /// An ID-mapped mount that the agent passes to a container engine, whose own bind mounts map no owners.

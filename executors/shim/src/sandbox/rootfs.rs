@@ -21,7 +21,7 @@ use crate::launch::WORK_DIR;
 use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
 use crate::project::PROJECT_IN_SANDBOX;
 use crate::record::{LaunchSpec, SandboxSpec};
-use crate::sandbox::idmap::DetachedMount;
+use crate::sandbox::idmap::{DetachedMount, OwnerMounts};
 use crate::sys::{self, MountAttributes};
 use crate::venv::VENV_IN_SANDBOX;
 
@@ -249,8 +249,14 @@ fn bind_host_paths(plan: &mut Plan, sandbox: &SandboxSpec) -> io::Result<()> {
     for path in system_paths {
         plan.bind_read_only(Path::new(path))?;
     }
+
+    let reader = sandbox.user.filter(|_| sandbox.reads_as_owner);
+    let mut owner_mounts = reader.map(|user| OwnerMounts::new(user, &sandbox.root));
     for path in &sandbox.read_only_paths {
-        plan.bind_read_only(path)?;
+        match owner_mounts.as_mut().and_then(|mounts| mounts.open(path)) {
+            Some(detached) => plan.attach_read_only(path, detached)?,
+            None => plan.bind_read_only(path)?,
+        }
     }
     Ok(())
 }

@@ -265,7 +265,9 @@ impl Attempt {
         if self.launch.restarts > 0 {
             OutputLog::resume(&self.launch.dir, config.log).begin_container().map_err(Error::ResumeLog)?;
         }
-        engine.create(&self.container, body).await?;
+        let mounts = body.host_config.iter().flat_map(|config| config.mounts.iter().flatten());
+        let sources = mounts.filter_map(|mount| mount.source.clone()).collect();
+        engine.create(&self.container, body).await.map_err(|error| Error::of_creation(error, sources))?;
         self.start_created(endpoint).await
     }
 

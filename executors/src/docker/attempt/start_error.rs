@@ -1,6 +1,7 @@
 //! Errors that prevent a container from starting, and whether the task or the node caused them.
 
 use std::io;
+use std::path::Path;
 
 use berth_shim::launch::run_dir;
 use berth_shim::record::FailureSource;
@@ -43,6 +44,12 @@ pub(super) enum Error {
     Unfit(String),
     #[error("{0}")]
     Engine(#[from] engine::Error),
+    #[error(
+        "the Docker engine cannot see {path}, so it runs on another host or outside this container; give this \
+         container that directory at the same path as on the engine's host, or use an engine inside it (`berth dev` \
+         keeps its files in TMPDIR). The engine said: {source}"
+    )]
+    OtherFileSystem { path: String, source: engine::Error },
     #[error(transparent)]
     HostPorts(discovery::Error),
     #[error(transparent)]
@@ -93,6 +100,18 @@ impl From<program::Error> for Error {
 }
 
 impl Error {
+    /// Explains why the engine has not created a container that has these bind mount sources.
+    pub(super) fn of_creation(error: engine::Error, sources: Vec<String>) -> Error {
+        // The engine's API has no code for a missing source, but its message ends with the path.
+        let engine::Error::Refused { status: 400, message, .. } = &error else { return Error::Engine(error) };
+        let is_missing = |path: &String| message.ends_with(&format!("does not exist: {path}"));
+
+        match sources.into_iter().find(|path| is_missing(path) && Path::new(path).exists()) {
+            Some(path) => Error::OtherFileSystem { path, source: error },
+            None => Error::Engine(error),
+        }
+    }
+
     /// Returns `true` if this error suggests that the Docker engine has died since its last health check.
     pub(super) fn is_engine_unresponsive(&self) -> bool {
         let (Error::Engine(error) | Error::Image(images::Error::Engine(error))) = self else { return false };
@@ -103,7 +122,9 @@ impl Error {
         match self {
             Error::Image(error) => error.failure_source(),
             Error::HostNetwork | Error::HostPorts(_) | Error::Rights(_) => FailureSource::MissingProgram,
-            Error::Volume(_) | Error::Network(_) => FailureSource::MissingProgram,
+            Error::Volume(_) | Error::Network(_) | Error::OtherFileSystem { .. } => {
+                FailureSource::MissingProgram
+            }
             Error::Secrets(missing) => missing.failure_source(),
             Error::Place(permissions::Error::RunDir(run_dir::Error::Gone(_))) => FailureSource::Task,
             Error::Place(permissions::Error::Make { source, .. }) => FailureSource::of_file_error(source),
@@ -118,5 +139,23 @@ impl Error {
                 FailureSource::Task
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn source_that_only_the_engine_lacks_is_explained() {
+        let explain = |path: &str| {
+            let message =
+                format!("invalid mount config for type \"bind\": bind source path does not exist: {path}");
+            let refusal = engine::Error::Refused { what: "create the container", status: 400, message };
+            Error::of_creation(refusal, vec!["/".to_owned(), path.to_owned()]).to_string()
+        };
+
+        assert!(explain("/proc").starts_with("the Docker engine cannot see /proc,"));
+        assert!(explain("/absent").starts_with("cannot create the container"));
     }
 }

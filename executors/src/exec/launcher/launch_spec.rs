@@ -67,7 +67,7 @@ impl Launcher {
         self.apply_read_grant(launch, sandbox.as_mut())?;
 
         let is_transfer = launch.params.program == executor::Program::Transfer;
-        let environment = environment(launch, dir, sandbox.is_some(), container);
+        let environment = environment(launch, dir, sandbox.is_some(), container, config.policy.search_path());
         let secret_env = launch.params.secret_env.iter();
         let mut spec = LaunchSpec {
             attempt: launch.attempt.0,
@@ -187,6 +187,11 @@ impl Launcher {
         {
             read_only_paths.extend(with_connectors(program));
         }
+        if container.is_none()
+            && let Some(workstation) = &config.policy.workstation
+        {
+            read_only_paths.extend(workstation.program_paths.iter().cloned());
+        }
 
         let security = &launch.params.security;
         Ok(Some(SandboxSpec {
@@ -203,6 +208,7 @@ impl Launcher {
             container: None,
             shares_files: config.policy.shares_files(launch),
             read_only_paths,
+            reads_as_owner: config.policy.workstation.is_some(),
             writable_paths: config.policy.writable_paths_for(launch),
             writable_paths_owner: launch.files_user(),
             user: security.user.or(launch.user()),
@@ -293,6 +299,7 @@ fn environment(
     dir: &str,
     has_sandbox: bool,
     container: Option<&ContainerPlan<'_>>,
+    host_search_path: &str,
 ) -> Vec<(String, String)> {
     let (socket, tmp) = if has_sandbox {
         (SOCKET_IN_SANDBOX.to_owned(), "/tmp".to_owned())
@@ -308,7 +315,12 @@ fn environment(
     let defaults = match container {
         Some(container) => container.variables(),
         // Without a locale, Java and others write `?` for every character outside ASCII.
-        None => vec![("HOME", format!("{dir}/{WORK_DIR}")), ("TMPDIR", tmp), ("LANG", "C.UTF-8".to_owned())],
+        None => vec![
+            ("HOME", format!("{dir}/{WORK_DIR}")),
+            ("TMPDIR", tmp),
+            ("LANG", "C.UTF-8".to_owned()),
+            ("PATH", host_search_path.to_owned()),
+        ],
     };
 
     let params = &launch.params;

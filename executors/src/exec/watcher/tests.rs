@@ -41,7 +41,7 @@ fn test_host() -> Host {
     let isolation = Isolation::probe(&config);
     Host {
         identities: crate::exec::Identities::new(&config.policy, None),
-        python: crate::exec::PythonTasks::new(Default::default()),
+        python: crate::exec::PythonTasks::new(Default::default(), berth_shim::DEFAULT_PATH),
         config,
         isolation,
         boot_id: boot_id().unwrap(),

@@ -5,6 +5,8 @@
 //! `cpu` and run the script. `check_output(output, code, texts)` requires that exit code, and each text in
 //! stdout or stderr.
 
+mod hosts;
+
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
@@ -169,6 +171,7 @@ fn rootless_task_is_sandboxed_and_allows_exec() {
         let port = ports::free().to_string();
         let socket = dir.join("sock");
         command.args(["--listen", &port]).arg("--socket").arg(&socket).stdout(Stdio::null());
+        command.env("PATH", "/usr/bin:/bin");
         let listen = address(&socket);
         let _dev = Daemon::start("berth dev", &mut command, &dir.with_extension("log"))?;
 

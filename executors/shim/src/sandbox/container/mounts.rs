@@ -26,7 +26,7 @@ use crate::launch::WORK_DIR;
 use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
 use crate::project::PROJECT_IN_SANDBOX;
 use crate::record::{ContainerSpec, LaunchSpec, SandboxSpec};
-use crate::sandbox::idmap::{DetachedMount, UserNamespace};
+use crate::sandbox::idmap::{DetachedMount, OwnerMounts, UserNamespace};
 use crate::sandbox::ids::{self, ContainerIds, IdMap, Owner, RANGE_LEN, VOLUME_OWNER};
 use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR};
 use crate::sys::MountAttributes;
@@ -141,8 +141,14 @@ impl Mounts {
                 self.bind(source, Path::new(target), MountAttributes::READ_ONLY)?;
             }
         }
+
+        let mut owner_mounts = sandbox.reads_as_owner.then(|| OwnerMounts::new(ids.task_user, &sandbox.root));
         for path in &sandbox.read_only_paths {
-            self.bind(path, path, MountAttributes::READ_ONLY)?;
+            match owner_mounts.as_mut().and_then(|mounts| mounts.open(path)) {
+                Some(detached) if path.is_dir() => self.add(path, Source::Dir(detached)),
+                Some(detached) => self.add(path, Source::File(detached)),
+                None => self.bind(path, path, MountAttributes::READ_ONLY)?,
+            }
         }
         if sandbox.writable_paths.is_empty() {
             return Ok(());

@@ -227,6 +227,24 @@ impl Plan {
         Ok(())
     }
 
+    /// Attaches a mount of a host file or directory at the same path, even if that is visible already.
+    pub(super) fn attach_read_only(&mut self, path: &Path, detached: DetachedMount) -> io::Result<()> {
+        // Until pivot_root(2), a visible symlink would lead to the host's directory instead of the staged one.
+        if self.is_visible(path) && fs::canonicalize(path)? != path {
+            return Ok(());
+        }
+
+        if path.is_dir() {
+            self.dir(path)?
+        } else {
+            self.file(path)?
+        }
+        let at = self.staged_path(path)?;
+        self.root.read_only.push(MountOp::Attach { detached, at });
+        self.root.visible.push(path.to_owned());
+        Ok(())
+    }
+
     /// Mounts a host file or directory read-only at the same path. A symlink is recreated, and its target is
     /// mounted.
     pub(super) fn bind_read_only(&mut self, path: &Path) -> io::Result<()> {
