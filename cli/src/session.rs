@@ -4,6 +4,7 @@ pub(crate) mod cache;
 pub(crate) mod contexts;
 pub(crate) mod global;
 pub(crate) mod local_socket;
+pub(crate) mod rights;
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -9,9 +9,9 @@ use clap_complete::engine::CompletionCandidate;
 use futures_util::{StreamExt, TryStreamExt};
 
 use crate::output::labels;
-use crate::session::Session;
 use crate::session::contexts::default_tenant;
 use crate::session::global::Global;
+use crate::session::{Session, rights};
 
 /// Timeout for fetching completions. Kept short, because the user cannot type while it runs.
 const TIMEOUT: Duration = Duration::from_millis(800);
@@ -60,6 +60,10 @@ pub(crate) fn runs_and_jobs() -> Vec<CompletionCandidate> {
 /// Completion candidates for token names, in the form that `berth token revoke` accepts.
 pub(crate) fn tokens() -> Vec<CompletionCandidate> {
     fetch_candidates(async |client| {
+        if !rights::can_list_tokens(&client).await {
+            return Ok(Vec::new());
+        }
+
         let tokens = client.tokens("").await?;
         Ok(tokens.iter().map(|token| CompletionCandidate::new(labels::token_name(token))).collect())
     })
@@ -89,6 +93,10 @@ pub(crate) fn explain_topics() -> Vec<CompletionCandidate> {
 
 pub(crate) fn nodes() -> Vec<CompletionCandidate> {
     fetch_candidates(async |client| {
+        if !rights::can_view_cluster(&client).await {
+            return Ok(Vec::new());
+        }
+
         let nodes: Vec<_> = client.nodes().take(MAX_CANDIDATES).try_collect().await?;
         Ok(nodes.into_iter().map(|node| CompletionCandidate::new(node.name)).collect())
     })
@@ -96,6 +104,10 @@ pub(crate) fn nodes() -> Vec<CompletionCandidate> {
 
 pub(crate) fn pools() -> Vec<CompletionCandidate> {
     fetch_candidates(async |client| {
+        if !rights::can_view_cluster(&client).await {
+            return Ok(Vec::new());
+        }
+
         let specs = client.pools().await?.into_iter().filter_map(|pool| pool.spec);
         Ok(specs.map(|spec| CompletionCandidate::new(spec.name)).collect())
     })

@@ -15,6 +15,8 @@ use berth_client::{Client, Config, Error, NotificationFilter, Pages};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
 
+use crate::session::rights;
+
 /// Timeout for each request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of items read from an unbounded list.
@@ -115,7 +117,12 @@ impl Survey {
             }
         }
 
-        survey.tokens = survey.ok_or_record("the tokens", reader.tokens("").await).unwrap_or_default();
+        if rights::can_list_tokens(&reader).await {
+            survey.tokens = survey.ok_or_record("the tokens", reader.tokens("").await).unwrap_or_default();
+        } else {
+            survey.errors.insert("the tokens".to_owned(), CollectError::Denied);
+        }
+
         let failed =
             reader.notifications(NotificationFilter { failed_only: true, ..NotificationFilter::default() });
         survey.failed_notifications = survey.read_prefix("the notifications", failed).await;

@@ -24,8 +24,8 @@ use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
 use crate::output::{labels, units};
-use crate::session::Session;
 use crate::session::contexts::{default_tenant, split_qualified};
+use crate::session::{Session, rights};
 use crate::view;
 use crate::view::job::TRIGGERS_INACTIVE;
 
@@ -88,6 +88,14 @@ impl Why {
         // The value in `task[value]` may contain slashes.
         let slash = self.target.split('[').next().and_then(|path| path.rfind('/'));
         let parts = slash.map(|at| (&self.target[..at], &self.target[at + 1..]));
+
+        // If the caller has no tenant `a`, the first reading would be denied. It then serves only as the error.
+        if let Some((run, task)) = parts
+            && !rights::can_view_tenant(client, split_qualified(&self.target, &self.tenant).0).await
+            && let Ok(run) = resolve(client, run, &self.tenant).await
+        {
+            return Ok((run, Some(task)));
+        }
 
         match (resolve(client, &self.target, &self.tenant).await, parts) {
             (Err(failure), Some((run, task))) if failure.exit() != Exit::Unavailable => {

@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
 use crate::output::{labels, units};
-use crate::session::Session;
+use crate::session::{Session, rights};
 
 /// Resources that every node has.
 const STANDARD_RESOURCES: [&str; 2] = [CPU, MEMORY];
@@ -247,16 +247,13 @@ fn usage_error(error: convert::Error) -> Failure {
 /// Warns about limits that have no effect, because no node has the resource or the limit exceeds the
 /// cluster's capacity. These are usually typos.
 async fn check_limits(session: &Session, client: &Client, limits: &[(String, u64)]) -> Result<(), Failure> {
-    if limits.is_empty() {
+    // A tenant's admin cannot see the nodes. The server still rejects unknown resources.
+    if limits.is_empty() || !rights::can_view_cluster(client).await {
         return Ok(());
     }
 
     let mut all: BTreeMap<String, u64> = STANDARD_RESOURCES.map(|name| (name.to_owned(), 0)).into();
-    let nodes = match client.nodes().collect().await {
-        // A tenant's admin cannot see the nodes. The server still rejects unknown resources.
-        Err(berth_client::Error::Denied(_)) => return Ok(()),
-        nodes => nodes?,
-    };
+    let nodes = client.nodes().collect().await?;
     for (name, amount) in nodes.into_iter().filter_map(|node| node.facts).flat_map(|facts| facts.capacity) {
         let sum = all.entry(name).or_default();
         *sum = sum.saturating_add(amount);

@@ -6,7 +6,7 @@ use berth_spec::Code;
 
 use crate::failure::Failure;
 use crate::output::units;
-use crate::session::Session;
+use crate::session::{Session, rights};
 
 /// Timeout for looking up the nodes. If the cluster does not respond in time, the error is printed unchanged.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,6 +21,10 @@ pub(crate) async fn annotate(session: &Session, failures: &mut [Failure]) {
     }
 
     let Ok(client) = session.client_with_timeout(TIMEOUT) else { return };
+    if !rights::can_view_cluster(&client).await {
+        return;
+    }
+
     let nodes = client.nodes().collect().await.unwrap_or_default();
     for diagnostic in amounts {
         let Some(name) = resource(diagnostic.code, &diagnostic.path) else { continue };

@@ -6,7 +6,7 @@ use berth_client::api::RunView;
 use berth_client::{Client, TaskFilter};
 use futures_util::StreamExt;
 
-use crate::session::Session;
+use crate::session::{Session, rights};
 use crate::spec_file;
 
 /// Number of tasks whose nodes are checked.
@@ -14,6 +14,10 @@ const TASKS_MAX: usize = 10;
 
 /// Warns about isolation features missing on the nodes of the run's first tasks. Request errors are ignored.
 pub(super) async fn warn_if_reduced(session: &Session, client: &Client, run: &RunView) {
+    if !rights::can_view_cluster(client).await {
+        return;
+    }
+
     let mut tasks = client.tasks(&run.id, TaskFilter::default()).take(TASKS_MAX);
     let mut nodes = BTreeSet::new();
     while let Some(Ok(mut task)) = tasks.next().await {
