@@ -20,6 +20,8 @@ import berth
 
 ROOT = Path(__file__).parents[3]
 TIMEOUT_S = 60
+# No test reaches these by accident. A tenant without limits would skip the quota checks.
+LIMITS = "cpu=1000,memory=10Ti"
 # Run the agent unprivileged, so that it leaves no cgroups or networks behind.
 NOBODY = 65534 if os.geteuid() == 0 else None
 
@@ -89,7 +91,8 @@ class Cluster:
             self.start_server(address, BERTH_SERVER_JOIN=self.berth("operator join-token server")["join"])
         self.start_agent()
         wait_until("the node", lambda: self.berth("node list")["nodes"])
-        self.berth("tenant apply acme")
+        self.berth(f"tenant apply company --limit {LIMITS}")
+        self.berth(f"tenant apply acme --parent company --limit {LIMITS}")
         self.token: str = self.berth("token create acme/ann --role submitter")["token"]
 
     def start_agent(self, name: str = "node", *options: str) -> None:

@@ -15,5 +15,6 @@ pub(crate) mod secure_cluster;
 pub(crate) mod shell;
 pub(crate) mod sites;
 pub(crate) mod specs;
+pub(crate) mod tenants;
 pub(crate) mod waiting;
 pub(crate) mod webhook_receiver;

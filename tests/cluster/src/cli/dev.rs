@@ -122,7 +122,7 @@ fn tasks_stop_when_dev_exits_or_is_killed() {
 }
 
 /// Parses the server's and the agent's metrics addresses from the startup banner of `berth dev`.
-fn metrics(banner: &str) -> Result<Vec<SocketAddr>> {
+pub(super) fn metrics(banner: &str) -> Result<Vec<SocketAddr>> {
     let addresses = banner.split("http://").skip(1).filter_map(|rest| rest.split_once("/metrics"));
     let addresses = addresses.map(|(address, _)| Ok(address.parse()?)).collect::<Result<Vec<_>>>()?;
     ensure!(addresses.len() == 2, "expected a server and an agent address in {banner:?}");

@@ -46,7 +46,8 @@ async fn start_agent(cluster: &mut Cluster, docker_host: &Path) -> Result<()> {
     cluster.stop_agent(at).await?;
     cluster.agents[at].docker = docker_host.to_string_lossy().strip_prefix("unix://").map(PathBuf::from);
     cluster.start_agent(at)?;
-    wait_for_engine(cluster, true).await
+    wait_for_engine(cluster, true).await?;
+    cluster.sign_in("submitter").await
 }
 
 #[test]

@@ -26,6 +26,7 @@ fn word_count_survives_leader_and_agent_kill() {
         let agents = [cluster.add_agent("a", "500m")?, cluster.add_agent("b", "500m")?];
         cluster.wait_for_node("a").await?;
         cluster.wait_for_node("b").await?;
+        cluster.sign_in("submitter").await?;
         let examples = cluster.directory("examples")?;
         slow_example(&examples)?;
 

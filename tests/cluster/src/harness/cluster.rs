@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use crate::harness::daemon::Daemon;
 use crate::harness::waiting::until;
-use crate::harness::{attempts, cgroups, ports, programs};
+use crate::harness::{attempts, cgroups, ports, programs, tenants};
 
 /// Timeout for a cluster to become ready, allowing for a busy host.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,6 +33,8 @@ pub(crate) struct Cluster {
     pub(crate) agents: Vec<Agent>,
     /// Extra environment variables for servers and agents started from now on.
     pub(crate) daemon_env: Vec<(&'static str, &'static str)>,
+    /// The token with which commands run. Without one, they are an operator's.
+    token: Option<String>,
     dir: TempDir,
 }
 
@@ -73,7 +75,7 @@ pub(crate) struct Agent {
     pub(crate) daemon: Option<Daemon>,
 }
 
-/// Runs a test against a new cluster with `servers` servers. Creates the tenant `default` unless `servers` is
+/// Runs a test against a new cluster with `servers` servers. Gives the tenant `default` limits unless `servers` is
 /// 0. Prints the daemons' logs on failure.
 pub(crate) fn with_cluster(servers: u64, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) {
     let _shared = HOST.read().unwrap_or_else(PoisonError::into_inner);
@@ -96,7 +98,7 @@ fn run(servers: u64, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) {
             Ok(()) => test(&mut cluster).await,
             Err(error) => Err(error),
         };
-        if let Err(error) = result {
+        if let Err(error) = result.and_then(|()| cluster.check_no_denials()) {
             panic!("{error:#}");
         }
     });
@@ -119,7 +121,7 @@ impl Cluster {
             daemon: None,
         };
         let servers = (1..=servers).map(server).collect();
-        Ok(Cluster { servers, agents: Vec::new(), daemon_env: Vec::new(), dir })
+        Ok(Cluster { servers, agents: Vec::new(), daemon_env: Vec::new(), token: None, dir })
     }
 
     async fn start(&mut self) -> Result<()> {
@@ -130,9 +132,30 @@ impl Cluster {
             return Ok(());
         }
         let client = self.client()?;
-        let tenant = TenantSpec { name: "default".to_owned(), ..TenantSpec::default() };
+        let tenant =
+            TenantSpec { name: "default".to_owned(), limit: tenants::limits()?, ..TenantSpec::default() };
         until("the first write", READY_TIMEOUT, async || Ok(Some(client.apply_tenant(tenant.clone()).await?)))
             .await
+    }
+
+    /// Runs later commands with this role in `default`, which becomes a child tenant. The test then fails if a server
+    /// denies any request.
+    pub(crate) async fn sign_in(&mut self, role: &str) -> Result<()> {
+        self.token = Some(tenants::add_user("default", role, |arguments| self.berth(arguments))?);
+
+        // An insecure server that does not know the token yet would take its user for an operator.
+        self.wait_for_convergence().await
+    }
+
+    fn check_no_denials(&self) -> Result<()> {
+        if self.token.is_none() {
+            return Ok(());
+        }
+
+        for server in self.servers.iter().filter(|server| server.daemon.is_some()) {
+            ensure!(tenants::denied_requests(server.metrics)? == 0, "server {} denied a request", server.id);
+        }
+        Ok(())
     }
 
     /// The cluster's root directory.
@@ -177,6 +200,7 @@ impl Cluster {
     pub(crate) fn command(&self) -> Command {
         let mut command = programs::command("berth");
         command.env("BERTH_SERVER", self.endpoints()).current_dir(self.path());
+        command.envs(self.token.iter().map(|token| ("BERTH_TOKEN", token)));
         command
     }
 

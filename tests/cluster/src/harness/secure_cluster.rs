@@ -1,17 +1,18 @@
 //! A server with authentication enabled, and its nodes.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, READY_TIMEOUT};
 use crate::harness::daemon::Daemon;
 use crate::harness::waiting::until;
-use crate::harness::{attempts, cgroups, exit, ports, programs};
+use crate::harness::{attempts, cgroups, exit, ports, programs, tenants};
 
 /// A server that requires authentication.
 pub(crate) struct SecureServer {
@@ -22,12 +23,19 @@ pub(crate) struct SecureServer {
     pub(crate) port: String,
     /// The address of the web UI and the REST API.
     pub(crate) ui: String,
+    metrics: SocketAddr,
     pub(crate) daemon: Daemon,
 }
 
 impl SecureServer {
     pub(crate) async fn start(cluster: &Cluster) -> Result<SecureServer> {
-        SecureServer::start_with(cluster, &[]).await
+        let secure = SecureServer::start_with(cluster, &[]).await?;
+        check_output(
+            &secure.local(&["tenant", "apply", "default", "--limit", tenants::LIMITS])?,
+            exit::OK,
+            &[],
+        )?;
+        Ok(secure)
     }
 
     /// Starts the server with settings from environment variables.
@@ -36,10 +44,11 @@ impl SecureServer {
         let socket = dir.join("server.sock");
         let port = ports::free().to_string();
         let ui = ports::free().to_string();
+        let metrics = ports::free();
 
         let mut command = programs::command("berth");
         command.args(["server", "--listen", &port, "--ui-listen", &ui, "--peer-listen", "127.0.0.1:0"]);
-        command.args(["--metrics-listen", "127.0.0.1:0"]).arg("--socket").arg(&socket);
+        command.args(["--metrics-listen", &metrics.to_string()]).arg("--socket").arg(&socket);
         command
             .arg("--data-dir")
             .arg(dir.join("server"))
@@ -48,7 +57,7 @@ impl SecureServer {
         let server = Daemon::start("the secure server", &mut command, &dir.join("server.log"))?;
 
         let socket = format!("unix:{}", socket.display());
-        let secure = SecureServer { dir, socket, port, ui, daemon: server };
+        let secure = SecureServer { dir, socket, port, ui, metrics, daemon: server };
         until("a leader", READY_TIMEOUT, async || {
             Ok(secure.local(&["tenant", "list"])?.status.success().then_some(()))
         })
@@ -69,9 +78,25 @@ impl SecureServer {
         Ok(self.command(&self.socket).args(arguments).output()?)
     }
 
-    /// Runs a command over TCP, with this token.
+    /// Runs a command over TCP, with this token. Fails if the command succeeds although the server denied a request.
     pub(crate) fn with_token(&self, token: &str, arguments: &[&str]) -> Result<Output> {
-        Ok(self.command(&self.port).env("BERTH_TOKEN", token).args(arguments).output()?)
+        let denied_before = tenants::denied_requests(self.metrics)?;
+        let output = self.command(&self.port).env("BERTH_TOKEN", token).args(arguments).output()?;
+
+        let is_consistent =
+            !output.status.success() || tenants::denied_requests(self.metrics)? == denied_before;
+        ensure!(
+            is_consistent,
+            "`berth {}` succeeded, but made a request that was denied",
+            arguments.join(" ")
+        );
+        Ok(output)
+    }
+
+    /// Makes `tenant` a child tenant with limits. Returns a function that runs commands as one of its submitters.
+    pub(crate) fn submitter(&self, tenant: &str) -> Result<impl Fn(&[&str]) -> Result<Output> + use<'_>> {
+        let token = tenants::add_user(tenant, "submitter", |arguments| self.local(arguments))?;
+        Ok(move |arguments: &[&str]| self.with_token(&token, arguments))
     }
 
     /// Runs `berth token create` with these arguments, and returns the new token.

@@ -24,6 +24,7 @@ use berth_client::{IdempotencyKey, Repair};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::tenants::{LIMITS, PARENT};
 use crate::harness::waiting::until;
 use crate::harness::{exit, programs};
 
@@ -132,11 +133,13 @@ async fn prepare(cluster: &mut Cluster, first: &str, days: usize) -> Result<Path
         cluster.wait_for_node(node).await?;
     }
 
+    // The example spans three tenants, so its commands are an operator's.
+    run_ok(cluster, &format!("tenant apply {PARENT} --limit {LIMITS}"), &[])?;
     for tenant in TENANTS {
         let log = cluster.directory(&format!("lake/{tenant}"))?.join("built.log");
         fs::write(&log, "")?;
         fs::set_permissions(log, fs::Permissions::from_mode(0o666))?;
-        run_ok(cluster, &format!("tenant apply {tenant}"), &[])?;
+        run_ok(cluster, &format!("tenant apply {tenant} --parent {PARENT} --limit {LIMITS}"), &[])?;
     }
 
     run_ok(cluster, &format!("job apply {}", specs.display()), &[])?;

@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
 use crate::harness::secure_cluster::SecureServer;
+use crate::harness::tenants::add_user;
 use crate::harness::waiting::until;
 use crate::harness::{exit, programs};
 
@@ -124,9 +125,11 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
         );
         fs::write(secure.dir.join("livy.yaml"), example)?;
 
+        let token = add_user("default", "submitter", |arguments| secure.local(arguments))?;
         let run = || {
-            let mut command = secure.command(&secure.socket);
+            let mut command = secure.command(&secure.port);
             command
+                .env("BERTH_TOKEN", &token)
                 .args(["job", "run", "livy.yaml", "--wait"])
                 .stdout(Stdio::piped())
                 .stderr(Stdio::piped())

@@ -81,6 +81,8 @@ fn release(cluster: &Cluster, name: &str) -> Result<()> {
 fn release_example_waits_for_approval_child_runs_and_permits() {
     with_cluster(1, async |cluster| {
         add_node(cluster).await?;
+        // The example asks for an admin's approval.
+        cluster.sign_in("admin").await?;
         for file in ["release.yaml", "deploy.yaml"] {
             fs::copy(programs::repository().join("examples/release").join(file), cluster.path().join(file))?;
         }

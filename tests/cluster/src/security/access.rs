@@ -328,3 +328,51 @@ fn contains_text(dir: &Path, text: &str) -> Result<bool> {
     }
     Ok(false)
 }
+
+/// `with_token` fails if a command succeeds although one of its requests was denied.
+#[test]
+fn permitted_commands_make_no_denied_request() {
+    with_cluster(0, async |cluster| {
+        let secure = SecureServer::start(cluster).await?;
+        let _node = secure.node("a").await?;
+        let submitter = secure.submitter("acme")?;
+        let viewer = secure.token(&["acme/eve", "--role", "viewer"])?;
+        let admin = secure.token(&["acme/lea", "--role", "admin"])?;
+        let auditor = secure.token(&["auditor", "--role", "viewer"])?;
+
+        let spec = "apiVersion: berth/v1\nkind: Job\nname: a\ntasks: [{ name: t, exec: { command: [echo, hello] } }]";
+        fs::write(secure.dir.join("a.yaml"), spec)?;
+        for line in ["job apply a.yaml", "job run a --wait"] {
+            check_output(&submitter(&Vec::from_iter(line.split(' ')))?, exit::OK, &[])?;
+        }
+
+        let by_viewer = [
+            "job apply a.yaml --plan",
+            "job validate a.yaml",
+            "job list",
+            "job show a",
+            "job versions a",
+            "run list",
+            "run show a",
+            "run show a --tasks",
+            "run wait a",
+            "logs a",
+            "why a",
+            "why a/t",
+            "why acme/a/t",
+            "top",
+            "lineage",
+            "service list",
+            "tenant list",
+            "tenant show acme",
+            "tenant usage",
+            "whoami",
+        ];
+        let others = [(&admin, "tenant apply acme--lab --limit cpu=1"), (&auditor, "operator debug -")];
+        for (token, line) in by_viewer.map(|line| (&viewer, line)).into_iter().chain(others) {
+            let output = secure.with_token(token, &Vec::from_iter(line.split(' ')))?;
+            check_output(&output, exit::OK, &[]).with_context(|| line)?;
+        }
+        Ok(())
+    });
+}

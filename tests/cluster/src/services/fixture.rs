@@ -92,7 +92,7 @@ impl Tenant {
         let dir = site.path("work").join(&name);
         create_writable_dir(&dir)?;
         let tenant = Tenant { site: Arc::clone(site), name, dir, port, image: None, timeout: TIMEOUT };
-        tenant.berth(&format!("tenant apply {}", tenant.name))?;
+        tenant.berth(&format!("tenant apply {} --limit {}", tenant.name, crate::harness::tenants::LIMITS))?;
         Ok(tenant)
     }
 

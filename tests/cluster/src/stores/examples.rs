@@ -91,6 +91,8 @@ fn job_examples_work_against_real_stores() {
         let router = Router::new().route("/texts.zip", get(async move || archive));
         Tasks::new().spawn("web", OnFailure::Log, async move { axum::serve(listener, router).await });
 
+        let submitter = secure.submitter("default")?;
+
         // The order matters, because some examples read what earlier ones have written.
         for name in [
             "copy-directory",
@@ -110,7 +112,7 @@ fn job_examples_work_against_real_stores() {
                 .replace("pg_dump", &tools.join("pg_dump").display().to_string());
             fs::write(dir.join("example.yaml"), spec)?;
             check_output(
-                &secure.local(&["job", "run", "example.yaml", "--wait", "--as-of", "2026-01-31T00:00"])?,
+                &submitter(&["job", "run", "example.yaml", "--wait", "--as-of", "2026-01-31T00:00"])?,
                 exit::OK,
                 &["succeeded"],
             )?;
@@ -126,8 +128,7 @@ fn job_examples_work_against_real_stores() {
 
         // The valid payments are (1, 2.50) and (3, 7). The invalid one goes to `bad-rows.csv`.
         ensure!(sql("dwh", "SELECT sum(id), sum(amount) FROM payments")? == "4|9.50");
-        let bad =
-            secure.local(&["run", "files", "cat", "load-table", "work/bad-rows.csv", "--task", "load"])?;
+        let bad = submitter(&["run", "files", "cat", "load-table", "work/bad-rows.csv", "--task", "load"])?;
         check_output(&bad, exit::OK, &["2,many", "is not a number"])?;
         for (from, expected) in [("reports", "Norway"), ("dumps", "CREATE TABLE public.customers")] {
             check_output(
@@ -144,9 +145,9 @@ fn job_examples_work_against_real_stores() {
             exit::OK,
             &["verified: 40 files"],
         )?;
-        check_output(&secure.local(&["transfer", "verify", "sync-stores"])?, exit::OK, &["verified"])?;
+        check_output(&submitter(&["transfer", "verify", "sync-stores"])?, exit::OK, &["verified"])?;
         check_output(
-            &secure.local(&["transfer", "plan", "copy-directory"])?,
+            &submitter(&["transfer", "plan", "copy-directory"])?,
             exit::OK,
             &["0 of 40 files (0 bytes)"],
         )

@@ -66,9 +66,9 @@ fn four_databases_are_aggregated_exactly() {
         stdout_of(Command::new(python).args(["-c", TICKETS_AND_VIEWS, &port(&mongodb), &port(&cassandra)]))?;
 
         let secure = SecureServer::start(cluster).await?;
+        let submitter = secure.submitter("acme")?;
         let berth =
-            |line: &str| check_output(&secure.local(&line.split(' ').collect::<Vec<_>>())?, exit::OK, &[]);
-        berth("tenant apply acme")?;
+            |line: &str| check_output(&submitter(&line.split(' ').collect::<Vec<_>>())?, exit::OK, &[]);
         for settings in [
             format!("crm --kind pg --endpoint {}/postgres --account postgres", postgres.address),
             format!("shop --kind mysql --endpoint {}/shop --account root", mariadb.address),

@@ -108,6 +108,7 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
         let Some(stores) = Stores::start(cluster.path(), &tools).await? else { return Ok(()) };
         let secure = SecureServer::start(cluster).await?;
         let berth = |arguments: &[&str]| check_output(&secure.local(arguments)?, exit::OK, &[]);
+        let mut submitters = Vec::new();
         let psql = |database: &str| {
             let mut psql = Command::new(tools.join("psql"));
             psql.arg(format!("postgres://postgres@{}/{database}", stores.postgres.address)).arg("-XAtq");
@@ -142,7 +143,7 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
                 format!("SELECT n AS author_id, '{tenant}-' || n AS author FROM generate_series(0, 1) n");
             sql(tenant, &format!("CREATE TABLE authors AS {authors}"))?;
 
-            berth(&["tenant", "apply", tenant])?;
+            submitters.push(secure.submitter(tenant)?);
             stores.connect(&secure, tenant, &format!("--tenant={tenant}"))?;
         }
 
@@ -158,8 +159,8 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
         until("the lock", READY_TIMEOUT, async || has_lock("granted")).await?;
 
         let mut first = secure.node("a").await?;
-        for (tenant, _) in TENANTS {
-            berth(&["job", "run", "job.yaml", "--tenant", tenant])?;
+        for submitter in &submitters {
+            check_output(&submitter(&["job", "run", "job.yaml"])?, exit::OK, &[])?;
         }
         until("a lookup to wait for the lock", TRANSFER_TIMEOUT, async || has_lock("NOT granted")).await?;
 

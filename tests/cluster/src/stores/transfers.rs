@@ -640,7 +640,8 @@ fn search_example_indexes_directory_archive_and_table() {
         // Slow the task down, so that the test can observe it running.
         let clean = secure.dir.join("search/clean.sh");
         fs::write(&clean, format!("sleep 3\n{}", fs::read_to_string(&clean)?))?;
-        check_output(&secure.local(&["job", "run", "search.yaml"])?, exit::OK, &[])?;
+        let submitter = secure.submitter("default")?;
+        check_output(&submitter(&["job", "run", "search.yaml"])?, exit::OK, &[])?;
         until("the clean task to run", TRANSFER_TIMEOUT, async || {
             let shown = secure.local(&["run", "show", "search", "--tasks", "-o", "json"])?;
             let shown: Value = serde_json::from_slice(&shown.stdout)?;
@@ -659,7 +660,7 @@ fn search_example_indexes_directory_archive_and_table() {
         })
         .await?;
 
-        check_output(&secure.local(&["run", "wait", "search"])?, exit::OK, &["succeeded"])?;
+        check_output(&submitter(&["run", "wait", "search"])?, exit::OK, &["succeeded"])?;
         ensure!(search.get("/pages/_count")?["count"] == 250);
         let last = search.get("/pages/_source/more%2F249.html")?;
         ensure!(
@@ -670,11 +671,7 @@ fn search_example_indexes_directory_archive_and_table() {
         let spec = fs::read_to_string(examples.join("jobs/index-table.yaml"))?
             .replace("    transfer:", "    network: host\n    transfer:");
         fs::write(secure.dir.join("index-table.yaml"), spec)?;
-        check_output(
-            &secure.local(&["job", "run", "index-table.yaml", "--wait"])?,
-            exit::OK,
-            &["succeeded"],
-        )?;
+        check_output(&submitter(&["job", "run", "index-table.yaml", "--wait"])?, exit::OK, &["succeeded"])?;
         ensure!(search.get("/customers/_source/1")?["name"] == "Bo");
         Ok(())
     });
