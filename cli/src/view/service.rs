@@ -148,6 +148,10 @@ pub(crate) fn next_step(service: &ServiceView) -> Option<String> {
         ServiceStatus::Paused => {
             Some(format!("apply a fix, or resume the update with `berth service promote {name}`{rollback}"))
         }
+        ServiceStatus::Idle if update.state() == RolloutState::Rolling => Some(format!(
+            "version {} is untested; its update finishes once the service has a ready instance",
+            update.version
+        )),
         _ => None,
     }
 }

@@ -291,8 +291,8 @@ impl Samples {
 
     fn measure(&self, state: &State, job: JobHandle, target: Option<&ScaleTarget>) -> Measurement {
         let connections = self.connections.get(&job).copied();
-        // A service counts as busy during a rolling update. If it scaled to zero, the update would succeed
-        // without any instance having shown that the new version works.
+        // A service counts as busy during a rolling update, which needs an instance to show that the new version
+        // works.
         let is_updating =
             state.service(job).is_some_and(|service| service.rollout.state == RolloutState::Rolling);
         let mut measurement =

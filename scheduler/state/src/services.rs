@@ -286,6 +286,10 @@ fn is_per_node(spec: &JobSpec) -> bool {
     spec.service.as_ref().is_some_and(|service| service.replicas == Replicas::PerNode)
 }
 
+fn is_autoscaled(spec: &JobSpec) -> bool {
+    spec.service.as_ref().is_some_and(|service| service.replicas.autoscaling().is_some())
+}
+
 pub(crate) fn not_runnable(service: &str) -> Rejection {
     Rejection::Invalid(format!(
         "cannot start or retry a run of `{service}`: it is a service, which creates its own instances; use \
@@ -324,7 +328,10 @@ impl State {
             instance.hold = plan.holds.get(&instance.run).copied();
         }
 
+        // An update that gets no instance until a user acts is not something to wait for.
+        let is_deferred = survey.lacks_test_instance && !is_autoscaled(self.spec(self.job(job).spec));
         let is_rolling = self.job(job).enabled
+            && !is_deferred
             && matches!(self.service(job)?.rollout.state, RolloutState::Rolling | RolloutState::Reverting);
 
         // An instance that has replaced a ready one must also have stayed ready for `min_healthy` (`proven`).

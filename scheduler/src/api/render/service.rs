@@ -231,6 +231,8 @@ impl<'a> ServiceSnapshot<'a> {
         match self.record.rollout.state {
             RolloutState::Paused => v1::ServiceStatus::Paused,
             _ if self.crash_loop().is_some() => v1::ServiceStatus::Failing,
+            // The update waits until the service has an instance.
+            RolloutState::Rolling if self.status.settled => v1::ServiceStatus::Idle,
             RolloutState::Rolling => v1::ServiceStatus::Updating,
             RolloutState::Reverting => v1::ServiceStatus::Reverting,
             _ if self.is_degraded() => v1::ServiceStatus::Degraded,

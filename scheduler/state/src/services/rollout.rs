@@ -14,6 +14,9 @@
 //! completely. Until an update is promoted, only the canaries get the current version. An update that needs
 //! no canaries is promoted from the start. With `auto_revert`, a failure submits the stable spec again as a
 //! new version.
+//!
+//! A new task becomes stable only after an instance has run it. An autoscaled service at zero therefore starts
+//! one. Any other service without instances stays in `Rolling` until it gets some.
 
 use std::sync::Arc;
 
@@ -33,7 +36,10 @@ use super::images::trim_images;
 use super::kv::commands::inherit_service_data;
 use super::reconcile::{recover_index_order, update_leader, update_service};
 use super::survey::Survey;
-use super::{CRASHES_MAX, InstanceStatus, Phase, current_release, has_same_task, tables, with_current_scale};
+use super::{
+    CRASHES_MAX, InstanceStatus, Phase, current_release, has_same_task, is_autoscaled, tables,
+    with_current_scale,
+};
 use crate::store::Change;
 use crate::{notifications, runs};
 
@@ -118,6 +124,10 @@ pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Surv
     }
     let Rollout { state, promoted, .. } = service.rollout;
 
+    if state == RolloutState::Rolling && survey.lacks_test_instance {
+        return start_test_instance(cx, job);
+    }
+
     // An excused instance neither fails the update nor holds it up. That applies to one that waits for a node
     // that is out of service (`stranded`). It also applies to one whose index was broken before the update,
     // perhaps by its node, provided that another index can test the version.
@@ -162,6 +172,16 @@ pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Surv
         }
         _ => return false,
     }
+    true
+}
+
+/// Scales an idle service from zero to one instance, and returns true. A fixed count of zero is the user's choice.
+fn start_test_instance(cx: &mut Change<'_>, job: JobHandle) -> bool {
+    if !is_autoscaled(cx.state.spec(cx.state.job(job).spec)) {
+        return false;
+    }
+
+    set_replicas(cx, job, 1);
     true
 }
 

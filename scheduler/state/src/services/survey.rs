@@ -61,6 +61,8 @@ pub(crate) struct Survey {
     pub(crate) max_parallel: usize,
     /// Whether any instance writes to a volume.
     pub(crate) has_data: bool,
+    /// Whether the current task differs from the stable one, and the service has no index that could test it.
+    pub(crate) lacks_test_instance: bool,
     /// The number of nodes beyond [`REPLICAS_MAX`] that should have a `per_node` instance.
     pub(crate) nodes_left_out: usize,
     /// When the passage of time alone can change the survey.
@@ -111,6 +113,9 @@ impl Survey {
         });
         let instances: Vec<InstanceStatus> = instances.collect();
 
+        let is_stable = |stable: Release| surveyor.has_same_task(stable.spec, current.spec);
+        let lacks_test_instance = slots.is_empty() && !service.stable.is_some_and(is_stable);
+
         let reads = surveyor.reads.get() + READS_PER_INSTANCE * (slots.len() + instances.len());
         let has_data = instances
             .iter()
@@ -122,6 +127,7 @@ impl Survey {
             instances,
             max_parallel,
             has_data,
+            lacks_test_instance,
             nodes_left_out,
             expires: surveyor.expires.get(),
             reads,

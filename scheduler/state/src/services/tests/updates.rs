@@ -264,3 +264,82 @@ fn a_full_cluster_repairs_a_broken_instance_before_it_stops_a_ready_one() {
     assert!(world.status().settled && !world.attempts().contains(&before[0]));
     assert_eq!(world.extremes, (3, 4));
 }
+
+fn stable_version(world: &World) -> Option<u64> {
+    Some(world.cluster.state.service(WEB).unwrap().stable?.version)
+}
+
+#[test]
+fn update_of_an_idle_service_is_tested_on_one_instance() {
+    let scaling_to_zero = |label: &str| {
+        let text = format!(
+            "apiVersion: berth/v1\nkind: Service\nname: web\nfake: {{ output: {label} }}\nports: {{ http: 8080 }}\n\
+             replicas: {{ min: 0, max: 2 }}"
+        );
+        berth_spec::parse(text.as_bytes(), "web").unwrap().job
+    };
+    let scale_to_zero = |world: &mut World| {
+        world.cluster.execute(Command::DecideServices(vec![ServiceDecision::Scale {
+            job: WEB,
+            from: 1,
+            to: 0,
+        }]));
+        world.run_for(1);
+    };
+
+    for (label, rollout, running) in
+        [("exits", RolloutState::Reverted, "v1"), ("v2", RolloutState::Done, "v2")]
+    {
+        let mut world = World::new(1, scaling_to_zero("v1"));
+        scale_to_zero(&mut world);
+
+        // A setting needs no test.
+        world.deploy(with(scaling_to_zero("v1"), |service| service.update.max_parallel = 2));
+        assert_eq!((world.rollout(), world.created()), (RolloutState::Done, 1));
+
+        // The autoscaler may have made its decision before it saw the update.
+        world.apply(scaling_to_zero(label));
+        assert!(!world.status().at_rest);
+        scale_to_zero(&mut world);
+
+        world.run_for(600);
+        assert_eq!((world.rollout(), world.labels()), (rollout, vec![running.to_owned()]));
+    }
+}
+
+#[test]
+fn service_that_a_user_has_scaled_to_zero_keeps_its_stable_version() {
+    for (label, rollout, running) in
+        [("exits", RolloutState::Reverted, "v1"), ("v2", RolloutState::Done, "v2")]
+    {
+        let mut world = World::new(1, web("v1", 1));
+        world.control(ServiceAction::Scale { replicas: 0 });
+        world.run_for(1);
+
+        world.deploy(web(label, 1));
+        assert_eq!((world.created(), stable_version(&world)), (1, Some(1)));
+        assert!(world.status().settled, "a client has nothing to wait for");
+
+        world.control(ServiceAction::Scale { replicas: 1 });
+        world.run_for(600);
+        assert_eq!((world.rollout(), world.labels()), (rollout, vec![running.to_owned()]));
+    }
+}
+
+#[test]
+fn version_that_no_instance_has_run_is_never_stable() {
+    let per_node = with(web("v1", 0), |service| service.replicas = Replicas::PerNode);
+    for spec in [web("v1", 0), per_node] {
+        let world = World::new(0, spec);
+        assert_eq!((stable_version(&world), world.status().settled), (None, true));
+    }
+
+    // Scaling to zero does not complete an update that is in progress.
+    for canary in [0, 1] {
+        let mut world = World::new(1, web("v1", 2));
+        world.apply(with(web("hangs", 2), |service| service.update.canary = canary));
+        world.control(ServiceAction::Scale { replicas: 0 });
+        world.run_for(600);
+        assert_eq!((world.rollout(), stable_version(&world)), (RolloutState::Rolling, Some(1)));
+    }
+}

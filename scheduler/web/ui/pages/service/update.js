@@ -49,7 +49,7 @@ export function Update({ service }) {
   if (isStopped(service)) return null;
   const { state, version, stable_version, failure } = service.update;
   const title = {
-    rolling: `Rolling out version ${version}`,
+    rolling: service.desired ? `Rolling out version ${version}` : `Version ${version} is waiting for an instance`,
     canary: `Version ${version} is waiting for promotion`,
     reverting: `Reverting to the spec of version ${stable_version}`,
     paused: `The update to version ${version} is paused`,
