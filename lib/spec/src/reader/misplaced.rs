@@ -96,6 +96,10 @@ pub(super) fn is_executor(path: &str) -> bool {
 
 /// Names the field that is meant by an unknown `key` of `map`, which is at `map_path`.
 pub(super) fn hint(key: &str, map: &CheckedMap<'_>, map_path: &str, layout: &Layout) -> Option<String> {
+    if layout.title == TaskFields::LAYOUT.title && means_max_parallel(key, map) {
+        return Some(did_you_mean("max_parallel"));
+    }
+
     let is_job = layout.title == JobFields::LAYOUT.title;
     if let Some(path) = path_in_task(key, map, layout) {
         // A task's field at the top level of a job belongs in one of its tasks.
@@ -109,6 +113,12 @@ pub(super) fn hint(key: &str, map: &CheckedMap<'_>, map_path: &str, layout: &Lay
 
     let is_job_field = layout.title == TaskFields::LAYOUT.title && JOB_WIDE_FIELDS.contains(&key);
     is_job_field.then(|| format!("{} applies to the whole job; move it to the top level", quote(key)))
+}
+
+/// Returns true if `key` would stand for `count`, but the task in `map` already has its number of indexes.
+fn means_max_parallel(key: &str, map: &CheckedMap<'_>) -> bool {
+    let is_array = map.get("for_each").is_some() || map.get("count").is_some();
+    is_array && map.get("max_parallel").is_none() && TaskFields::LAYOUT.synonym(key) == Some("count")
 }
 
 /// Suggests the task's field at `path` in place of `key`, if the document's top-level `section` accepts that field.
@@ -205,6 +215,9 @@ mod tests {
             (job("schedule: { calendar: daily }"), Some("`cron`")),
             (job("checksum: x"), None),
             (task("fake: {}, cpu: 2"), Some("`tasks.resources.cpu`")),
+            (task("fake: {}, parallelism: 2"), Some("`count`")),
+            (task("fake: {}, for_each: [a], parallelism: 2"), Some("`max_parallel`")),
+            (task("fake: {}, count: 9, parallelism: 2"), Some("`max_parallel`")),
             (task("fake: {}, schedule: '@daily'"), Some("top level")),
             (task("fake: {}, retry: { max_attempts: 2, factor: 2 }"), Some("`tasks.retry.backoff.factor`")),
             (task("container: { image: i }, command: [x]"), Some("`tasks.container.command`")),

@@ -158,6 +158,10 @@ pub(super) fn render(forecast: &PlanResumeReply) -> String {
          `berth node revoke` or `berth node bind`, and any change to a secret or connection.\n",
     );
     text.push_str(
+        "\nA tenant that was deleted or erased after this state is back, with its schedules and tokens. Repeat any \
+         later `berth tenant delete` or `berth tenant erase`.\n",
+    );
+    text.push_str(
         "\nJobs with `events` have forgotten the files, offsets and event IDs that they saw after this state, so \
          those can start a second run. Later events that had not started a run must be sent again.\n",
     );
@@ -234,6 +238,7 @@ mod tests {
             let plan = PlanResumeReply { waiting: true, diverged_jobs: vec![job], ..Default::default() };
             let text = render(&plan);
             assert!(text.contains("or repair") && text.contains("berth node revoke"), "{text}");
+            assert!(text.contains("berth tenant erase"), "{text}");
             assert!(text.contains("`events`") && text.contains("that they retain"), "{text}");
         }
 

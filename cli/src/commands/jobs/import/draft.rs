@@ -8,7 +8,7 @@ pub(super) const EMAIL: &str =
     "no email is sent to this address; create a channel with `berth channel set`, and name it in `notify`";
 pub(super) const DOWNLOAD: &str = "list it in `files` with `url` and `checksum`; for a container, put it in the \
     image, or set `container.pull_secret` if it holds registry credentials";
-pub(super) const USER: &str = "each run gets its own user; set `security.user` to override it";
+pub(super) const USER: &str = "each run gets its own user; set `security.user` to override it, and list that UID in the node policy's `users`";
 pub(super) const NODES: &str = "give the matching nodes an attribute, and select it in `constraints`";
 pub(super) const VOLUMES: &str =
     "tasks can access only their `volumes` and the host paths that the node policy allows";

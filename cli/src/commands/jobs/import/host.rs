@@ -65,7 +65,8 @@ const RESTRICTED_PATHS: [&str; 7] = [
 ];
 
 const PATHS: &str = "a task sees only the host's system directories, read-only, unless the node's policy has the \
-    path in `host_paths` or `writable_paths`";
+    path in `host_paths` or `writable_paths`; for files that need their owner's permissions, also set \
+    `security.user` to that UID, and list it in the policy's `users`";
 const LOCALHOST: &str = "a task has its own localhost, so use the host's address or set `network: host`";
 const HOST_STATE: &str = "a task cannot reach the host's daemons, processes, devices and system databases";
 const RESTRICTED: &str = "a task has its own user, and misses the files there that only root can read";
@@ -294,6 +295,16 @@ fn may_expand_to_server(script: &Script, env: &BTreeMap<&str, &str>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hidden_path_needs_a_grant_and_its_owner() {
+        let found = dependencies(&Script::scan("/home/site/cron.sh > /home/site/cron.log"), &BTreeMap::new());
+        let text = format!("{found:?}");
+        assert!(
+            ["`writable_paths`", "`security.user`", "`users`"].iter().all(|part| text.contains(part)),
+            "{text}"
+        );
+    }
 
     #[test]
     fn lists_what_the_sandbox_hides_in_one_item() {

@@ -278,3 +278,17 @@ fn group_is_marked_through_its_members_and_not_rerun_for_a_new_condition() {
     assert_eq!(run.try_mark("g.b", true), Reply::Done);
     assert_eq!(run.drain(&[]), ["z0"]);
 }
+
+#[test]
+fn task_after_a_mapped_group_is_skipped_only_if_all_items_are() {
+    for (condition, expected) in [("task.index == 1", &["work1", "next0"][..]), ("task.index == 2", &[])] {
+        let mut run = Scenario::parse(&format!(
+            "tasks:
+  - {{ name: each, count: 2, tasks: [{{ name: work, if: {condition}, FAKE }}] }}
+  - {{ name: next, after: [each], FAKE }}"
+        ));
+        run.cluster.resolve_conditions();
+        assert_eq!(run.drain(&[]), expected);
+        assert_eq!(run.result(), Some(OK));
+    }
+}
