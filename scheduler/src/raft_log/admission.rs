@@ -72,7 +72,7 @@ pub(crate) fn violations(
     violations.extend(forbidden(state, spec));
     violations.extend(missing_secret(state, &spec.tenant, spec));
     violations.extend(references::missing_semaphore(state, spec));
-    violations.extend(references::warnings(state, tenant, spec));
+    violations.extend(references::warnings(state, tenant, spec, batch));
     violations.extend(services::warnings(state, tenant, spec));
     violations.extend(templates::violations(state, tenant, spec));
 

@@ -4,7 +4,7 @@ use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
-use berth_types::job_spec::{Control, JobSpec};
+use berth_types::job_spec::{Control, JobSpec, JobTriggers};
 
 use super::violation;
 
@@ -23,11 +23,16 @@ pub(super) fn missing_semaphore(state: &State, spec: &JobSpec) -> Option<FieldVi
 
 /// Warns about the first semaphore that is too small, and the first child job that would fail to start. These are
 /// not errors, so that related objects can be changed in any order.
+///
+/// The jobs in `batch` are about to be created or replaced. Only the client has their specs, so it checks those.
 pub(super) fn warnings(
     state: &State,
     tenant: TenantHandle,
     spec: &JobSpec,
+    batch: &[JobTriggers],
 ) -> impl Iterator<Item = FieldViolation> {
+    let is_in_batch = |name: &str| batch.iter().any(|job| job.name == name);
+
     let semaphore = semaphores(spec).find_map(|(path, name, needed)| {
         let total = state.semaphore(tenant, name)?.permits;
         if total >= needed {
@@ -40,7 +45,7 @@ pub(super) fn warnings(
     });
 
     let child = spec.tasks.iter().enumerate().find_map(|(index, task)| {
-        let child = task.child_job()?;
+        let child = task.child_job().filter(|child| !is_in_batch(&child.name))?;
         let cause = match state.job_named(tenant, &child.name) {
             Some(job) => child.mismatch(state.spec(state.job(job).spec))?,
             None => "it does not exist".to_owned(),
@@ -58,7 +63,7 @@ pub(super) fn warnings(
     let awaited = spec.tasks.iter().enumerate().find_map(|(index, task)| {
         let Some(Control::Await(awaited)) = task.control() else { return None };
         let is_missing = awaited.job != spec.name && state.job_named(tenant, &awaited.job).is_none();
-        if !is_missing {
+        if !is_missing || is_in_batch(&awaited.job) {
             return None;
         }
 

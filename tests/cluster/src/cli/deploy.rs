@@ -276,3 +276,29 @@ fn deployment_never_discards_pending_events_silently() {
         Ok(())
     });
 }
+
+#[test]
+fn jobs_of_one_directory_are_checked_against_each_other() {
+    with_cluster(1, async |cluster| {
+        let apply = |tasks: &str, child_fields: &str| {
+            let caller = format!("apiVersion: berth/v1\nkind: Job\nname: a\ntasks: [{tasks}]\n");
+            write(cluster, "jobs/a.yaml", &caller)?;
+            write(cluster, "jobs/z.yaml", &spec("z", child_fields))?;
+
+            let output = cluster.berth(&["job", "apply", "jobs"])?;
+            check_output(&output, exit::OK, &[])?;
+            anyhow::Ok(String::from_utf8(output.stderr)?)
+        };
+
+        let text = apply("{ name: w, wait_for_run: z }, { name: c, job: { name: z } }", "")?;
+        ensure!(!text.contains("cannot"), "{text}");
+
+        // A parameter that neither version of the child has is a mistake, and one that the new version adds is not.
+        let with_param = "{ name: c, job: { name: z, params: { n: 1 } } }";
+        let text = apply(with_param, "")?;
+        ensure!(text.contains("it has no parameter `n`"), "{text}");
+        let text = apply(with_param, "params: { n: { default: 0 } }")?;
+        ensure!(!text.contains("cannot"), "{text}");
+        Ok(())
+    });
+}

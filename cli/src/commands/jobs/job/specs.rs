@@ -10,9 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_client::{Client, Error, Submit, Submitted, Validation};
+use berth_client::{Client, Error, Submit, Submitted, Validation, Violation};
 use berth_proto::convert::job_spec;
-use berth_spec::Parsed;
+use berth_spec::{Code, Parsed};
 use berth_types::job_spec::{CALLED_BY_PATH, JobSpec, JobTriggers, UpstreamJobs};
 use serde_json::Value;
 
@@ -24,9 +24,14 @@ use crate::session::Session;
 use crate::spec_file::{self, Pinner, Spec};
 
 impl Spec {
-    /// Validates the spec against the cluster. Upstream jobs in the same `batch` do not have to be registered
-    /// yet.
+    /// Validates the spec against the cluster and the other jobs in `batch`, which do not have to be registered yet.
     pub(crate) async fn check(&self, client: &Client, batch: &BatchTriggers) -> Result<Validation, Error> {
+        let mut validation = self.check_on_server(client, batch).await?;
+        validation.violations.extend(child_job_warning(&self.parsed.job, batch));
+        Ok(validation)
+    }
+
+    async fn check_on_server(&self, client: &Client, batch: &BatchTriggers) -> Result<Validation, Error> {
         let triggers = job_spec::batch_to_proto(batch.in_tenant(&self.parsed.job.tenant));
         let validation =
             Box::pin(client.validate_in_batch(&job_spec::to_proto(&self.parsed.job), &triggers)).await?;
@@ -75,21 +80,32 @@ impl Spec {
     }
 }
 
-/// The triggers of the jobs that are applied together, by tenant.
+/// What the jobs that are applied together need to know of each other.
 #[derive(Debug, Default)]
-pub(crate) struct BatchTriggers(BTreeMap<String, Vec<JobTriggers>>);
+pub(crate) struct BatchTriggers {
+    by_tenant: BTreeMap<String, Vec<JobTriggers>>,
+    /// The specs of the jobs that the batch's tasks run or wait for, by tenant and name.
+    called: BTreeMap<(String, String), JobSpec>,
+}
 
 impl BatchTriggers {
     pub(super) fn of(specs: &[Spec]) -> BatchTriggers {
+        let jobs = || specs.iter().map(|spec| &spec.parsed.job);
+        let called: BTreeSet<(&String, &String)> =
+            jobs().flat_map(|job| job.called_jobs().map(move |name| (&job.tenant, name))).collect();
+
         let mut batch = BatchTriggers::default();
-        for job in specs.iter().map(|spec| &spec.parsed.job) {
-            batch.0.entry(job.tenant.clone()).or_default().push(JobTriggers::from(job));
+        for job in jobs() {
+            batch.by_tenant.entry(job.tenant.clone()).or_default().push(JobTriggers::from(job));
+            if called.contains(&(&job.tenant, &job.name)) {
+                batch.called.insert((job.tenant.clone(), job.name.clone()), job.clone());
+            }
         }
         batch
     }
 
     fn in_tenant(&self, tenant: &str) -> &[JobTriggers] {
-        self.0.get(tenant).map(Vec::as_slice).unwrap_or_default()
+        self.by_tenant.get(tenant).map(Vec::as_slice).unwrap_or_default()
     }
 
     fn contains(&self, tenant: &str, name: &str) -> bool {
@@ -115,6 +131,23 @@ fn without_batch_dependencies(spec: &JobSpec, batch: &BatchTriggers) -> Option<J
 
     let after = if jobs.is_empty() { None } else { Some(UpstreamJobs { jobs, ..after.clone() }) };
     Some(JobSpec { depends_on_past: false, after, ..spec.clone() })
+}
+
+/// Warns about the first `job` task that does not match its child's spec in `batch`.
+fn child_job_warning(spec: &JobSpec, batch: &BatchTriggers) -> Option<Violation> {
+    spec.tasks.iter().enumerate().find_map(|(index, task)| {
+        let child = task.child_job()?;
+        let key = (spec.tenant.clone(), child.name.clone());
+        let called = if child.name == spec.name { spec } else { batch.called.get(&key)? };
+        let cause = child.mismatch(called)?;
+        Some(Violation {
+            path: format!("tasks[{index}].job"),
+            code: Code::NotVisible.to_string(),
+            message: format!("task {} cannot run job `{}`: {cause}", task.name, child.name),
+            help: Some("correct the task, or that job".to_owned()),
+            warning: true,
+        })
+    })
 }
 
 /// Removes the violations that say that `spec` would break a registered caller, if the batch replaces that
