@@ -21,7 +21,7 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, future};
 
 use crate::commands::cluster::ui::bind_loopback;
-use crate::commands::jobs::job::{Started, Target, deploy, print_result, start};
+use crate::commands::jobs::job::{StartOptions, Started, Target, deploy, print_result, start};
 use crate::commands::runs::logs::{Printer, follow_service};
 use crate::commands::shutdown::SHUTDOWN_TIMEOUT;
 use crate::config;
@@ -406,7 +406,8 @@ fn check_readable_paths(
 
 async fn run_once(session: &Session, client: &Client, spec: Box<Spec>) -> Result<Exit, Failure> {
     let Started { run, warnings, .. } =
-        Box::pin(start(session, client, Target::File(spec), |submit| submit, None)).await?;
+        Box::pin(start(session, client, Target::File(spec), |submit| submit, StartOptions::default()))
+            .await?;
     match run_progress::follow(client, &run, None, session.output.is_json()).await? {
         WaitOutcome::Ended(view) => {
             if !session.output.is_json() {

@@ -17,7 +17,7 @@ mod versions;
 pub(crate) use crate::commands::runs::run::print_result;
 pub(crate) use crate::session::contexts::split_qualified;
 pub(crate) use apply::services::{ApplyServices, deploy};
-pub(crate) use run::{JobOrFile, Started, Target, start, without_triggers};
+pub(crate) use run::{JobOrFile, StartOptions, Started, Target, start, without_triggers};
 
 use berth_client::IdempotencyKey;
 use berth_client::api::{JobKind, JobView};

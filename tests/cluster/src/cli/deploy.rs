@@ -302,3 +302,31 @@ fn jobs_of_one_directory_are_checked_against_each_other() {
         Ok(())
     });
 }
+
+#[test]
+fn trial_respects_the_deployed_job() {
+    with_cluster(1, async |cluster| {
+        write(cluster, "one.yaml", &spec("one", "concurrency: 1"))?;
+        berth(cluster, "job apply one.yaml", exit::OK, &[])?;
+        write(cluster, "one.yaml", &spec("one", "concurrency: 1\npriority: 7"))?;
+        berth(cluster, "job run one.yaml", exit::OK, &["one-trial"])?;
+
+        berth(cluster, "job run one", exit::OK, &[])?;
+        berth(cluster, "job run one.yaml", exit::CONFLICT, &["at its limit", "--force"])?;
+        berth(cluster, "job run one.yaml --force", exit::OK, &["one-trial"])?;
+
+        // One run is in progress and one waits for its upstream job, which leaves room for a trial.
+        write(cluster, "two.yaml", &spec("two", "concurrency: 2\nafter: [one]"))?;
+        berth(cluster, "job apply two.yaml", exit::OK, &[])?;
+        berth(cluster, "job run two --force", exit::OK, &[])?;
+        berth(cluster, "job run two --as-of 2020-01-01", exit::OK, &["waiting"])?;
+        write(cluster, "two.yaml", &spec("two", "concurrency: 2\nafter: [one]\npriority: 7"))?;
+        berth(cluster, "job run two.yaml", exit::OK, &["two-trial"])?;
+
+        write(cluster, "tpl.yaml", &spec("tpl", "for_each_tenant: true"))?;
+        berth(cluster, "job apply tpl.yaml", exit::OK, &[])?;
+        write(cluster, "tpl.yaml", &spec("tpl", "for_each_tenant: {}\npriority: 7"))?;
+        berth(cluster, "job run tpl.yaml", exit::USAGE, &["a template has no trial"])?;
+        Ok(())
+    });
+}

@@ -7,11 +7,12 @@
 
 use std::collections::BTreeSet;
 
-use berth_client::api::wait_reason;
-use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
+use berth_client::api::{JobView, RunStatus, wait_reason};
+use berth_client::{Client, Error, IdempotencyKey, RunFilter, Submit, Submitted};
 use berth_proto::convert::job_spec;
+use berth_spec::Code;
 use berth_types::job_spec::{JobSpec, Overlap, Schedule, TaskSpec};
-use berth_types::name::NAME_MAX;
+use berth_types::name::{NAME_MAX, pluralize};
 use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
@@ -129,16 +130,14 @@ impl Run {
             if let Some(date) = self.as_of {
                 submit = submit.as_of(date.0);
             }
-            if self.force {
-                submit = submit.force();
-            }
             if self.no_downstream {
                 submit = submit.no_downstream();
             }
             submit
         };
+        let options = StartOptions { key: self.key, force: self.force };
         let Started { submitted, run, mut warnings } =
-            Box::pin(start(session, &client, target, configure, self.key)).await?;
+            Box::pin(start(session, &client, target, configure, options)).await?;
 
         report_submission(session, &submitted, &mut warnings);
 
@@ -207,6 +206,13 @@ fn parse_param(text: &str) -> Result<(String, String), &'static str> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
+#[derive(Debug, Default)]
+pub(crate) struct StartOptions {
+    key: Option<IdempotencyKey>,
+    /// Overrides the job's concurrency limit and its upstream jobs.
+    force: bool,
+}
+
 /// The result of starting a run.
 #[derive(Debug)]
 pub(crate) struct Started {
@@ -264,8 +270,35 @@ pub(crate) async fn without_triggers(client: &Client, job: JobSpec) -> Result<Jo
     })
 }
 
+/// Refuses a trial while the deployed job is at its concurrency limit, because both work on the same data.
+async fn check_concurrency(client: &Client, deployed: &JobView) -> Result<(), Failure> {
+    let Some(limit) = deployed.concurrency_limit else { return Ok(()) };
+
+    // Unlike `active_runs`, this leaves out the runs that are waiting.
+    let filter = RunFilter {
+        tenant: Some(deployed.tenant.clone()),
+        job: Some(deployed.name.clone()),
+        statuses: vec![RunStatus::Running],
+        ..RunFilter::default()
+    };
+    let running = client.runs(filter).collect().await?;
+    if running.len() < limit as usize {
+        return Ok(());
+    }
+    let Some(run) = running.first() else { return Ok(()) };
+
+    let message = format!(
+        "cannot start a trial of `{}`: the deployed job is at its limit of {}, and the trial would use the same \
+         volumes and connections",
+        deployed.name,
+        pluralize(limit, "run")
+    );
+    let help = format!("wait with `berth run wait {}`, or pass --force", short_id(&run.id));
+    Err(Failure::new(Exit::QuotaOrConflict, Code::Conflict, message).help(help))
+}
+
 /// Rewrites `spec` as a trial if submitting it would change a deployed job. Returns true if it did.
-async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Failure> {
+async fn rename_if_deployed(client: &Client, spec: &mut Spec, force: bool) -> Result<bool, Failure> {
     let job = &mut spec.parsed.job;
     let deployed = match client.job(&job.tenant, &job.name, 0).await {
         Err(Error::NotFound { .. }) => return Ok(false),
@@ -273,11 +306,26 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Fa
     };
     let Some(current) = registered_spec(&deployed)? else { return Ok(false) };
 
-    // A draft may be overwritten, and an identical spec changes nothing. A job that declares data cannot have
-    // a trial, because only one job may write a dataset. Its spec is submitted as it is, for the servers to
-    // reject.
-    if deployed.draft || job.data.is_some() || current == *job {
+    // A draft may be overwritten, and an identical spec changes nothing.
+    if deployed.draft || current == *job {
         return Ok(false);
+    }
+
+    if job.is_template() {
+        let message =
+            format!("cannot try `{}`: it has `for_each_tenant`, and a template has no trial", job.name);
+        let help = "remove `for_each_tenant`, and run the file under another name in one child tenant; \
+                    `berth job apply` would deploy it to all of them";
+        return Err(Failure::usage(message).help(help));
+    }
+
+    // A service has no runs to try, and only one job may write a dataset. Such a spec is submitted as it is, for
+    // the servers to reject.
+    if job.service.is_some() || job.data.is_some() {
+        return Ok(false);
+    }
+    if !force {
+        check_concurrency(client, &deployed).await?;
     }
 
     let stem_len = job.name.len().min(NAME_MAX - TRIAL_SUFFIX.len());
@@ -318,13 +366,15 @@ pub(crate) async fn start(
     client: &Client,
     target: Target<'_>,
     configure: impl FnOnce(Submit) -> Submit,
-    key: Option<IdempotencyKey>,
+    StartOptions { key, force }: StartOptions,
 ) -> Result<Started, Failure> {
+    let configure = |submit: Submit| configure(if force { submit.force() } else { submit });
     let (submitted, warnings) = match target {
         Target::File(spec) => {
             let batch = Batch { specs: vec![*spec], ..Batch::default() };
             let (mut spec, mut validation) = batch.sorted()?.validate(session, client).await?.remove(0);
-            let is_trial = validation.changes && Box::pin(rename_if_deployed(client, &mut spec)).await?;
+            let is_trial =
+                validation.changes && Box::pin(rename_if_deployed(client, &mut spec, force)).await?;
             if is_trial {
                 validation = client.validate(&job_spec::to_proto(&spec.parsed.job)).await?;
             }
