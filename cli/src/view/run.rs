@@ -8,7 +8,7 @@
 //! retry).
 
 use berth_client::api::{
-    RunCause, RunRetries, RunState, RunView, StepState, StepView, WaitReason, wait_reason,
+    IndexMark, RunCause, RunRetries, RunState, RunView, StepState, StepView, WaitReason, wait_reason,
 };
 use berth_client::time;
 use berth_types::name::pluralize;
@@ -69,7 +69,11 @@ fn summary(run: &RunView, now_ms: u64) -> String {
     let params: Vec<String> = run.params.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let stale = if run.stale { "an upstream job has since been rerun for this logical date" } else { "" };
     let created_ms = time::timestamp_ms(run.created_at);
-    let since_retry = if run.retries.is_some() { " since it was retried" } else { "" };
+
+    // The servers carry out a mark as a retry, and count it as one.
+    let has_marks = run.steps.iter().any(|step| step.mark.is_some() || !step.index_marks.is_empty());
+    let changed = if has_marks { "marked or retried" } else { "retried" };
+    let since_retry = if run.retries.is_some() { format!(" since it was {changed}") } else { String::new() };
 
     let fields = [
         ("run", run.id.clone()),
@@ -84,9 +88,9 @@ fn summary(run: &RunView, now_ms: u64) -> String {
         ("params", params.join(", ")),
         ("stale", stale.to_owned()),
         ("created", format!("{} ({})", units::timestamp(created_ms), units::relative(now_ms, created_ms))),
-        ("took", elapsed(run, now_ms) + since_retry),
+        ("took", elapsed(run, now_ms) + &since_retry),
         ("blocked jobs", run.blocked_jobs.join(", ")),
-        ("retried", run.retries.as_ref().map(|retries| retried(retries, now_ms)).unwrap_or_default()),
+        (changed, run.retries.as_ref().map(|retries| retried(retries, now_ms)).unwrap_or_default()),
     ];
 
     key_values(fields.into_iter().chain(super::image::fields(&run.images)))
@@ -249,12 +253,21 @@ fn failed_upstream(step: &StepView) -> bool {
     step.first_failure.as_ref().map(labels::reason_kind) == Some("upstream_failed")
 }
 
-/// Explains why a step is waiting and what would unblock it, or why it failed.
+/// Explains why a step is waiting and what would unblock it, or why it failed, and says who has marked it.
 pub(crate) fn why(step: &StepView, now_ms: u64) -> String {
     if let Some(mark) = &step.mark {
         return format!("marked by {}: {}", mark.by, mark.note);
     }
 
+    let marks = step.index_marks.iter().filter_map(|IndexMark { index, mark }| {
+        let mark = mark.as_ref()?;
+        Some(format!("[{index}] marked by {}: {}", mark.by, mark.note))
+    });
+    let parts = std::iter::once(explain_state(step, now_ms)).chain(marks);
+    Vec::from_iter(parts.filter(|part| !part.is_empty())).join("; ")
+}
+
+fn explain_state(step: &StepView, now_ms: u64) -> String {
     match step.state() {
         StepState::Succeeded if step.skipped > 0 => format!("{} skipped: {}", step.skipped, step.skip_cause),
         StepState::Skipped if step.note.is_empty() => step.skip_cause.clone(),

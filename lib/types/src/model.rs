@@ -61,8 +61,8 @@ pub use pool::{
     PoolSpec, Scaling, Shape,
 };
 pub use run::{
-    ChangedInput, FileLocation, Interval, KeptResult, Labels, Mark, PreviousTasks, RootCause, Run, RunCause,
-    RunOrigin, RunRetries, RunState, RunSummary, RunWait, StepRetries,
+    ChangedInput, FileLocation, Interval, ItemMark, KeptResult, Labels, Mark, PreviousTasks, RootCause, Run,
+    RunCause, RunOrigin, RunRetries, RunState, RunSummary, RunWait, StepRetries,
 };
 pub use semaphore::Semaphore;
 pub use service::{

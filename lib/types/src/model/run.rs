@@ -548,6 +548,15 @@ pub struct Mark {
 
 canonical!(Mark { 1: by, 2: note, 3: at });
 
+/// A manual override of the result of one task of an array.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ItemMark {
+    pub index: u32,
+    pub mark: Mark,
+}
+
+canonical!(ItemMark { 1: index, 2: mark });
+
 /// The state that a step carries across retries of its run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StepRetries {
@@ -557,9 +566,11 @@ pub struct StepRetries {
     pub from: u32,
     /// The sets of tasks that were replaced when the whole step was rerun, oldest first.
     pub previous: Vec<PreviousTasks>,
+    /// The latest marks of single tasks that still stand, oldest first.
+    pub item_marks: Vec<ItemMark>,
 }
 
-canonical!(StepRetries { 1: remaining, 2: from, 3: previous });
+canonical!(StepRetries { 1: remaining, 2: from, 3: previous, 4: item_marks });
 
 /// Tasks that were superseded by new ones with the same indexes. Their records and attempts are retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use crate::encoding::canonical::canonical;
 use crate::id::{NodeHandle, RunHandle, TaskHandle};
 use crate::job_spec::{ResultCounts, StepResult, TaskRole, TaskSpec};
-use crate::model::{Mark, PreviousTasks, StepRetries};
+use crate::model::{ItemMark, Mark, PreviousTasks, StepRetries};
 use crate::reason::{EndReason, SkipReason};
 use crate::time::{Millis, Timestamp};
 
@@ -92,6 +92,8 @@ pub struct Step {
 
 /// The maximum length of [`Step::missing_on`].
 pub const MISSING_ON_MAX: usize = 16;
+/// The maximum length of [`Step::item_marks`], which are hashed with every change to the step.
+const ITEM_MARKS_MAX: usize = 32;
 
 canonical!(Step {
     1: run,
@@ -237,7 +239,9 @@ impl Step {
         let mut retries = self.retries.clone();
         if self.opened > 0 {
             let earlier = PreviousTasks { first: self.first_task, opened: self.opened };
-            Arc::make_mut(retries.get_or_insert_default()).previous.push(earlier);
+            let retries = Arc::make_mut(retries.get_or_insert_default());
+            retries.previous.push(earlier);
+            retries.item_marks.clear();
         }
 
         Step {
@@ -306,6 +310,30 @@ impl Step {
     pub fn set_to_retry(&mut self, left: u32, from: u32) {
         let retries = Arc::make_mut(self.retries.get_or_insert_default());
         (retries.remaining, retries.from) = if left == 0 { (0, 0) } else { (left, from) };
+        if *retries == StepRetries::default() {
+            self.retries = None;
+        }
+    }
+
+    /// Returns the latest marks of single tasks, oldest first.
+    pub fn item_marks(&self) -> &[ItemMark] {
+        self.retries.as_ref().map_or(&[], |retries| &retries.item_marks)
+    }
+
+    /// Records the mark of a task whose earlier result has been removed.
+    pub fn add_item_mark(&mut self, index: u32, mark: Mark) {
+        let marks = &mut Arc::make_mut(self.retries.get_or_insert_default()).item_marks;
+        if marks.len() >= ITEM_MARKS_MAX {
+            marks.remove(0);
+        }
+        marks.push(ItemMark { index, mark });
+    }
+
+    /// Forgets the mark of a task, if it has one.
+    pub fn remove_item_mark(&mut self, index: u32) {
+        let Some(position) = self.item_marks().iter().position(|item| item.index == index) else { return };
+        let retries = Arc::make_mut(self.retries.get_or_insert_default());
+        retries.item_marks.remove(position);
         if *retries == StepRetries::default() {
             self.retries = None;
         }

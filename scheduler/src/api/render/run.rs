@@ -11,7 +11,9 @@ use berth_proto::{time, v1};
 use berth_state::State;
 use berth_types::id::{AttemptHandle, JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{Count, UpstreamResult, scopes_of};
-use berth_types::model::{Outputs, RootCause, RunCause, RunState, RunSummary, Step, StepState, TaskState};
+use berth_types::model::{
+    ItemMark, Mark, Outputs, RootCause, RunCause, RunState, RunSummary, Step, StepState, TaskState,
+};
 use berth_types::name::pluralize;
 use berth_types::reason::{EndReason, SkipReason};
 
@@ -230,14 +232,19 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
         first_failure: step.first_failure.as_ref().map(reason::to_proto),
         array: spec.count != Count::Single,
         disconnection: explain::step_disconnection(state, handle).map(|one| disconnection(state, one)),
-        mark: step.mark.as_ref().map(|mark| v1::TaskMark {
-            by: mark.by.clone(),
-            note: mark.note.clone(),
-            time: Some(time::timestamp(mark.at.0)),
-        }),
+        mark: step.mark.as_deref().map(mark),
+        index_marks: step.item_marks().iter().map(index_mark).collect(),
         note: note.unwrap_or_default().to_owned(),
         warning: warning(state, step),
     }
+}
+
+fn mark(mark: &Mark) -> v1::TaskMark {
+    v1::TaskMark { by: mark.by.clone(), note: mark.note.clone(), time: Some(time::timestamp(mark.at.0)) }
+}
+
+fn index_mark(item: &ItemMark) -> v1::IndexMark {
+    v1::IndexMark { index: item.index, mark: Some(mark(&item.mark)) }
 }
 
 fn warning(state: &State, step: &Step) -> String {

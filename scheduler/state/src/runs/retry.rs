@@ -298,7 +298,10 @@ fn discard_result(cx: &mut Change<'_>, step: StepHandle, index: u32) {
     let handle = cx.state.step(step).task(index);
     let task = cx.state.task(handle).clone();
     if let TaskState::Ended(reason) = task.state {
-        tables::steps::update(cx.state, task.step, |step| step.remove_result(&reason));
+        tables::steps::update(cx.state, task.step, |step| {
+            step.remove_result(&reason);
+            step.remove_item_mark(index);
+        });
     }
     remove_outputs(cx, run, handle);
 }
@@ -415,7 +418,10 @@ pub(super) fn ready_failed_tasks(cx: &mut Change<'_>, handle: StepHandle) -> boo
         }
 
         if let Some(reason) = failure {
-            tables::steps::update(cx.state, handle, |step| step.remove_retried_failure(&reason));
+            tables::steps::update(cx.state, handle, |step| {
+                step.remove_retried_failure(&reason);
+                step.remove_item_mark(index);
+            });
             requeue_task(cx, task);
             repeat_item_downstream(cx, handle, index);
             left -= 1;

@@ -452,7 +452,12 @@ fn run_retries() -> RunRetries {
 }
 
 fn step_retries() -> StepRetries {
-    StepRetries { remaining: 1, from: 2, previous: vec![PreviousTasks { first: TaskHandle(3), opened: 4 }] }
+    StepRetries {
+        remaining: 1,
+        from: 2,
+        previous: vec![PreviousTasks { first: TaskHandle(3), opened: 4 }],
+        item_marks: Vec::new(),
+    }
 }
 
 fn a_task() -> Task {

@@ -71,9 +71,13 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
 
     // The plan depends on the new result, so the mark is rolled back if the plan is rejected.
     let plan = cx.atomically(|cx| {
+        let mark = Mark { by: cx.actor.clone(), note: request.note.clone(), at: cx.now };
         match item {
-            Some(index) => mark_item(cx, step, index, reason),
-            None => mark_step(cx, step, reason, &request.note),
+            Some(index) => {
+                set_item_result(cx, step, index, reason);
+                tables::steps::update(cx.state, step, |step| step.add_item_mark(index, mark));
+            }
+            None => mark_step(cx, step, reason, mark),
         }
         let actions = revise_downstream(cx, &run, position, item, &halted)?;
         Plan::complete(cx.state, &run, &Versions::new(cx.state, &run, false)?, actions)
@@ -148,8 +152,7 @@ fn check_markable(
     Ok(())
 }
 
-fn mark_step(cx: &mut Change<'_>, handle: StepHandle, reason: EndReason, note: &str) {
-    let mark = Mark { by: cx.actor.clone(), note: note.to_owned(), at: cx.now };
+fn mark_step(cx: &mut Change<'_>, handle: StepHandle, reason: EndReason, mark: Mark) {
     tables::steps::update(cx.state, handle, |step| {
         step.state = if reason.is_success() { StepState::Succeeded } else { StepState::Failed };
         step.first_failure = Some(reason).filter(EndReason::is_failure);
@@ -158,7 +161,7 @@ fn mark_step(cx: &mut Change<'_>, handle: StepHandle, reason: EndReason, note: &
     });
 }
 
-fn mark_item(cx: &mut Change<'_>, handle: StepHandle, index: u32, reason: EndReason) {
+fn set_item_result(cx: &mut Change<'_>, handle: StepHandle, index: u32, reason: EndReason) {
     let task = cx.state.step(handle).task(index);
     discard_result(cx, handle, index);
     tables::tasks::update(cx.state, task, |task| task.state = TaskState::Ended(reason.clone()));
@@ -305,7 +308,7 @@ fn revise_exit(
 
     // A single item that waits for nothing gets its new result at once.
     if finished.len() == 1 && !awaits_members && decide_item(cx.state, exit, index).is_some() {
-        mark_item(cx, handle, index, group_result(cx.state, exit, Some(index)));
+        set_item_result(cx, handle, index, group_result(cx.state, exit, Some(index)));
         changes.insert(position, Changed::Item(index));
         return Ok(StepAction::Keep);
     }

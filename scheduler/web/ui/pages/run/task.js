@@ -79,8 +79,9 @@ export function Task({ run, selected, query }) {
  * @param {{ step: Schemas["StepView"], task?: Schemas["TaskView"] }} props
  */
 function Outcome({ step, task }) {
-  if (step.mark) return html`<p class="note idle"><b>Marked by <bdi>${step.mark.by}</bdi>:</b> ${step.mark.note}</p>`;
-  // A marked item has no `mark`, and its log would contradict its state.
+  const mark = step.mark ?? step.index_marks.find(({ index }) => index === task?.index)?.mark;
+  if (mark) return html`<p class="note idle"><b>Marked by <bdi>${mark.by}</bdi>:</b> ${mark.note}</p>`;
+  // Only the latest marks of items are kept. Without a note, the log of an earlier one would contradict its state.
   const own = task?.attempts.at(-1)?.reason;
   if (own && task.reason && (own.kind === "succeeded") !== (task.reason.kind === "succeeded")) {
     return html`<p class="note idle"><b>The last attempt's result was overridden:</b> ${task.reason.text}</p>`;

@@ -308,3 +308,23 @@ fn mark_in_an_unfinished_run_starts_a_task_that_needs_only_one_success() {
     assert_eq!(run.try_mark("a", true), Reply::Done);
     assert_eq!(run.drain(&[]), ["c0"]);
 }
+
+#[test]
+fn mark_of_an_item_is_kept_until_the_item_runs_again() {
+    let marked = |run: &Scenario| Vec::from_iter(run.step(0).item_marks().iter().map(|item| item.index));
+    let mut run = Scenario::parse("tasks: [{ name: a, count: 4, FAKE }]");
+    run.drain(&["a1", "a2"]);
+    for (item, succeeded) in
+        [("a[0]", false), ("a[1]", true), ("a[2]", true), ("a[2]", false), ("a[2]", true)]
+    {
+        assert_eq!(run.try_mark(item, succeeded), Reply::Done);
+    }
+    assert_eq!(marked(&run), [0, 1, 2]);
+    assert_eq!(run.step(0).item_marks()[0].mark.note, "by hand");
+
+    for (from, remaining) in [(None, &[1, 2][..]), (Some("a[1]"), &[2]), (Some("a"), &[])] {
+        run.retry(from);
+        run.drain(&[]);
+        assert_eq!(marked(&run), remaining);
+    }
+}
