@@ -276,7 +276,7 @@ impl Stager {
                 match attempt.stop.run_until_cancelled(stager.store(handle, &attempt, &output)).await {
                     Some(Ok(report)) => end.output = report,
                     Some(Err(error)) => {
-                        end.reason = EndReason::PostconditionFailed(format!("BERTH_OUTPUT: {error}").into());
+                        end.reason = EndReason::InvalidOutput(format!("BERTH_OUTPUT: {error}").into());
                     }
                     None => end.stopped = true,
                 }

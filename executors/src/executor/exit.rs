@@ -59,7 +59,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
     let output = output(dir).unwrap_or_else(|error| {
         // If the task failed anyway, its own failure is the more useful reason.
         if reason.is_success() {
-            reason = EndReason::PostconditionFailed(format!("cannot read BERTH_OUTPUT: {error}").into());
+            reason = EndReason::InvalidOutput(format!("cannot read BERTH_OUTPUT: {error}").into());
         }
         Vec::new()
     });
@@ -70,7 +70,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
     if reason.is_success()
         && let Some(cause) = function::failure(dir)
     {
-        reason = EndReason::PostconditionFailed(cause.into());
+        reason = EndReason::InvalidOutput(cause.into());
     } else if matches!(reason, EndReason::FailedExit(_))
         && let Some(cause) = output.strip_prefix(NOT_STARTED)
     {

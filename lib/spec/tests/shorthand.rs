@@ -181,3 +181,48 @@ fn conditions_of_tasks_with_similar_long_names_get_distinct_names() {
     let ends: Vec<_> = job.tasks.iter().map(|task| task.name.trim_start_matches('a')).collect();
     assert_eq!(ends, ["-ready", "1", "-ready2", "2"]);
 }
+
+#[test]
+fn condition_has_the_environment_and_user_of_its_task() {
+    let text = "
+defaults: { env: { A: b } }
+tasks:
+  - name: t
+    count: 2
+    exec: { command: [x] }
+    env: { OUT: '${run.dir}/out', PART: '${task.index}' }
+    security: { user: 1000 }
+    preconditions: { command: ./ready.sh }
+    postconditions: { command: 'test $A = b && test -e $OUT' }";
+    let job = parse(text).unwrap().job;
+    for (task, expected) in [("t-ready", &["A"][..]), ("t-check", &["A", "OUT"])] {
+        let (_, task) = job.task(task).unwrap();
+        assert_eq!(Vec::from_iter(task.env.iter().map(|(name, _)| name.as_str())), expected);
+        assert_eq!(task.security.user, Some(1000));
+    }
+    assert_eq!(berth_spec::parse(to_yaml(&job).as_bytes(), "job.yaml").unwrap().job, job);
+}
+
+#[test]
+fn condition_cannot_rely_on_what_only_its_task_has() {
+    for (fields, expected) in [
+        ("postconditions: { exists: out }", Some("working directory")),
+        ("preconditions: { absent: ./lock }", Some("working directory")),
+        ("count: 2, postconditions: '/out/${task.index}'", Some("`task.index`")),
+        ("postconditions: '/out/${attempt}'", Some("`attempt`")),
+        (
+            "for_each: [a], env: { F: '${task.value}' }, postconditions: { command: 'test -e $F' }",
+            Some("`task.value`"),
+        ),
+        ("retry: { max_attempts: 2, on: [postcondition_failed] }", Some("does not cover postconditions")),
+        ("for_each: [a], env: { F: '${task.value}' }, postconditions: { command: 'test -e /F' }", None),
+        ("postconditions: ['${run.dir}/out', '/out/${task.index}', { command: 'test -e out' }]", None),
+    ] {
+        let result = parse(&format!("tasks: [{{ name: t, exec: {{ command: [x] }}, {fields} }}]"));
+        match (result.map_err(|report| report.render(false)), expected) {
+            (Ok(_), None) => {}
+            (Err(error), Some(part)) => assert!(error.contains(part), "{fields}: {error}"),
+            (result, _) => panic!("{fields}: {:?}", result.err()),
+        }
+    }
+}

@@ -38,9 +38,12 @@ pub enum EndReason {
     Fenced,
     /// The attempt could not start. The detail gives the cause.
     StartFailed(Detail),
-    /// The process exited with code 0, but the postcondition named in the detail failed. Every task has the
-    /// implicit postcondition that its output file is valid.
-    PostconditionFailed(Detail),
+    /// The task did its work, but its outputs cannot be stored. The detail gives the cause.
+    InvalidOutput(Detail),
+    /// The task that checks another one's postconditions has found one unmet.
+    PostconditionFailed,
+    /// The task failed without a failing process, for example because a user marked it. The detail gives the cause.
+    Failed(Detail),
     /// The user named in the detail rejected an approval, which may be one of the task's child run.
     Rejected(Detail),
     /// The child run named in the detail did not succeed.
@@ -61,12 +64,14 @@ canonical!(enum EndReason {
     8: Preempted,
     9: NodeLost,
     10: StartFailed(cause),
-    11: PostconditionFailed(what),
+    11: InvalidOutput(what),
     12: UpstreamFailed,
     13: Skipped(reason),
     14: Rejected(by),
     15: ChildFailed(run),
     16: Fenced,
+    17: PostconditionFailed,
+    18: Failed(cause),
 });
 
 /// The reason a scheduled time or a task was skipped.
@@ -182,7 +187,8 @@ impl EndReason {
             | EndReason::StartFailed(text)
             | EndReason::Rejected(text)
             | EndReason::ChildFailed(text)
-            | EndReason::PostconditionFailed(text) => text,
+            | EndReason::Failed(text)
+            | EndReason::InvalidOutput(text) => text,
             EndReason::Succeeded
             | EndReason::FailedExit(_)
             | EndReason::FailedSignal(_)
@@ -192,6 +198,7 @@ impl EndReason {
             | EndReason::Preempted
             | EndReason::NodeLost
             | EndReason::Fenced
+            | EndReason::PostconditionFailed
             | EndReason::UpstreamFailed
             | EndReason::Skipped(_) => "",
         }
@@ -204,7 +211,8 @@ impl EndReason {
         | EndReason::StartFailed(text)
         | EndReason::Rejected(text)
         | EndReason::ChildFailed(text)
-        | EndReason::PostconditionFailed(text) = &mut self
+        | EndReason::Failed(text)
+        | EndReason::InvalidOutput(text) = &mut self
             && text.len() > bytes_max
         {
             *text = text[..text.floor_char_boundary(bytes_max)].into();
@@ -216,7 +224,7 @@ impl EndReason {
     pub fn as_str(&self) -> &'static str {
         match self {
             EndReason::Succeeded => "succeeded",
-            EndReason::FailedExit(_) | EndReason::FailedSignal(_) => "failed",
+            EndReason::FailedExit(_) | EndReason::FailedSignal(_) | EndReason::Failed(_) => "failed",
             EndReason::OomKilled => "oom_killed",
             EndReason::DiskExceeded => "disk_exceeded",
             EndReason::TimedOut => "timed_out",
@@ -225,7 +233,8 @@ impl EndReason {
             EndReason::NodeLost => "node_lost",
             EndReason::Fenced => "fenced",
             EndReason::StartFailed(_) => "start_failed",
-            EndReason::PostconditionFailed(_) => "postcondition_failed",
+            EndReason::InvalidOutput(_) => "invalid_output",
+            EndReason::PostconditionFailed => "postcondition_failed",
             EndReason::Rejected(_) => "rejected",
             EndReason::ChildFailed(_) => "child_failed",
             EndReason::UpstreamFailed => "upstream_failed",
@@ -243,9 +252,8 @@ impl fmt::Display for EndReason {
             EndReason::StartFailed(cause) => write!(f, "start_failed({cause})"),
             EndReason::Rejected(by) => write!(f, "rejected(by {by})"),
             EndReason::ChildFailed(run) => write!(f, "child_failed({run})"),
-            EndReason::PostconditionFailed(what) if !what.is_empty() => {
-                write!(f, "postcondition_failed({what})")
-            }
+            EndReason::InvalidOutput(cause) => write!(f, "invalid_output({cause})"),
+            EndReason::Failed(cause) => write!(f, "failed({cause})"),
             EndReason::Skipped(reason) => write!(f, "skipped({})", reason.as_str()),
             EndReason::Succeeded
             | EndReason::OomKilled
@@ -254,7 +262,7 @@ impl fmt::Display for EndReason {
             | EndReason::Preempted
             | EndReason::NodeLost
             | EndReason::Fenced
-            | EndReason::PostconditionFailed(_)
+            | EndReason::PostconditionFailed
             | EndReason::UpstreamFailed => f.write_str(self.as_str()),
         }
     }

@@ -30,7 +30,9 @@ pub fn from_proto(reason: v1::EndReason) -> Result<EndReason, Error> {
         Kind::Rejected => EndReason::Rejected(reason.text.into()),
         Kind::ChildFailed => EndReason::ChildFailed(reason.text.into()),
         Kind::StartFailed => EndReason::StartFailed(reason.text.into()),
-        Kind::PostconditionFailed => EndReason::PostconditionFailed(reason.text.into()),
+        Kind::InvalidOutput => EndReason::InvalidOutput(reason.text.into()),
+        Kind::PostconditionFailed => EndReason::PostconditionFailed,
+        Kind::Failed => EndReason::Failed(reason.text.into()),
         Kind::UpstreamFailed => EndReason::UpstreamFailed,
         Kind::Skipped => EndReason::Skipped(SkipReason::from_proto(reason.skip, "skip")?),
     })
@@ -58,7 +60,9 @@ pub fn to_proto(reason: &EndReason) -> v1::EndReason {
         EndReason::Rejected(_) => Kind::Rejected,
         EndReason::ChildFailed(_) => Kind::ChildFailed,
         EndReason::StartFailed(_) => Kind::StartFailed,
-        EndReason::PostconditionFailed(_) => Kind::PostconditionFailed,
+        EndReason::InvalidOutput(_) => Kind::InvalidOutput,
+        EndReason::PostconditionFailed => Kind::PostconditionFailed,
+        EndReason::Failed(_) => Kind::Failed,
         EndReason::UpstreamFailed => Kind::UpstreamFailed,
         EndReason::Skipped(skip) => {
             message.skip = skip.to_proto();

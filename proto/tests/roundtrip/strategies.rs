@@ -488,7 +488,9 @@ pub(crate) fn end_reason() -> impl Strategy<Value = EndReason> {
         Just(EndReason::Preempted),
         Just(EndReason::NodeLost),
         ".{0,20}".prop_map(|cause| EndReason::StartFailed(cause.into())),
-        ".{0,20}".prop_map(|what| EndReason::PostconditionFailed(what.into())),
+        ".{0,20}".prop_map(|what| EndReason::InvalidOutput(what.into())),
+        ".{0,20}".prop_map(|cause| EndReason::Failed(cause.into())),
+        Just(EndReason::PostconditionFailed),
         Just(EndReason::UpstreamFailed),
         skip().prop_map(EndReason::Skipped),
     ]

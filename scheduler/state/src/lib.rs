@@ -35,8 +35,8 @@ pub use cluster::{CertificateStatus, RECENT_USAGE_PERIOD, blobs, quota};
 pub use notifications::health;
 pub use recovery::{adoption, forecast};
 pub use runs::{
-    Affinity, Details, NodeAllocation, QueueKey, admission, assignment, conditions, control, metering,
-    outcomes, outputs, semaphores, templates,
+    Affinity, Details, Location, NodeAllocation, QueueKey, admission, assignment, conditions, control,
+    metering, outcomes, outputs, semaphores, templates,
 };
 pub use services::{discovery, kv, run_scoped};
 pub use state::{Index, State, Tables};

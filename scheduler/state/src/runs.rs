@@ -33,7 +33,7 @@ pub mod templates;
 pub(crate) mod tests;
 mod volumes;
 
-pub use self::affinity::Affinity;
+pub use self::affinity::{Affinity, Location};
 pub use self::history::Details;
 pub use self::index::{NodeAllocation, QueueKey};
 pub use self::templates::instances::{Forecast, forecast_instances, instance_error};

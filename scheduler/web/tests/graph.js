@@ -203,7 +203,7 @@ describe("the graph and the actions on tasks", () => {
     await reason.press("Enter");
     await waitForText(page.locator(".heading [role=status]"), "succeeded");
     assert.deepEqual(await results(), ["succeeded after 1", "succeeded after 2"]);
-    await waitForText(page, "was overridden: succeeded");
+    await waitForText(page, "checked by hand");
     await submitAction(page, "Mark failed", { note: "wrong after all" });
     await waitForText(page.locator(".heading [role=status]"), "failed");
   });

@@ -86,8 +86,11 @@ export const groupState = (steps) =>
  * Says why an attempt ended. The last note of one that exited with an error is its exception, or what it was doing.
  * @param {Schemas["AttemptView"]} attempt
  */
-export const attemptResult = ({ reason, progress, state }) =>
-  reason?.exit_code && progress?.note ? `${progress.note} (exit code ${reason.exit_code})` : (reason?.text ?? state);
+export function attemptResult({ reason, progress, state }) {
+  if (progress?.note && reason?.exit_code) return `${progress.note} (exit code ${reason.exit_code})`;
+  if (progress?.note && reason?.kind === "postcondition_failed") return `${progress.note} (${reason.text})`;
+  return reason?.text ?? state;
+}
 
 /** Returns true for a task that runs on no node, and so has no attempts. */
 export const isControlTask = (task) => Boolean(task.approval || task.child_run || task.delay_ms);

@@ -13,9 +13,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_types::job_spec::template::{Element, Template, Variable};
 use berth_types::job_spec::{
-    AllowFailure, Boundary, Count, FULL_NAME_MAX, TaskRole, TaskSpec, Trigger, Wait, link_groups, local_name,
-    resolve_name, scope_of,
+    AllowFailure, Boundary, ConditionKind, Count, ExecutorKind, FULL_NAME_MAX, TaskRole, TaskSpec, Trigger,
+    Wait, link_groups, local_name, resolve_name, scope_of,
 };
 use berth_types::name::NAME_MAX;
 use berth_types::time::Millis;
@@ -70,11 +71,15 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
         }
 
         if let Some(wait) = before {
-            let mut ready = TaskSpec::waiting_for(
-                first_member.as_ref().unwrap_or(&task),
-                reserve_name(&task, &mut names, "ready"),
-                wait,
-            );
+            let named = wait.named_variables();
+            let name = reserve_name(&task, &mut names, "ready");
+            let mut ready = condition_task(first_member.as_ref().unwrap_or(&task), name, wait);
+
+            // The first task that uses the run's directory chooses its node, and a wait would choose without regard
+            // to what the task needs.
+            ready.env.retain(|(name, value)| {
+                named.contains(name) || value.variables().all(|variable| *variable != Variable::RunDir)
+            });
 
             // The wait task takes over the decision whether to run, so that nothing is awaited for a task
             // that is skipped. An `if` that is evaluated for each item of an array has to stay on the array.
@@ -100,10 +105,44 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
     all
 }
 
+/// Returns a task that polls conditions of `task`, with the same view of files and stores.
+fn condition_task(task: &TaskSpec, name: String, wait: Wait) -> TaskSpec {
+    // Only a command reads arbitrary variables. Other conditions need constants such as `HTTPS_PROXY` at most, and
+    // should not depend on the secrets, outputs and run directory that the task uses.
+    let has_command = wait.conditions.iter().any(|condition| condition.kind == ConditionKind::Command);
+    let is_array = task.count != Count::Single;
+    let is_inherited = |value: &Template| {
+        if has_command {
+            private_variable(value, is_array).is_none()
+        } else {
+            value.variables().next().is_none()
+        }
+    };
+
+    let mut waiting = TaskSpec::waiting_for(task, name, wait);
+    waiting.env = task.env.iter().filter(|(_, value)| is_inherited(value)).cloned().collect();
+
+    // The user of a container belongs to its image, and conditions are polled outside of it.
+    if task.executor() != Some(ExecutorKind::Container) {
+        waiting.security.user = task.security.user;
+    }
+    waiting
+}
+
+/// Returns a variable in `template` that would have another value in a task's conditions than in the task itself.
+pub(crate) fn private_variable(template: &Template, is_array: bool) -> Option<&Variable> {
+    template.variables().find(|variable| match variable {
+        Variable::TaskName | Variable::Attempt | Variable::TaskValue | Variable::TaskField(_) => true,
+        Variable::TaskIndex | Variable::TaskCount | Variable::Output { element: Element::OwnIndex, .. } => {
+            is_array
+        }
+        _ => false,
+    })
+}
+
 /// Returns the task that waits for the postconditions of `task`, which has this position in the job.
 fn postcondition_task(task: &TaskSpec, position: u16, names: &mut BTreeSet<String>, wait: Wait) -> TaskSpec {
-    let mut check =
-        TaskSpec::waiting_for(task, reserve_name(task, names, "check"), with_default_timeout(wait));
+    let mut check = condition_task(task, reserve_name(task, names, "check"), with_default_timeout(wait));
     check.after = vec![position];
     check.flow.is_postcondition = true;
     check.flow.setup = task.flow.setup;

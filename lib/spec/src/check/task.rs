@@ -8,8 +8,9 @@
 //! `count` or `for_each`, both of which are in `count` by now. A gang is an array whose tasks start together.
 
 use berth_types::job_spec::template::Variable;
-use berth_types::job_spec::{ExecutorKind, GANG_MAX, PlacementOptions, TaskFile, Trigger};
+use berth_types::job_spec::{ExecutorKind, GANG_MAX, PlacementOptions, TaskFile, Trigger, Wait};
 
+use crate::build::implicit_tasks::private_variable;
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{list, quote, with_separators};
@@ -29,6 +30,7 @@ pub(super) fn check(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     }
     check_executor_support(&task.value, reader);
     check_task_value(&task.value, reader);
+    check_conditions(&task.value, reader);
     check_gang(&task.value, reader);
     check_max_parallel(&task.value, reader);
     if let Some(retry) = task.value.retry.value() {
@@ -141,6 +143,41 @@ fn check_task_value(task: &TaskFields, reader: &mut Reader<'_>) {
             );
         }
     }
+}
+
+/// Rejects preconditions and postconditions that rely on something that only the task itself has. They would check
+/// something else than they seem to, and might pass.
+fn check_conditions(task: &TaskFields, reader: &mut Reader<'_>) {
+    for wait in [&task.preconditions, &task.postconditions].into_iter().filter_map(Slot::valid) {
+        let conditions = &wait.value.0.conditions;
+        if let Some(condition) = conditions.iter().find(|condition| condition.is_relative_path()) {
+            let message = format!(
+                "{} is in the task's working directory, which its conditions cannot see",
+                quote(&condition.subject.to_string())
+            );
+            reader.report(wait.diagnostic(Code::IllegalValue, message).help("use /PATH or ${run.dir}/PATH"));
+        }
+
+        if let Some(variable) = private_variable_in(&wait.value.0, task) {
+            let message = format!("a condition cannot depend on {}", quote(&variable.to_string()));
+            let diagnostic = wait
+                .diagnostic(Code::Variable, message)
+                .why("a separate task checks it, once for all indexes and attempts")
+                .help("write the value out, or use a `wait` task");
+            reader.report(diagnostic);
+        }
+    }
+}
+
+/// Returns a [`private_variable`] that a condition uses, directly or through the task's `env`.
+fn private_variable_in<'a>(wait: &'a Wait, task: &'a TaskFields) -> Option<&'a Variable> {
+    let named = wait.named_variables();
+    let env = task.env.value().into_iter().flat_map(|env| &env.0);
+    let through_env = env.filter(|(name, _)| named.contains(name)).map(|(_, value)| &value.value.0);
+
+    let is_array = task.count.value().is_some();
+    let subjects = wait.conditions.iter().map(|condition| &condition.subject);
+    subjects.chain(through_env).find_map(|template| private_variable(template, is_array))
 }
 
 /// Describes a task for use in messages.

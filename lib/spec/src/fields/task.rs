@@ -128,7 +128,7 @@ object! {
         /// `CRM_USER`, `CRM_PASSWORD`, `CRM_SSLMODE` and `CRM_URL`. A map chooses the prefixes: `{ crm: PG }`
         /// sets `PGHOST`, `PGPASSWORD` and so on. Variables in `env` take precedence.
         optional connections: Connections, in Service, aka "connection";
-        /// Retry policy. By default, the task is attempted once.
+        /// Retry policy. By default, the task is attempted once. It does not cover `postconditions`.
         optional retry: RetryFields, aka "retries", aka "restart", aka "backofflimit";
         /// Maximum duration of each attempt. No limit by default.
         optional timeout: Timeout, aka "timeout_seconds", aka "max_runtime", aka "deadline", aka "time_limit";
@@ -255,8 +255,8 @@ object! {
         /// Delay between attempts.
         optional backoff: BackoffFields = "{}", aka "delay", aka "wait", aka "interval";
         /// Retries only on these failures: specific exit codes, `failed` (any exit code or signal), `signal`,
-        /// `oom_killed`, `disk_exceeded`, `timed_out`, `start_failed` or `postcondition_failed`. By default,
-        /// all failures are retried.
+        /// `oom_killed`, `disk_exceeded`, `timed_out`, `start_failed` or `invalid_output`. By default,
+        /// all of these are retried.
         optional on: Causes, aka "if", aka "when", aka "only_on";
         /// Failures that are never retried, in the same format as `on`.
         optional not_on: Causes, aka "unless", aka "except", aka "never_on";

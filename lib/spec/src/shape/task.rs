@@ -10,6 +10,7 @@ use berth_types::job_spec::template::{Element, Piece, Template, Variable};
 use berth_types::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, COUNT_MAX, Constraint, FailureKind, SHARES_MAX, Spread,
 };
+use berth_types::reason::EndReason;
 use serde_json::{Value, json};
 
 use crate::code::Code;
@@ -189,6 +190,12 @@ impl Shape for CauseWord {
         if node.scalar().is_some_and(|scalar| scalar.kind() == ScalarKind::Number) {
             let code = <integer!(RETRY_EXIT_CODE)>::read(node, reader)?;
             return i32::try_from(code.0).ok().map(|code| CauseWord(FailureKind::Exit(code)));
+        }
+
+        if node.scalar().is_some_and(|scalar| scalar.text == EndReason::PostconditionFailed.as_str()) {
+            let error = reader.invalid_value(node.span, "`retry` does not cover postconditions");
+            let help = "to retry on a bad result, check it in the task's own command; to poll, set `postconditions.timeout`";
+            return reader.reject(error.help(help));
         }
 
         let keywords = FailureKind::NAMED.map(|cause| (cause.as_str(), cause));

@@ -8,6 +8,8 @@
 //! templates, but a connection's name must be literal, so that the secrets that a task needs follow from its
 //! spec.
 
+use std::collections::BTreeSet;
+
 use berth_transfer_spec::document::TransferAttempt;
 use berth_transfer_spec::options::{Mode, Options};
 use berth_transfer_spec::{Store, azure, rules};
@@ -77,6 +79,12 @@ fn store(location: &Template) -> Option<(&str, Option<&str>)> {
 /// Returns whether URIs with this scheme name a connection, as in `az://CONNECTION/CONTAINER/PATH`.
 pub(super) fn has_connections(scheme: &str) -> bool {
     Store::from_scheme(scheme).is_some()
+}
+
+/// Returns the names that a shell command expands with `$NAME` or `${NAME`.
+fn shell_variables(command: &str) -> impl Iterator<Item = &str> {
+    let ends_name = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+    command.split('$').skip(1).filter_map(move |rest| rest.trim_start_matches('{').split(ends_name).next())
 }
 
 /// Returns the name of the connection that a location uses.
@@ -162,13 +170,7 @@ impl Transfer {
 
     /// Returns whether a command contains `$NAME` or `${NAME`.
     fn expands(&self, name: &str) -> bool {
-        self.commands().any(|command| {
-            command.split('$').skip(1).any(|rest| {
-                let mut words =
-                    rest.trim_start_matches('{').split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-                words.next() == Some(name)
-            })
-        })
+        self.commands().any(|command| shell_variables(&command).any(|used| used == name))
     }
 
     /// Returns whether the tasks of an array share the work of a single transfer. This is the case when none
@@ -377,6 +379,31 @@ impl ConditionKind {
 }
 
 impl Condition {
+    /// Returns whether the result can differ between nodes: the condition is a command, or a local path. The run's
+    /// directory does not count, because placement follows it anyway.
+    pub fn depends_on_host(&self) -> bool {
+        match self.kind {
+            ConditionKind::Exists | ConditionKind::Absent => {
+                let is_local = matches!(store(&self.subject), None | Some(("file", _)));
+                is_local && !matches!(self.subject.pieces().first(), Some(Piece::Variable(Variable::RunDir)))
+            }
+            ConditionKind::Command => true,
+            ConditionKind::Http
+            | ConditionKind::Tcp
+            | ConditionKind::Connection
+            | ConditionKind::New
+            | ConditionKind::Messages => false,
+        }
+    }
+
+    /// Returns whether the condition is a path in the working directory of the task that polls it.
+    pub fn is_relative_path(&self) -> bool {
+        let start = self.subject.pieces().first().and_then(Piece::text);
+        matches!(self.kind, ConditionKind::Exists | ConditionKind::Absent)
+            && store(&self.subject).is_none()
+            && start.is_some_and(|text| !text.starts_with('/') && !text.starts_with(COMMAND))
+    }
+
     fn connection(&self) -> Option<&str> {
         match self.kind {
             ConditionKind::Exists | ConditionKind::Absent | ConditionKind::New | ConditionKind::Messages => {
@@ -407,9 +434,23 @@ impl Wait {
         names.into_iter()
     }
 
+    /// Returns the environment variables that the commands among the conditions name.
+    pub fn named_variables(&self) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for condition in self.conditions.iter().filter(|condition| condition.kind == ConditionKind::Command) {
+            names.extend(shell_variables(&condition.subject.to_string()).map(str::to_owned));
+        }
+        names
+    }
+
+    /// Returns whether an attempt has given up on its conditions.
+    pub fn has_timed_out(reason: &EndReason) -> bool {
+        *reason == EndReason::FailedExit(TIMED_OUT)
+    }
+
     /// Returns whether this result skips the task.
     pub(super) fn is_skipped_by(&self, reason: &EndReason) -> bool {
-        self.skips && *reason == EndReason::FailedExit(TIMED_OUT)
+        self.skips && Wait::has_timed_out(reason)
     }
 
     /// Returns the default retry policy. Each attempt polls for a few minutes and is then restarted, until

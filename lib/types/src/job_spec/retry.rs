@@ -56,7 +56,7 @@ pub enum FailureKind {
     DiskExceeded,
     TimedOut,
     StartFailed,
-    PostconditionFailed,
+    InvalidOutput,
 }
 
 canonical!(enum FailureKind {
@@ -67,7 +67,7 @@ canonical!(enum FailureKind {
     5: DiskExceeded,
     6: TimedOut,
     7: StartFailed,
-    8: PostconditionFailed,
+    8: InvalidOutput,
 });
 
 impl FailureKind {
@@ -79,7 +79,7 @@ impl FailureKind {
         FailureKind::DiskExceeded,
         FailureKind::TimedOut,
         FailureKind::StartFailed,
-        FailureKind::PostconditionFailed,
+        FailureKind::InvalidOutput,
     ];
 
     /// Returns the name used in specs, which matches the end reason in CLI output.
@@ -92,7 +92,7 @@ impl FailureKind {
             FailureKind::DiskExceeded => "disk_exceeded",
             FailureKind::TimedOut => "timed_out",
             FailureKind::StartFailed => "start_failed",
-            FailureKind::PostconditionFailed => "postcondition_failed",
+            FailureKind::InvalidOutput => "invalid_output",
         }
     }
 
@@ -120,6 +120,11 @@ impl fmt::Display for FailureKind {
 impl Retry {
     /// Returns whether this failure is retryable, ignoring the attempt limit.
     pub fn includes(&self, reason: &EndReason) -> bool {
+        // The check has already polled for as long as its postconditions allow.
+        if *reason == EndReason::PostconditionFailed {
+            return false;
+        }
+
         let among = |causes: &[FailureKind]| causes.iter().any(|cause| cause.includes(reason));
         (self.on.is_empty() || among(&self.on)) && !among(&self.not_on)
     }

@@ -274,7 +274,7 @@ impl ProcessExit {
     /// Returns `None` if the process never ran, or if Berth has ended it.
     pub fn of(reason: &EndReason) -> Option<ProcessExit> {
         match *reason {
-            EndReason::Succeeded | EndReason::PostconditionFailed(_) => Some(ProcessExit::Code(0)),
+            EndReason::Succeeded | EndReason::InvalidOutput(_) => Some(ProcessExit::Code(0)),
             EndReason::FailedExit(code) => Some(ProcessExit::Code(code)),
             EndReason::FailedSignal(signal) => Some(ProcessExit::Signal(signal)),
             EndReason::OomKilled => Some(ProcessExit::OutOfMemory),

@@ -88,6 +88,8 @@ pub struct Step {
     /// When the step's `cleanup_timeout` expires. Set only if the step may run although its run was cancelled
     /// or has timed out.
     pub cleanup_until: Option<Timestamp>,
+    /// If the step checks postconditions that depend on the host, the node on which the checked task has run.
+    pub checked_node: Option<NodeHandle>,
 }
 
 /// The maximum length of [`Step::missing_on`].
@@ -127,6 +129,7 @@ canonical!(Step {
     29: rejected,
     30: not_approved,
     31: times,
+    32: checked_node,
 });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -230,6 +233,7 @@ impl Step {
             retries: None,
             mark: None,
             cleanup_until: None,
+            checked_node: None,
         }
     }
 

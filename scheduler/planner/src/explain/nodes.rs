@@ -14,11 +14,11 @@
 
 use std::collections::BTreeMap;
 
-use berth_state::{Affinity, State};
+use berth_state::{Affinity, Location, State};
 use berth_types::id::{NodeHandle, ResourceHandle};
 use berth_types::job_spec::ConstraintOp;
 use berth_types::job_spec::ExecutorKind;
-use berth_types::model::{FileLocation, Node, NodeState, RequestClass, Step};
+use berth_types::model::{Node, NodeState, RequestClass, Step};
 use berth_types::name::pluralize;
 use berth_types::resources;
 use berth_types::time::Timestamp;
@@ -470,13 +470,13 @@ fn describe_group(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &S
             format!("{count} cannot use {} now ({detail})", class.executor.as_str())
         }
         Blocker::FilesElsewhere => match state.affinities(step).first().map(|tie| tie.files) {
-            Some(FileLocation::Shared(name)) => {
+            Some(Location::Shared(name)) => {
                 format!(
                     "{count} {} the shared directory {name} that holds the task's files",
                     plural("lacks", "lack")
                 )
             }
-            Some(FileLocation::Node(_)) | None => format!("{count} without its files"),
+            Some(Location::Node(_)) | None => format!("{count} without its files"),
         },
         Blocker::Small(resource) => {
             format!("{count} {} {}", plural("has", "have at most"), portion(resource, "in total"))

@@ -95,6 +95,9 @@ impl Planner {
                     for run in runs {
                         self.touch_run(state, run);
                     }
+                    for check in state.checks_on(node) {
+                        self.demand.touch(check);
+                    }
                 }
                 // A draining node may accept tasks of runs whose volumes it holds. With the volume gone, the
                 // state no longer shows which runs those were, so rebuild the whole index.

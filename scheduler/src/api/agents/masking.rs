@@ -265,8 +265,10 @@ fn reject_messages(report: &str, mask: &Mask) -> String {
 fn mask_update(update: &mut AttemptUpdate, mask: &Mask) {
     let AttemptUpdate::Ended { reason, output, progress, .. } = update else { return };
 
-    if let EndReason::Cancelled(text) | EndReason::StartFailed(text) | EndReason::PostconditionFailed(text) =
-        reason
+    if let EndReason::Cancelled(text)
+    | EndReason::StartFailed(text)
+    | EndReason::InvalidOutput(text)
+    | EndReason::Failed(text) = reason
     {
         *text = mask.text(text).into();
     }
@@ -289,7 +291,7 @@ fn discard_output(update: &mut AttemptUpdate, cause: &str) {
     let AttemptUpdate::Ended { reason, output, stopped, .. } = update else { return };
     let discarded = std::mem::take(output);
     if !discarded.is_empty() && reason.is_success() && !*stopped {
-        *reason = EndReason::PostconditionFailed(format!("BERTH_OUTPUT: {cause}").into());
+        *reason = EndReason::InvalidOutput(format!("BERTH_OUTPUT: {cause}").into());
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) fn approval(state: &State, task: TaskHandle) -> Option<v1::ApprovalVi
     let status = match &attempt.ended {
         None => v1::ApprovalStatus::Pending,
         Some((EndReason::Rejected(_), _)) => v1::ApprovalStatus::Rejected,
-        Some((EndReason::Succeeded | EndReason::PostconditionFailed(_), _)) => v1::ApprovalStatus::Approved,
+        Some((EndReason::Succeeded | EndReason::InvalidOutput(_), _)) => v1::ApprovalStatus::Approved,
         Some((EndReason::TimedOut | EndReason::Skipped(_), _)) => v1::ApprovalStatus::TimedOut,
         Some(_) => v1::ApprovalStatus::Cancelled,
     };

@@ -61,6 +61,6 @@ pub(super) fn has_failed_restricted(state: &State, attempt: AttemptHandle) -> bo
         EndReason::FailedExit(_)
             | EndReason::FailedSignal(_)
             | EndReason::StartFailed(_)
-            | EndReason::PostconditionFailed(_)
+            | EndReason::InvalidOutput(_)
     )
 }

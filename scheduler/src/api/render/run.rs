@@ -100,6 +100,7 @@ fn describe_failure(state: &State, step: &Step) -> Option<String> {
     let name = &state.task_spec(step).name;
     Some(match (reason, last_note(state, step)) {
         (EndReason::FailedExit(code), Some(note)) => format!("{name}: {note} (exit code {code})"),
+        (EndReason::PostconditionFailed, Some(note)) => format!("{name}: {note} ({reason})"),
         _ => format!("{name}: {reason}"),
     })
 }

@@ -53,7 +53,13 @@ impl Owner {
 
             let record = tables.attempts().get(attempt);
             let has_failed = record.is_some_and(|attempt| {
-                matches!(attempt.state, AttemptState::Ended { reason: EndReason::FailedExit(_), .. })
+                matches!(
+                    attempt.state,
+                    AttemptState::Ended {
+                        reason: EndReason::FailedExit(_) | EndReason::PostconditionFailed,
+                        ..
+                    }
+                )
             });
             let placed = record.map(|attempt| attempt.placed);
             let placed = placed.or_else(|| Some(state.done_task(step, index)?.time_range(run).0))?;

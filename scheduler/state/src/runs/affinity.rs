@@ -8,19 +8,40 @@
 //! Such a run cannot move when its home is drained. The draining node therefore keeps accepting the run's
 //! tasks until the drain's deadline, and the drain waits for the run. A cordoned node makes no such
 //! exception.
+//!
+//! Likewise, the check of a task's postconditions goes to that task's node if it reads the host (`docs/adr/0207`).
 
-use berth_types::id::{JobHandle, NodeHandle, RunHandle, TenantHandle};
-use berth_types::job_spec::VolumeMount;
-use berth_types::model::{FileLocation, Node, Run, Step, Volume, Writes};
+use berth_types::id::{JobHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
+use berth_types::job_spec::{Condition, ProgramSpec, VolumeMount};
+use berth_types::model::{FileLocation, Node, Run, Step, StepState, Volume, Writes};
 use berth_types::time::Timestamp;
 
+use super::results::checked_step;
+use super::tables;
 use crate::State;
+use crate::store::Change;
+
+/// A borrowed [`FileLocation`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Location<'a> {
+    Node(NodeHandle),
+    Shared(&'a str),
+}
+
+impl<'a> From<&'a FileLocation> for Location<'a> {
+    fn from(files: &'a FileLocation) -> Location<'a> {
+        match files {
+            FileLocation::Node(node) => Location::Node(*node),
+            FileLocation::Shared(name) => Location::Shared(name),
+        }
+    }
+}
 
 /// Files that a step's tasks need and that are not available on every node.
 #[derive(Debug, Clone, Copy)]
 pub struct Affinity<'a> {
-    pub files: &'a FileLocation,
-    /// The volume name, or `None` for the run directory.
+    pub files: Location<'a>,
+    /// The volume name, or `None` for other files.
     pub volume: Option<&'a str>,
 }
 
@@ -28,16 +49,16 @@ impl Affinity<'_> {
     /// Returns true if the files are accessible from the node.
     pub fn is_accessible_from(self, handle: NodeHandle, node: &Node) -> bool {
         match self.files {
-            FileLocation::Node(home) => *home == handle,
-            FileLocation::Shared(name) => node.facts.shared.as_ref() == Some(name),
+            Location::Node(home) => home == handle,
+            Location::Shared(name) => node.facts.shared.as_deref() == Some(name),
         }
     }
 
     /// Returns the only node that has the files, or `None` if they are in a shared directory.
     pub fn home(self) -> Option<NodeHandle> {
         match self.files {
-            FileLocation::Node(home) => Some(*home),
-            FileLocation::Shared(_) => None,
+            Location::Node(home) => Some(home),
+            Location::Shared(_) => None,
         }
     }
 
@@ -54,7 +75,11 @@ impl State {
         let run = self.run(step.run);
         let uses_run_dir = self.class(self.step_class(step)).uses_run_dir;
         let run_dir = if uses_run_dir { run.files.as_ref() } else { None };
-        let files = run_dir.map(|files| Affinity { files, volume: None });
+        let files = run_dir.map(|files| Affinity { files: files.into(), volume: None });
+
+        // If the checked node was removed, the check is placed anywhere, and fails to start.
+        let checked_node = step.checked_node.filter(|node| self.tables.nodes().get(*node).is_some());
+        let checked = checked_node.map(|node| Affinity { files: Location::Node(node), volume: None });
 
         let tenant = self.job(run.job).tenant;
         let volumes = self.volumes_for(step).filter_map(|(name, is_own)| {
@@ -67,9 +92,9 @@ impl State {
             if !is_own && has_shared_run_dirs(self, files) {
                 return None;
             }
-            Some(Affinity { files, volume: Some(name) })
+            Some(Affinity { files: files.into(), volume: Some(name) })
         });
-        files.into_iter().chain(volumes).collect()
+        files.into_iter().chain(checked).chain(volumes).collect()
     }
 
     /// Returns the volumes that constrain a step's placement, each with a flag that is true if the step
@@ -113,10 +138,20 @@ impl State {
         candidates.filter(move |run| is_held_only_by_volume(self, self.run(*run), node))
     }
 
+    /// Returns the open steps that have to check postconditions on this node.
+    pub fn checks_on(&self, node: NodeHandle) -> impl Iterator<Item = StepHandle> + '_ {
+        let keys = (node, StepHandle(0))..=(node, StepHandle(u64::MAX));
+        self.index.checks_on_node().range(keys).map(|(_, step)| *step)
+    }
+
     /// Returns true if a node's drain is waiting for the runs that the node holds.
     pub fn drain_awaits_runs(&self, node: NodeHandle) -> bool {
-        lets_runs_finish(self, self.node(node))
-            && self.runs_held_by(node).any(|run| self.draining_homes(run).contains(&node))
+        if !lets_runs_finish(self, self.node(node)) {
+            return false;
+        }
+
+        self.checks_on(node).next().is_some()
+            || self.runs_held_by(node).any(|run| self.draining_homes(run).contains(&node))
     }
 
     /// Returns true if nothing remains for a node's drain to wait for.
@@ -154,9 +189,18 @@ impl State {
         homes
     }
 
+    /// Like [`State::draining_homes`], but also has the node whose files the step checks.
+    fn draining_homes_of_step(&self, step: &Step) -> Vec<NodeHandle> {
+        let is_draining =
+            |node: &NodeHandle| self.tables.nodes().get(*node).is_some_and(|node| node.is_draining());
+        let mut homes = self.draining_homes(step.run);
+        homes.extend(step.checked_node.filter(is_draining));
+        homes
+    }
+
     /// Returns a draining node that lets a step's run finish. Of several, it is the one whose files the step needs.
     pub fn draining_home(&self, step: &Step) -> Option<NodeHandle> {
-        let homes = self.draining_homes(step.run);
+        let homes = self.draining_homes_of_step(step);
         let first = *homes.first()?;
         let needed =
             self.affinities(step).into_iter().filter_map(Affinity::home).find(|home| homes.contains(home));
@@ -165,7 +209,7 @@ impl State {
 
     /// Returns true if a draining node still accepts a step's tasks, because their run cannot move.
     pub fn may_finish_on(&self, step: &Step, node: NodeHandle) -> bool {
-        self.draining_homes(step.run).contains(&node)
+        self.draining_homes_of_step(step).contains(&node)
             && self.node(node).can_start_tasks()
             && lets_runs_finish(self, self.node(node))
     }
@@ -187,6 +231,27 @@ impl State {
     pub fn volume(&self, tenant: TenantHandle, name: &str) -> Option<&Volume> {
         self.tables.volumes().get(&(tenant, name.to_owned()))
     }
+}
+
+/// Ties a step that opens to the node of the task whose postconditions it checks, if they depend on the host. The tasks
+/// of a larger array have no common node.
+pub(super) fn pin_check(cx: &mut Change<'_>, handle: StepHandle) {
+    let step = cx.state.step(handle);
+    let Some(checked) = checked_step(cx.state, step) else { return };
+    let ProgramSpec::Wait(wait) = &cx.state.task_spec(step).program else { return };
+
+    let is_pinned = checked.size == 1 && wait.conditions.iter().any(Condition::depends_on_host);
+    let attempt = if is_pinned { cx.state.attempt_numbered(checked, 0, None) } else { None };
+
+    // A task that has failed or was marked may have been lost with its node. Nothing there is worth waiting for.
+    let is_marked = checked.mark.is_some() || !checked.item_marks().is_empty();
+    let has_succeeded = checked.state == StepState::Succeeded && !is_marked;
+    let is_in_service = |node: &NodeHandle| {
+        cx.state.tables.nodes().get(*node).is_some_and(|node| node.unschedulable_reason().is_none())
+    };
+
+    let node = attempt.map(|(.., node)| node).filter(|node| has_succeeded || is_in_service(node));
+    tables::steps::update(cx.state, handle, |step| step.checked_node = node);
 }
 
 /// Returns true if one of a run's volumes ties it to a node, and its run directory does not.

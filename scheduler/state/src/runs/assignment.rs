@@ -48,6 +48,10 @@ pub enum Error {
         "cannot wait for `{text}`, which is not a location; use `delay` to pause, or `./{text}` for a file"
     )]
     DurationAsLocation { text: String },
+    #[error(
+        "cannot check the postconditions of `{task}`: its node was removed; retry the run with `--from {task}`"
+    )]
+    CheckedNodeRemoved { task: String },
     #[error("parameter `{name}` has no value")]
     NoParam { name: String },
     #[error("a parameter's default uses `{variable}`, which has no value before the task is placed")]

@@ -317,14 +317,10 @@ pub(super) fn has_succeeded(state: &State, outcome: &Outcome, tasks: &[String]) 
 
 /// Returns true if a task has succeeded and its postconditions hold. Part of an array may be tolerated failures.
 pub(crate) fn has_task_succeeded(state: &State, run: &Run, task: &str) -> bool {
-    let is_success = |position: u16| {
-        let step = state.step(run.step(position));
-        step.state == StepState::Succeeded || (state.is_tolerated(step) && step.succeeded > 0)
-    };
-
-    let own = state.spec_record(run.spec).position_of(task);
-    let deciding = deciding_step(state, run, task);
-    own.is_some_and(is_success) && deciding.is_some_and(is_success)
+    let Some(position) = state.spec_record(run.spec).position_of(task) else { return false };
+    let step = state.step(run.step(position));
+    let has_worked = step.state == StepState::Succeeded || (state.is_tolerated(step) && step.succeeded > 0);
+    has_worked && !state.has_unmet_postconditions(step)
 }
 
 /// Returns the position of the step whose success completes a task: the check of its postconditions if it has

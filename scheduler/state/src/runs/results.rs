@@ -204,6 +204,15 @@ pub(super) fn is_failure_allowed(state: &State, step: &Step) -> bool {
 }
 
 impl State {
+    /// Returns true if a step has postconditions that have not been found to hold. Its own success then counts for nothing.
+    pub(crate) fn has_unmet_postconditions(&self, step: &Step) -> bool {
+        let run = self.run(step.run);
+        let next = step.position + 1;
+        let has_check =
+            self.spec(run.spec).tasks.get(usize::from(next)).is_some_and(|task| task.flow.is_postcondition);
+        has_check && self.step(run.step(next)).state != StepState::Succeeded
+    }
+
     /// Returns the result of one task of a step, or `None` if it has none yet.
     pub fn item_result(&self, step: &Step, index: u32) -> Option<StepResult> {
         let spec = self.task_spec(step);

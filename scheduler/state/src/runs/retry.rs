@@ -39,6 +39,7 @@ use berth_types::reason::EndReason;
 
 use self::plan::{DirAction, Plan, StepAction};
 use super::admission::admit::{admit, start_run};
+use super::affinity::pin_check;
 use super::groups::limiting_exit;
 use super::history::RunEnd;
 use super::images::expire_pins;
@@ -328,6 +329,7 @@ fn reopen_step(cx: &mut Change<'_>, handle: StepHandle) {
 /// Makes the failed tasks of a reopened step available for placement, once its run has been admitted.
 pub(super) fn resume_step(cx: &mut Change<'_>, handle: StepHandle) {
     tables::steps::update(cx.state, handle, |step| step.times = StepTimes::ready_at(cx.now));
+    pin_check(cx, handle);
     arm_gang_timeout(cx, handle);
     cx.state.index.requeue(&cx.state.tables, handle);
     cx.emit(StateEvent::StepOpened(handle));

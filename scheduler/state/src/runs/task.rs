@@ -25,7 +25,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle, StepHandle, TaskHandle, TenantHandle};
 use berth_types::injected_bugs::{Bug, is_injected};
-use berth_types::job_spec::ProgramSpec;
+use berth_types::job_spec::{ProgramSpec, Wait};
 use berth_types::model::transition::Phased;
 use berth_types::model::{
     Attempt, AttemptState, BlobHolder, Outputs, RUN_OUTPUT_BYTES_MAX, Step, StepTimes, Task, TaskState, Timer,
@@ -360,14 +360,18 @@ fn effective_reason(cx: &mut Change<'_>, attempt: &Attempt, result: AttemptResul
         (_, EndReason::Succeeded) if !result.output.is_empty() && !is_service() => {
             match Outputs::parse(result.output).and_then(|outputs| store_outputs(cx, attempt.task, outputs)) {
                 Ok(()) => EndReason::Succeeded,
-                Err(error) => EndReason::PostconditionFailed(format!("BERTH_OUTPUT: {error}").into()),
+                Err(error) => EndReason::InvalidOutput(format!("BERTH_OUTPUT: {error}").into()),
             }
         }
         (_, EndReason::Succeeded) => EndReason::Succeeded,
         (_, reason) => {
             let step = cx.state.step(cx.state.task(attempt.task).step);
-            match cx.state.task_spec(step).skip_reason(&reason) {
+            let spec = cx.state.task_spec(step);
+            match spec.skip_reason(&reason) {
                 Some(skip) if !result.stopped => EndReason::Skipped(skip),
+                _ if spec.flow.is_postcondition && Wait::has_timed_out(&reason) => {
+                    EndReason::PostconditionFailed
+                }
                 _ if gang::is_caused_by_disconnection(cx.state, step, &reason) => EndReason::Preempted,
                 _ => reason,
             }

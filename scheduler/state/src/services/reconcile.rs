@@ -84,6 +84,9 @@ pub(crate) fn wake_services(cx: &mut Change<'_>, event: StateEvent) {
         StateEvent::RunEnded { run, .. } if !cx.state.draining_homes(run).is_empty() => {
             wake_node_dependent_services_later(cx)
         }
+        StateEvent::StepEnded(step) if is_check_on_draining_node(cx, step) => {
+            wake_node_dependent_services_later(cx)
+        }
         StateEvent::VolumeRemoved(node)
             if cx.state.tables.nodes().get(node).is_some_and(|node| node.is_draining()) =>
         {
@@ -93,6 +96,13 @@ pub(crate) fn wake_services(cx: &mut Change<'_>, event: StateEvent) {
         // Whatever else happens to an instance either accompanies one of these events or ends its run.
         _ => {}
     }
+}
+
+fn is_check_on_draining_node(cx: &Change<'_>, step: StepHandle) -> bool {
+    let Some(node) = cx.state.tables.steps().get(step).and_then(|step| step.checked_node) else {
+        return false;
+    };
+    cx.state.tables.nodes().get(node).is_some_and(|node| node.is_draining())
 }
 
 fn wake_service_of(cx: &mut Change<'_>, step: StepHandle) {

@@ -164,7 +164,7 @@ pub(crate) fn reschedule_service(
     if crashes < CRASH_LOOP || !is_run_scoped(cx.state, task) {
         TaskState::Backoff { until: cx.now + policy.backoff(crashes) }
     } else if reason.is_success() {
-        TaskState::Ended(EndReason::PostconditionFailed("the service keeps exiting with code 0".into()))
+        TaskState::Ended(EndReason::Failed("the service keeps exiting with code 0".into()))
     } else {
         TaskState::Ended(reason)
     }

@@ -18,11 +18,11 @@ use berth_types::id::{
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{
     Attempt, AttemptState, ChangedInput, ClockHistory, Counters, Cursor, Drain, ExecutorStatus, FileLocation,
-    Header, Interval, Isolation, Job, KeptResult, LatestJoin, MaintenanceWindow, Node, NodeFacts, NodeState,
-    Outcome, OutcomeKind, Outputs, ParamsKey, PastSchedule, Pause, Previous, PreviousTasks, RemovedNode,
-    RequestClass, RequestRecord, Retention, RootCause, Run, RunCause, RunRetries, RunState, RunSummary,
-    RunWait, SpecRecord, Step, StepRetries, StepState, Stopping, Task, TaskState, Tenant, TimeGap, Timer,
-    Unhealthy, Usage,
+    Header, Interval, Isolation, Job, KeptResult, LatestJoin, MaintenanceWindow, Mark, Node, NodeFacts,
+    NodeState, Outcome, OutcomeKind, Outputs, ParamsKey, PastSchedule, Pause, Previous, PreviousTasks,
+    RemovedNode, RequestClass, RequestRecord, Retention, RootCause, Run, RunCause, RunRetries, RunState,
+    RunSummary, RunWait, SpecRecord, Step, StepRetries, StepState, Stopping, Task, TaskState, Tenant,
+    TimeGap, Timer, Unhealthy, Usage,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::resources::Resources;
@@ -100,6 +100,10 @@ fn add_steps_and_tasks(hashes: &mut Hashes) {
     hashes.add("step done", &Step { done: 3, ..a_step() });
     hashes.add("step attempts", &Step { attempts: 3, ..a_step() });
     hashes.add("step repeated", &Step { retries: Some(Arc::new(step_retries())), ..a_step() });
+    hashes.add("step checking", &Step { checked_node: Some(NodeHandle(3)), ..a_step() });
+    let mut marked = a_step();
+    marked.add_item_mark(1, Mark { by: "ann".into(), note: "by hand".into(), at: Timestamp(2) });
+    hashes.add("step item-marked", &marked);
     let states =
         [StepState::Waiting, StepState::Open, StepState::Succeeded, StepState::Failed, StepState::Skipped];
     hashes.add_all("step-state", &states);
@@ -173,9 +177,11 @@ fn add_reasons(hashes: &mut Hashes) {
         EndReason::Preempted,
         EndReason::NodeLost,
         EndReason::StartFailed("no image".into()),
-        EndReason::PostconditionFailed("no file".into()),
+        EndReason::InvalidOutput("no file".into()),
         EndReason::UpstreamFailed,
         EndReason::Skipped(SkipReason::Overlap),
+        EndReason::PostconditionFailed,
+        EndReason::Failed("marked".into()),
     ];
     hashes.add_all("reason", &reasons);
 }
@@ -427,6 +433,7 @@ fn a_step() -> Step {
         missing_on: Some(Arc::new(vec![NodeHandle(1)])),
         missing_everywhere: false,
         cleanup_until: None,
+        checked_node: None,
         retries: None,
         attempts: 0,
         done: 0,

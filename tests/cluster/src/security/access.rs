@@ -284,7 +284,7 @@ tasks:
             &["the value of a secret"],
         )?;
         let shown = secure.local(&["run", "show", "leak", "--tasks", "-o", "json"])?;
-        check_output(&shown, exit::OK, &["postcondition_failed"])?;
+        check_output(&shown, exit::OK, &["invalid_output"])?;
         ensure!(!String::from_utf8_lossy(&shown.stdout).contains(VALUE), "a viewer can read the secret");
         ensure!(!contains_text(&secure.dir.join("server"), VALUE)?, "the secret is on the server's disk");
 

@@ -410,6 +410,38 @@ fn cp_round_trips_directory_through_s3() {
 }
 
 #[test]
+fn postcondition_sees_the_node_and_environment_of_its_task() {
+    with_cluster(1, async |cluster| {
+        for name in ["a", "b"] {
+            cluster.add_agent(name, "2")?;
+            cluster.wait_for_node(name).await?;
+        }
+
+        let run = |fields: &str, exit: i32, parts: &[&str]| {
+            let spec = format!("apiVersion: berth/v1\nkind: Job\nname: load\n{fields}\n");
+            fs::write(cluster.path().join("load.yaml"), spec)?;
+            check_output(&cluster.berth(&["job", "run", "load.yaml", "--wait"])?, exit, parts)
+        };
+
+        // The directory is the same on both nodes, so the task writes down where it has run.
+        let out = cluster.directory("out")?.join("node");
+        let out = out.display();
+        let same_node = format!(
+            "defaults: {{ env: {{ NODE: '${{node.name}}' }} }}
+tasks:
+  - name: t
+    exec: {{ command: [sh, -c, 'echo $NODE > {out}'] }}
+    postconditions: {{ command: 'test \"$NODE\" = \"$(cat {out})\"' }}"
+        );
+        run(&same_node, exit::OK, &[])?;
+
+        let unmet =
+            format!("tasks: [{{ name: t, exec: {{ command: ['true'] }}, postconditions: {out}.csv }}]");
+        run(&unmet, exit::RUN_FAILED, &["postcondition_failed", "does not exist yet"])
+    });
+}
+
+#[test]
 fn task_waits_for_preconditions_and_postconditions() {
     with_cluster(1, async |cluster| {
         cluster.add_agent("a", "2")?;

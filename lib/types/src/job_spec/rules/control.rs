@@ -91,12 +91,8 @@ fn check_child_job(task: &TaskSpec, child: &ChildJob) -> Checked {
     }
     distinct("job.params", params.iter().map(|(name, _)| name))?;
 
-    let possible = [
-        FailureKind::Failed,
-        FailureKind::TimedOut,
-        FailureKind::StartFailed,
-        FailureKind::PostconditionFailed,
-    ];
+    let possible =
+        [FailureKind::Failed, FailureKind::TimedOut, FailureKind::StartFailed, FailureKind::InvalidOutput];
     let impossible = task.retry.on.iter().chain(&task.retry.not_on).find(|kind| !possible.contains(kind));
     no_error("retry", impossible.map(|kind| format!("a `job` task never ends with `{kind}`; use `failed`")))
 }

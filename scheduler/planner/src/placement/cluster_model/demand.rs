@@ -12,10 +12,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_state::{QueueKey, State};
+use berth_state::{Location, QueueKey, State};
 use berth_types::id::{ClassHandle, JobHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
 use berth_types::job_spec::Permits;
-use berth_types::model::{Claim, FileLocation, Step, Writes};
+use berth_types::model::{Claim, Step, Writes};
 use berth_types::resources::Resources;
 use berth_types::time::Millis;
 
@@ -293,11 +293,11 @@ fn affinity_of(state: &State, step: &Step) -> Affinity {
     // satisfied there.
     let first = affinities.iter().find(|tie| tie.home().is_some()).unwrap_or(first);
     match first.files {
-        FileLocation::Node(node) if affinities.len() == 1 || meets(*node) => Affinity::Node(*node),
-        FileLocation::Node(_) => Affinity::Nowhere,
-        FileLocation::Shared(name) => {
+        Location::Node(node) if affinities.len() == 1 || meets(node) => Affinity::Node(node),
+        Location::Node(_) => Affinity::Nowhere,
+        Location::Shared(name) => {
             if affinities.iter().all(|tie| tie.files == first.files) {
-                Affinity::Shared(name.clone())
+                Affinity::Shared(name.to_owned())
             } else {
                 Affinity::Nowhere
             }

@@ -365,6 +365,36 @@ fn draining_node_finishes_its_runs_and_takes_no_others() {
 }
 
 #[test]
+fn check_of_a_host_path_follows_its_task_until_the_node_is_removed() {
+    let text =
+        "apiVersion: berth/v1\nkind: Job\nname: j\ntasks: [{ name: a, fake: {}, postconditions: /data/a }]";
+    let with_transfers = |name| {
+        let mut node = test_node(name);
+        let executor = node.facts.executors[&ExecutorKind::Fake].clone();
+        node.facts.executors.insert(ExecutorKind::Transfer, executor);
+        node
+    };
+
+    for (is_removed, expected) in [(false, "n1"), (true, "n2")] {
+        let mut leader = TestLeader::new();
+        leader.node(with_transfers("n1"));
+        leader.run(berth_spec::parse(text.as_bytes(), "j").unwrap().job);
+        assert_eq!(leader.pass(100), ["n1"]);
+        leader.node(with_transfers("n2"));
+        leader.end_all();
+        leader.planner.assert_matches_fresh(&leader.cluster.state);
+
+        let drain = Some(DrainRequest { stop_after: None, force: false });
+        leader.apply(Command::DrainNode { node: "n1".into(), drain });
+        leader.planner.assert_matches_fresh(&leader.cluster.state);
+        if is_removed {
+            leader.apply(Command::RemoveNode { node: "n1".into(), dead: false });
+        }
+        assert_eq!(leader.pass(100), [expected]);
+    }
+}
+
+#[test]
 fn draining_node_finishes_only_the_earlier_runs_that_use_its_volume() {
     let mount = VolumeMount { name: "data".into(), path: "/data".into(), read_only: false, shared: false };
     let mounting = |task: TaskSpec| TaskSpec { volumes: vec![mount.clone()], ..task };

@@ -189,8 +189,10 @@ fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revisi
 
 /// Returns true if a task has succeeded, and each output that tasks declare has a writer that succeeded.
 fn has_written_outputs(state: &State, run: &Run) -> bool {
-    let has_worked =
-        |step: &Step| step.state == StepState::Succeeded || (step.succeeded > 0 && step.failed == 0);
+    let has_worked = |step: &Step| {
+        let has_succeeded = step.state == StepState::Succeeded || (step.succeeded > 0 && step.failed == 0);
+        has_succeeded && !state.has_unmet_postconditions(step)
+    };
     let mut is_written: BTreeMap<u16, bool> = BTreeMap::new();
     for step in state.task_steps(run) {
         for output in &state.task_spec(step).flow.outputs {

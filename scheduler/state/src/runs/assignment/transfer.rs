@@ -25,6 +25,7 @@ use super::Error;
 use super::context::LaunchContext;
 use super::syntax::Syntax;
 use crate::hooks;
+use crate::runs::results::checked_step;
 
 /// The result of `berth-transfer` if the remote job failed.
 const JOB_FAILED: EndReason = EndReason::FailedExit(1);
@@ -65,6 +66,14 @@ impl LaunchContext<'_> {
 
     /// Returns the files for a task that waits for conditions.
     pub(super) fn wait_files(&self, wait: &Wait) -> Result<Vec<LaunchFile>, Error> {
+        // Another node's files say nothing about what the checked task has written.
+        if let Some(node) = self.step.checked_node
+            && node != self.attempt()?.node
+            && let Some(checked) = checked_step(self.state, self.step)
+        {
+            return Err(Error::CheckedNodeRemoved { task: self.state.task_spec(checked).name.clone() });
+        }
+
         let mut rendered = document::Wait {
             every: Some(wait.every.0),
             runs_anyway: wait.runs_anyway,

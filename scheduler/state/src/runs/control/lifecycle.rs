@@ -218,7 +218,7 @@ pub(super) fn complete_control_task(cx: &mut Change<'_>, task: TaskHandle, outpu
 
     let reason = match stored {
         Ok(()) => EndReason::Succeeded,
-        Err(cause) => EndReason::PostconditionFailed(cause.into()),
+        Err(cause) => EndReason::InvalidOutput(cause.into()),
     };
     end_control_task(cx, task, reason);
 }

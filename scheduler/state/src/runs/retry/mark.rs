@@ -62,8 +62,7 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
     check_markable(cx, &run, cx.state.step(step), item, request)?;
 
     let message = format!("marked by {}: {}", cx.actor, request.note);
-    let reason =
-        if request.succeeded { EndReason::Succeeded } else { EndReason::PostconditionFailed(message.into()) };
+    let reason = if request.succeeded { EndReason::Succeeded } else { EndReason::Failed(message.into()) };
 
     // Find the steps that `fail_fast` has stopped before the mark removes the failure that shows it.
     let halted =

@@ -23,6 +23,7 @@ use super::flow::{
 };
 use super::params::{check_inherited_params, param_reads, size_from_param};
 use super::stop::{arm_cleanup_timeout, stop_reason};
+use crate::runs::affinity::pin_check;
 use crate::runs::groups::group_result;
 use crate::runs::outputs::StepOutput;
 use crate::runs::results::{
@@ -143,6 +144,7 @@ pub(crate) fn open_with_size(cx: &mut Change<'_>, handle: StepHandle, size: u32)
         step.blocked = if is_per_item { size } else { 0 };
         step.first_task = first_task;
     });
+    pin_check(cx, handle);
 
     cx.state.index.requeue(&cx.state.tables, handle);
     arm_gang_timeout(cx, handle);

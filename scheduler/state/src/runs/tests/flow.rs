@@ -12,6 +12,7 @@
 //! - `states()` has one entry per position. `Open` means that the tasks there may start.
 //! - A task with an `if` waits until `resolve_conditions` evaluates it, as the leader would.
 
+mod conditions;
 mod graphs;
 mod groups;
 mod model;

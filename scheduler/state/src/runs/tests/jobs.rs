@@ -127,7 +127,7 @@ fn invalid_output_fails_task() {
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.end_with_output(attempt, EndReason::Succeeded, "no equals sign");
     let message = "BERTH_OUTPUT: line 1 of the output is not key=value";
-    assert_eq!(cluster.result_of(run), Some(EndReason::PostconditionFailed(message.into())));
+    assert_eq!(cluster.result_of(run), Some(EndReason::InvalidOutput(message.into())));
 }
 
 #[test]

@@ -207,7 +207,7 @@ fn marking_task_succeeded_resumes_downstream() {
 
     // Marking a task as failed does not resume any steps. A retry reruns the task and everything downstream.
     assert_eq!(cluster.execute(mark("b", false)), Reply::Done);
-    assert!(matches!(cluster.result_of(run), Some(EndReason::PostconditionFailed(_))));
+    assert!(matches!(cluster.result_of(run), Some(EndReason::Failed(_))));
     cluster.execute(Command::RetryRun(RetryRun {
         run: id,
         from: vec![],

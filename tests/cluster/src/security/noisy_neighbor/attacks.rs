@@ -205,10 +205,7 @@ fn hostile_specs() -> [(JobSpec, &'static str); 9] {
         (expanding("huge", 70_000), "take too long to substitute"),
         (expanding("large", 1_200), "bytes after substitution"),
         (script("tmpfs", fill, ", files: { pw: '${secrets.pw}' }"), "failed"),
-        (
-            script("leak", "echo tok=$P >> $BERTH_OUTPUT", ", env: { P: '${secrets.pw}' }"),
-            "postcondition_failed",
-        ),
+        (script("leak", "echo tok=$P >> $BERTH_OUTPUT", ", env: { P: '${secrets.pw}' }"), "invalid_output"),
         (script("forks", "for i in $(seq 100000); do sleep 60 & done", ""), "oom_killed"),
         (script("logs", "yes | head -c 20000000", ""), "succeeded"),
         (nested_toml(), "start_failed"),
