@@ -6,7 +6,7 @@
 //! The connection files are references to secrets, which the node fills in.
 //!
 //! The document also relates this attempt to the task's earlier ones. A retry after a failure continues the
-//! same work: it resumes the transfer, keeps the wait's deadline, or attaches to a remote job that is still
+//! same work: it resumes the transfer, or attaches to a remote job that is still
 //! running. A rerun after a success is new work.
 
 use berth_types::assignment::document::{
@@ -20,6 +20,7 @@ use berth_types::job_spec::{
 use berth_types::model::{Attempt, AttemptState, RemoteJobState};
 use berth_types::reason::EndReason;
 use berth_types::resources::MEMORY;
+use berth_types::time::Timestamp;
 
 use super::Error;
 use super::context::LaunchContext;
@@ -80,9 +81,7 @@ impl LaunchContext<'_> {
             ..document::Wait::default()
         };
         if let Some(timeout) = wait.timeout {
-            // The timeout is measured from the task's first attempt, so retries do not extend it.
-            let first = self.attempts().last().unwrap_or(self.attempt()?);
-            rendered.attempt.deadline_ms = Some((first.placed + timeout).0);
+            rendered.attempt.deadline_ms = Some((self.wait_start()? + timeout).0);
         }
 
         let mut bytes = 0;
@@ -99,6 +98,31 @@ impl LaunchContext<'_> {
         }
 
         self.transfer_dir(&Document::Wait(rendered), wait.connections())
+    }
+
+    /// Returns when a wait began to poll. The restarts of its task continue the same wait, but a manual retry begins
+    /// a new one.
+    fn wait_start(&self) -> Result<Timestamp, Error> {
+        // A retry of the run makes each step that it touches ready again.
+        let ready = self.step.times.ready().unwrap_or(self.run.created);
+        let run_started = self.run.started.unwrap_or(self.run.created);
+
+        let mut start = self.attempt()?.placed;
+        for earlier in self.attempts().skip(1) {
+            // In an array of a run in progress, the retry concerns only the indexes that had failed for good.
+            let is_retried_whole = self.step.size == 1 || earlier.placed < run_started;
+            if is_retried_whole && earlier.placed < ready {
+                break;
+            }
+            if let AttemptState::Ended { reason, .. } = &earlier.state
+                && !self.spec.retry.includes(reason)
+                && earlier.placed <= ready
+            {
+                break;
+            }
+            start = earlier.placed;
+        }
+        Ok(start)
     }
 
     /// Adds a condition whose subject has been rendered as `text`.

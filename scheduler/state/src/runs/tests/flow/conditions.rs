@@ -1,6 +1,9 @@
 //! Tests of postconditions and `wait` tasks. The task `a` has position 0, and its check has position 1.
 
-use berth_types::command::DrainRequest;
+use berth_types::assignment::document::Document;
+use berth_types::command::{AttemptUpdate, DrainRequest};
+use berth_types::reason::FailureSource;
+use berth_types::time::Millis;
 
 use super::*;
 use crate::lineage::is_materialized;
@@ -93,8 +96,76 @@ fn check_fails_if_its_node_is_removed() {
 }
 
 #[test]
+fn check_of_a_failed_task_does_not_wait_for_its_node() {
+    for allow_failure in [false, true] {
+        let fields = format!("allow_failure: {allow_failure}, postconditions: /data/a");
+        let mut run = Scenario::parse(&format!("tasks: [{{ name: a, {fields}, FAKE }}]"));
+        let attempt = run.start(0, 0).unwrap();
+        run.cluster.execute(Command::CordonNode { node: "n".into() });
+        run.cluster.end(attempt, BAD);
+        if !allow_failure {
+            assert_eq!(run.try_mark("a", true), Reply::Done);
+        }
+        assert_eq!((run.step(1).state, run.step(1).checked_node), (Open, None));
+    }
+}
+
+#[test]
 fn unmet_postcondition_has_its_own_reason_and_is_not_retried() {
     let (mut run, _) = finish_before_check("postconditions: /data/a, retry: { max_attempts: 2 }");
     run.finish(1, 0, UNMET, "");
     assert_eq!(run.result(), Some(EndReason::PostconditionFailed));
+}
+
+/// Lets a minute pass, and runs an attempt of the wait at position 0. Returns the minutes that it had left.
+fn poll(run: &mut Scenario, index: u32, reason: EndReason) -> u64 {
+    const MINUTE: Millis = Millis::from_secs(60);
+    run.cluster.sleep(MINUTE);
+    run.cluster.advance_all();
+
+    let launch = run.launch(0, index);
+    let attempt = run.cluster.state.latest_attempt(run.step(0), index).unwrap();
+    run.cluster.end(attempt, reason);
+
+    let FileSource::Text(json) = &launch.files[0].source else { panic!("{:?}", launch.files) };
+    let Ok(Document::Wait(wait)) = Document::from_json(json) else { panic!("{json}") };
+    (wait.attempt.deadline_ms.unwrap() - run.cluster.now.0) / MINUTE.0
+}
+
+#[test]
+fn only_a_manual_retry_renews_the_timeout_of_a_wait() {
+    let still_waiting = || EndReason::FailedExit(75);
+    let mut run = Scenario::parse("tasks: [{ name: w, count: 2, wait: { for: /in, timeout: 1h } }]");
+    assert_eq!(poll(&mut run, 0, still_waiting()), 60);
+    assert_eq!(poll(&mut run, 1, EndReason::Preempted), 60);
+    assert_eq!(poll(&mut run, 0, UNMET), 58);
+
+    // Retrying one index of a run in progress leaves the other's deadline.
+    run.retry(None);
+    assert_eq!(poll(&mut run, 0, still_waiting()), 60);
+    assert_eq!(poll(&mut run, 1, still_waiting()), 57);
+
+    // Both tasks are between two attempts when the run is cancelled.
+    run.cancel();
+    run.cluster.sleep(Millis(1));
+    run.retry(None);
+    assert_eq!(poll(&mut run, 0, still_waiting()), 60);
+    assert_eq!(poll(&mut run, 0, still_waiting()), 59);
+}
+
+#[test]
+fn agent_that_restarts_does_not_renew_the_timeout_of_a_wait() {
+    let mut run = Scenario::parse("tasks: [{ name: w, wait: { for: /in, timeout: 1h } }]");
+    assert_eq!(poll(&mut run, 0, EndReason::Preempted), 60);
+
+    let attempt = run.start(0, 0).unwrap();
+    let mut update = run.cluster.ended(EndReason::StartFailed("the agent restarted".into()), "");
+    if let AttemptUpdate::Ended { failure_source, .. } = &mut update {
+        *failure_source = FailureSource::Restart;
+    }
+    run.cluster.report(attempt, update);
+    assert_eq!(poll(&mut run, 0, UNMET), 59);
+
+    run.retry(None);
+    assert_eq!(poll(&mut run, 0, UNMET), 60);
 }
