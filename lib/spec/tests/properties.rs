@@ -238,7 +238,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
     };
     let has_command = matches!(program, ProgramSpec::Exec { .. } | ProgramSpec::Container { .. });
 
-    TaskSpec {
+    let mut task = TaskSpec {
         trigger,
         role: TaskRole::Main,
         name: format!("{}{index}", ["task", "", "no-"][rng.index(3)]),
@@ -334,7 +334,15 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
             .maybe(|rng| OnDisconnect::StopAfter(rng.millis(5000, 86_400_000)))
             .or_else(|| rng.maybe(|_| OnDisconnect::KeepRunning))
             .or_else(|| rng.maybe(|_| OnDisconnect::Replace)),
+    };
+
+    // A wait manages its own attempts.
+    if let ProgramSpec::Wait(_) = task.program {
+        task.retry = Wait::default_retry();
+        task.runtime.timeout = None;
+        task.flow.skip_exit_codes.clear();
     }
+    task
 }
 
 /// Generates a task file. It can be a download only if `is_exec` is set, because only `exec` tasks support

@@ -189,6 +189,12 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
             let max_parallel = (index != 2 && count != Count::Single).then_some(2);
             let in_container = container != Container::default();
 
+            // A wait manages its own attempts.
+            let (retry, timeout, skip_exit_codes) = match program {
+                ProgramSpec::Wait(_) => (Wait::default_retry(), None, Vec::new()),
+                _ => (retry, timeout, vec![99]),
+            };
+
             TaskSpec {
                 name: format!("task-{index}"),
                 after,
@@ -219,7 +225,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                     condition: if index == 1 { Predicate::parse("run.day == 1").ok() } else { None },
                     after_each: Vec::new(),
                     allow_failure: (index == 2).then_some(AllowFailure::Always),
-                    skip_exit_codes: vec![99],
+                    skip_exit_codes,
                     outputs: Vec::new(),
                 },
                 one_per_node: index == 1,

@@ -278,6 +278,13 @@ fn check_executor_support(task: &TaskFields, reader: &mut Reader<'_>) {
         reader.report(security.diagnostic(Code::IllegalValue, error));
     }
 
+    // Neither runs a program of the user's that could read the variables.
+    let has_no_program = task.sql.value().is_some() || task.remote.value().is_some();
+    if has_no_program && let Some(connections) = task.connections.valid() {
+        let message = "`connections` has no effect on `sql` and `remote` tasks";
+        reader.report(connections.diagnostic(Code::IllegalValue, message).help("remove it"));
+    }
+
     if let Some(error) = task.stop_options().validation_error_for(kind) {
         if let Some(signal) = task.stop_signal.valid() {
             reader.report(signal.diagnostic(Code::IllegalValue, error));

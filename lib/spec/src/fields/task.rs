@@ -130,7 +130,7 @@ object! {
         optional connections: Connections, in Service, aka "connection";
         /// Retry policy. By default, the task is attempted once. It does not cover `postconditions`.
         optional retry: RetryFields, aka "retries", aka "restart", aka "backofflimit";
-        /// Maximum duration of each attempt. No limit by default.
+        /// Maximum duration of each attempt. No limit by default. A `wait` has `wait.timeout` instead.
         optional timeout: Timeout, aka "timeout_seconds", aka "max_runtime", aka "deadline", aka "time_limit";
         /// Grace period between the stop signal and SIGKILL. It ends early once all of the task's processes
         /// have exited.
@@ -189,7 +189,7 @@ object! {
         /// Conditions that must hold before the task starts, in the same format as `wait`. A generated task,
         /// `NAME-ready`, waits for them.
         optional preconditions: WaitShape, aka "precondition", aka "pre", aka "requires_files";
-        /// Conditions that must hold after the task finishes. Otherwise, downstream tasks treat it as failed.
+        /// Conditions that must hold after the task finishes. Otherwise, downstream tasks and jobs treat it as failed.
         /// A generated task, `NAME-check`, checks them.
         optional postconditions: WaitShape, aka "postcondition", aka "post", aka "ensures";
     }
@@ -285,3 +285,6 @@ object! {
         required stop_after: DisconnectTimeout, aka "after", aka "stop";
     }
 }
+
+#[cfg(test)]
+mod tests;

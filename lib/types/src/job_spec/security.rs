@@ -104,7 +104,7 @@ impl SecurityOptions {
 
     /// Returns an error message if the options are invalid for this executor.
     pub fn validation_error_for(&self, kind: ExecutorKind) -> Option<String> {
-        if kind == ExecutorKind::Exec && self.privileged {
+        if matches!(kind, ExecutorKind::Exec | ExecutorKind::Transfer) && self.privileged {
             return Some("`privileged` applies only to containers".to_owned());
         }
         self.validation_error()

@@ -315,6 +315,14 @@ fn trial_respects_the_deployed_job() {
         berth(cluster, "job run one.yaml", exit::CONFLICT, &["at its limit", "--force"])?;
         berth(cluster, "job run one.yaml --force", exit::OK, &["one-trial"])?;
 
+        // One run is in progress and one waits for its upstream job, which leaves room for a trial.
+        write(cluster, "two.yaml", &spec("two", "concurrency: 2\nafter: [one]"))?;
+        berth(cluster, "job apply two.yaml", exit::OK, &[])?;
+        berth(cluster, "job run two --force", exit::OK, &[])?;
+        berth(cluster, "job run two --as-of 2020-01-01", exit::OK, &["waiting"])?;
+        write(cluster, "two.yaml", &spec("two", "concurrency: 2\nafter: [one]\npriority: 7"))?;
+        berth(cluster, "job run two.yaml", exit::OK, &["two-trial"])?;
+
         write(cluster, "tpl.yaml", &spec("tpl", "for_each_tenant: true"))?;
         berth(cluster, "job apply tpl.yaml", exit::OK, &[])?;
         write(cluster, "tpl.yaml", &spec("tpl", "for_each_tenant: true\npriority: 7"))?;

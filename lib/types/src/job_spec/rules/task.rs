@@ -77,8 +77,9 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     in_range("resources.processes", *processes, limits::PROCESSES)?;
     check_env(env)?;
 
-    // A wait task's default policy has more attempts than a spec can ask for.
-    if *retry != program.default_retry() {
+    if let ProgramSpec::Wait(_) = program {
+        check_wait_task(task)?;
+    } else {
         check_retry(retry)?;
     }
 
@@ -261,6 +262,25 @@ fn check_env(env: &[(String, Template)]) -> Checked {
         ensure("env", !is_reserved_env_name(name), reserved)?;
     }
     distinct("env", env.iter().map(|(name, _)| name))
+}
+
+/// Rejects the fields that concern single attempts. A wait polls in a series of attempts, which it restarts itself.
+fn check_wait_task(task: &TaskSpec) -> Checked {
+    ensure(
+        "retry",
+        task.retry == task.program.default_retry(),
+        "cannot be used with `wait`, which polls until `wait.timeout`",
+    )?;
+    ensure(
+        "timeout",
+        task.runtime.timeout.is_none(),
+        "cannot be used with `wait`; set `wait.timeout`, as in `wait: { for: CONDITIONS, timeout: 1h }`",
+    )?;
+    ensure(
+        "skip_exit_codes",
+        task.flow.skip_exit_codes.is_empty(),
+        "cannot be used with `wait`; set `wait.timeout` and `wait.on_timeout: skip`",
+    )
 }
 
 fn check_retry(Retry { max_attempts, initial, factor_milli, max, jitter, on, not_on }: &Retry) -> Checked {
