@@ -103,8 +103,6 @@ pub enum SkipReason {
     Promotion,
     /// An approval upstream of the task was not granted.
     NotApproved,
-    /// A user has given up on a date that could not run.
-    Dismissed,
 }
 
 canonical!(enum SkipReason {
@@ -121,7 +119,6 @@ canonical!(enum SkipReason {
     11: NoItems,
     12: NotApproved,
     13: Promotion,
-    14: Dismissed,
 });
 
 impl SkipReason {
@@ -141,7 +138,6 @@ impl SkipReason {
             SkipReason::NoItems => "no_items",
             SkipReason::Promotion => "promotion",
             SkipReason::NotApproved => "not_approved",
-            SkipReason::Dismissed => "dismissed",
         }
     }
 }

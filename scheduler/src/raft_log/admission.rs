@@ -7,10 +7,10 @@
 
 pub(crate) mod data;
 mod references;
-mod upstream;
+pub(crate) mod upstream;
 mod schedule;
 pub(crate) mod services;
-pub(crate) mod stuck_runs;
+mod stuck_runs;
 mod templates;
 
 use berth_planner::explain::{self, Obstacle, UnschedulableTask};

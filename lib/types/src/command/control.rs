@@ -3,7 +3,6 @@
 use crate::encoding::canonical::canonical;
 use crate::id::{RunId, TaskHandle};
 use crate::job_spec::Values;
-use crate::model::AwaitedTimes;
 use crate::reason::EndReason;
 use crate::time::Timestamp;
 
@@ -25,17 +24,15 @@ pub enum ControlInput {
     Message(String),
     /// The parameters of a child run.
     Params(Values),
-    /// The logical date of a run whose `wait_for_run` task gives none. The leader turns it into `Times`.
+    /// The logical date that a `wait_for_run` task waits for.
     Date(Timestamp),
-    /// What a `wait_for_run` task waits for.
-    Times(AwaitedTimes),
     /// A delay has no templates.
     Delay,
     /// The templates could not be rendered.
     Failed(EndReason),
 }
 
-canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 4: Date(date), 5: Delay, 6: Times(times) });
+canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 4: Date(date), 5: Delay });
 
 /// A user's decision on a task that is waiting for approval.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -34,9 +34,8 @@ pub(crate) fn propagate_results(cx: &mut Change<'_>) {
         matches!(
             item,
             WorkItem::SyncChild(_)
-                | WorkItem::Retime { .. }
                 | WorkItem::Join { .. }
-                | WorkItem::CheckWaiters { .. }
+                | WorkItem::CheckAwaitedDate(_)
                 | WorkItem::SkipDownstream { .. }
                 | WorkItem::Request(_)
                 | WorkItem::Retry(_)
@@ -77,8 +76,7 @@ fn must_wait(cx: &Change<'_>, item: &WorkItem) -> bool {
         | WorkItem::CancelRuns { .. }
         | WorkItem::SyncChild(_)
         | WorkItem::Join { .. }
-        | WorkItem::Retime { .. }
-        | WorkItem::CheckWaiters { .. }
+        | WorkItem::CheckAwaitedDate(_)
         | WorkItem::SkipDownstream { .. }
         | WorkItem::Request(_)
         | WorkItem::Retry(_)
@@ -138,8 +136,7 @@ fn process_work_item(cx: &mut Change<'_>, tenant: TenantHandle, item: WorkItem) 
         WorkItem::Reconcile(job) => services::reconcile_service(cx, job),
         WorkItem::Admit(run) => runs::readmit(cx, run),
         WorkItem::SyncChild(task) => runs::sync_child(cx, task),
-        WorkItem::Retime { job, at } => runs::retime(cx, job, at),
-        WorkItem::CheckWaiters { job, date, from, until } => runs::check_waiters(cx, job, date..=until, from),
+        WorkItem::CheckAwaitedDate(task) => runs::check_awaited_date(cx, task),
         WorkItem::OfferPermits { tenant, semaphore, from } => {
             runs::offer_permits(cx, tenant, semaphore, from)
         }

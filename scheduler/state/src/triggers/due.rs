@@ -12,7 +12,6 @@
 
 mod decisions;
 mod intervals;
-pub(crate) mod period;
 #[cfg(test)]
 mod tests;
 pub mod timetable;

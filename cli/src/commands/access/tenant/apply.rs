@@ -136,10 +136,9 @@ impl Apply {
             None => vec![self.settings.change(before(self.name.as_deref().unwrap_or_default()))?],
         };
         let specs = tenants.iter().map(|tenant| to_update(tenant, &paths)).collect();
-        let stranded = client.apply_tenants(specs, &paths, self.force).await?;
+        client.apply_tenants(specs, &paths, self.force).await?;
 
-        let of_settings = tenants.iter().flat_map(|tenant| warnings(&before(&tenant.spec.name), tenant));
-        for warning in of_settings.chain(stranded.iter().map(|warning| berth_spec::escape(warning))) {
+        for warning in tenants.iter().flat_map(|tenant| warnings(&before(&tenant.spec.name), tenant)) {
             session.output.warn(&warning);
         }
 
