@@ -190,7 +190,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A job keeps being due, but finishes no run.
+          summary: A date of a job cannot proceed without a person.
           runbook: docs/alerts/BerthJobStalled.md
 
       - alert: BerthHighRunFailureRate

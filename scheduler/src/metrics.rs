@@ -126,8 +126,13 @@ impl Collector for SchedulerCollector {
         gauge(e, "supported_level", help, level::MAX_SUPPORTED.into())?;
 
         gauge(e, "registered_jobs", "Registered jobs", count(tables.jobs().len()))?;
-        let stalled = tables.jobs().iter().filter(|(job, _)| view.state.job_stall(*job).is_some());
-        gauge(e, "stalled_jobs", "Jobs that keep being due and finish no run", count(stalled.count()))?;
+        let stalled = tables.jobs().iter().filter(|(job, _)| view.state.is_stalled(*job));
+        gauge(
+            e,
+            "stalled_jobs",
+            "Jobs with a due date that cannot proceed without a person",
+            count(stalled.count()),
+        )?;
 
         let help = "1 if this server is the leader, otherwise 0";
         gauge(e, "leading_servers", help, u64::from(self.log.is_leader()))?;

@@ -319,6 +319,13 @@ impl Calendar for ScheduleCache {
         moved.unwrap_or(time)
     }
 
+    fn wall_clock(&self, zone: &str, time: Timestamp) -> Timestamp {
+        let zone = if zone.is_empty() { None } else { zone::find(zone).ok() };
+        let local = zone.and_then(|zone| time.in_zone(&zone));
+        let offset_ms = local.map_or(0, |local| i64::from(local.offset().seconds()) * 1000);
+        Timestamp(time.0.saturating_add_signed(offset_ms))
+    }
+
     fn evaluations(&self) -> u64 {
         self.evaluations
     }

@@ -151,7 +151,8 @@ object! {
     AfterFields, "after" {
         /// Names of the upstream jobs. `JOB.TASK` depends on one task instead of the whole run.
         required jobs: Vec<Spanned<Upstream>>, aka "job", aka "names";
-        /// How successful upstream runs are matched. `same_run` matches runs with the same logical date.
+        /// How successful upstream runs are matched. `same_run` matches daily jobs by day, and others by
+        /// logical date.
         /// `latest` matches the latest run of each job, and never reuses a run. `window` waits for all
         /// upstream runs between two consecutive scheduled times of this job. Defaults to `window` if this
         /// job has a schedule, and to `same_run` otherwise.

@@ -38,7 +38,7 @@ pub use condition::{ConditionResult, Verdict};
 pub use control::{ControlInput, ControlStart, DecideApproval};
 pub use data::{BatchAction, Emit, RepairRequest, ResolvedData, WindowSelector};
 pub use envelope::{Envelope, Origin};
-pub use fire::{Fire, FireDecision, RunInterval};
+pub use fire::{Fire, FireDecision, FoundInterval, IntervalSubject, StallReport};
 pub use identity::{IdentityChange, NodeJoin, ReencryptedValue};
 pub use image::ImageReport;
 pub use mask::UpdateMask;
@@ -127,8 +127,19 @@ pub enum Command {
     Report(NodeReport),
     /// Processes each scheduled time that is due, by either starting a run or skipping it.
     Fire(Vec<Fire>),
-    /// Tells waiting runs with `join: window` which scheduled times of their upstream jobs they depend on.
-    SetIntervals(Vec<RunInterval>),
+    /// Tells waiting runs, `wait_for_run` tasks and joins which times of their upstream jobs they depend on.
+    SetIntervals(Vec<FoundInterval>),
+    /// Records the results of health checks, and sends the notifications about them.
+    RecordStalls(Vec<StallReport>),
+    /// Gives up on a job's stalled dates in this inclusive range, and cancels their runs.
+    DismissDates {
+        tenant: String,
+        job: String,
+        from: Timestamp,
+        until: Timestamp,
+        /// If set, only this stall is dismissed. It need not have dates.
+        stall: Option<u64>,
+    },
     /// Starts, skips or fails the tasks whose `if` the leader has evaluated.
     ResolveConditions(Vec<ConditionResult>),
     /// Processes the timers that are due, except for job schedules, and the work queues of all tenants. Each of the
@@ -424,6 +435,8 @@ canonical!(enum Command {
     75: RecordBackup(as_of),
     76: ReleaseTenantName { 1: name },
     77: ConfirmErasures { 1: host, 2: through },
+    78: RecordStalls(reports),
+    79: DismissDates { 1: tenant, 2: job, 3: from, 4: until, 5: stall },
 });
 
 impl Command {

@@ -15,6 +15,7 @@ mod pool;
 mod run;
 mod semaphore;
 mod service;
+mod stall;
 mod step;
 mod outputs;
 mod task;
@@ -33,15 +34,15 @@ pub use cluster::{
     BackupSeries, ClockHistory, Counters, Header, MaintenanceWindow, Promotion, RecoveryState, ReplayedRun,
     RequestRecord, Restore, RestorePhase, Retention, STOP_AFTER_S, SkippedEntry, TimeGap, UserIds,
 };
-pub use control::{ChildStop, ControlAttempt, ControlSubject, Decision};
+pub use control::{AwaitedTimes, ChildStop, ControlAttempt, ControlSubject, Decision};
 pub use identity::{
     CertificateClaims, CertificateSerial, JoinTerms, NodeBinding, NodeCertificate, NodeIdentity,
 };
 pub use image::{AttemptImage, ContainerRuntime, ImageDigest, ImagePin, ImagePins};
 pub use job::{
-    Cursor, EventQueue, Job, LatestJoin, Outcome, OutcomeKind, ParamsKey, PastSchedule, Pause, SpecRecord,
-    Stopping, Superseded, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, TemplateLink,
-    TriggerEvent,
+    Cursor, EventQueue, Job, JoinInput, LatestJoin, Outcome, OutcomeKind, ParamsKey, PastSchedule, Pause,
+    PendingJoin, SpecRecord, Stopping, Superseded, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX,
+    TemplateLink, TriggerEvent,
 };
 pub use lineage::{
     Cost, DataVersion, Dataset, DatasetInput, DatasetOutput, DatasetRevision, Materialization,
@@ -52,9 +53,7 @@ pub use node::{
     Drain, ExecutorStatus, Isolation, Node, NodeFacts, NodeState, RemovedNode, Unhealthy, Volume, VolumeDir,
     Writes,
 };
-pub use notification::{
-    DatasetEvent, FailureStreak, MissCause, MissStreak, Notification, NotificationEvent, NotificationState,
-};
+pub use notification::{DatasetEvent, FailureStreak, Notification, NotificationEvent, NotificationState};
 pub use outputs::{OUTPUT_BYTES_MAX, OutputLine, OutputPage, Outputs, RUN_OUTPUT_BYTES_MAX};
 pub use pool::{
     DEFAULT_POOL, Instance, InstanceState, POOL_ATTRIBUTE, Packing, Pool, PoolFailure, PoolFailureCause,
@@ -69,6 +68,7 @@ pub use service::{
     AttemptHealth, Crashes, HealthStatus, Leadership, ProcessExit, Release, ReplaceCause, Rollout,
     RolloutFailure, RolloutState, Service, ServiceInstance, TaskCrashes,
 };
+pub use stall::{Stall, StallCause, StallKind, StalledDate};
 pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
 pub use task::{
     Attempt, AttemptState, BlockedOn, DoneTask, Previous, Progress, PublishedPort, RemoteJobState, Task,

@@ -103,6 +103,8 @@ pub enum SkipReason {
     Promotion,
     /// An approval upstream of the task was not granted.
     NotApproved,
+    /// A user has given up on a date that could not run.
+    Dismissed,
 }
 
 canonical!(enum SkipReason {
@@ -119,6 +121,7 @@ canonical!(enum SkipReason {
     11: NoItems,
     12: NotApproved,
     13: Promotion,
+    14: Dismissed,
 });
 
 impl SkipReason {
@@ -138,6 +141,7 @@ impl SkipReason {
             SkipReason::NoItems => "no_items",
             SkipReason::Promotion => "promotion",
             SkipReason::NotApproved => "not_approved",
+            SkipReason::Dismissed => "dismissed",
         }
     }
 }

@@ -78,6 +78,8 @@ pub enum DayOrTime {
     Time(Timestamp),
 }
 
+canonical!(enum DayOrTime { 1: Day(day), 2: Time(time) });
+
 impl DayOrTime {
     pub const EXPECTED: &str = "a day such as 2027-01-31, or a timestamp such as 2027-01-31T06:00:00Z";
 

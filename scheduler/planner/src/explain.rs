@@ -31,7 +31,8 @@ pub use disconnection::{Disconnection, attempt_disconnection, step_disconnection
 pub use nodes::ExcludedNodes;
 pub use summary::{Explanation, explain_step};
 pub use unschedulable::{
-    Obstacle, UnschedulableTask, unknown_names, unmatched_constraints, unschedulable_tasks,
+    Obstacle, UnschedulableTask, lasting_obstacle, tasks_over_limit, unknown_names, unmatched_constraints,
+    unschedulable_tasks,
 };
 
 /// The wait reason shown for all pending work in a restored cluster that has not been resumed yet.

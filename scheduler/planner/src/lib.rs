@@ -4,6 +4,7 @@
 //!   State ──> placement ──> Place and Reserve commands
 //!         ──> scaling   ──> Scale commands
 //!         ──> replicas  ──> DecideServices commands
+//!         ──> health    ──> RecordStalls commands
 //!         ──> dry_run   ──> the predicted outcome of a submission
 //!         ──> explain   ──> why a task is pending
 //! ```
@@ -13,6 +14,7 @@
 
 pub mod dry_run;
 pub mod explain;
+pub mod health;
 pub mod placement;
 pub mod replicas;
 pub mod scaling;

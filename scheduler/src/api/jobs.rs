@@ -20,7 +20,6 @@ mod versions;
 
 use std::sync::Arc;
 
-use berth_calendar::SearchBudget;
 use berth_proto::convert::status::from_invalid;
 use berth_proto::convert::{job_spec, optional_timestamp};
 use berth_proto::v1::jobs_server::Jobs;
@@ -200,6 +199,27 @@ impl Jobs for Api {
         Ok(Response::new(v1::StopJobReply { index }))
     }
 
+    async fn dismiss(
+        &self,
+        request: Request<v1::DismissDatesRequest>,
+    ) -> Result<Response<v1::DismissDatesReply>, Status> {
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+
+        let (from, until) = {
+            let view = admitted.read(false).await?;
+            let job = find_job(&view.state, admitted.scope(), &request.job)?;
+            dates::dismissed_range(&view.state, job, &request, admitted.server.log.time().time)?.into_inner()
+        };
+
+        let stall = (!request.stall.is_empty()).then(|| u64::from_str_radix(&request.stall, 16)).transpose();
+        let stall = stall.map_err(|_| invalid("stall", "must be an ID as `berth why` prints it"))?;
+
+        let command = Command::DismissDates { tenant: request.tenant, job: request.job, from, until, stall };
+        let (index, _) = admitted.write(key, command).await?;
+        Ok(Response::new(v1::DismissDatesReply { index }))
+    }
+
     async fn pause(
         &self,
         request: Request<v1::PauseJobRequest>,
@@ -232,7 +252,7 @@ impl Jobs for Api {
 
         let clamp = |requested: u32, max: usize| usize::try_from(requested).unwrap_or(max).min(max);
         let runs = clamp(request.runs, RUNS_MAX);
-        let mut job = render::job(&view.state, handle, runs, request.with_spec, &mut SearchBudget::default());
+        let mut job = render::job(&view.state, handle, runs, request.with_spec);
         job.outcomes = render::outcomes(&view.state, handle, clamp(request.outcomes, OUTCOMES_MAX));
         job.batches = render::latest_batches(&view.state, handle);
         job.next_times = render::next_scheduled_times(&view.state, handle);
@@ -361,7 +381,8 @@ async fn submit(
             if request.start && request.as_of.is_empty() {
                 date_notes = dates::notes_for_ad_hoc_run(&admitted.server.log.latest().state, job);
             } else if changed && !request.start {
-                date_notes.extend(dates::note_for_edit(&admitted.server.log.latest().state, job));
+                let now = admitted.server.log.time().time;
+                date_notes.extend(dates::notes_for_edit(&admitted.server.log.latest().state, job, now));
             }
 
             let run = run.map(|run| run.to_string()).unwrap_or_default();

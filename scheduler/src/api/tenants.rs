@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, find_tenant, malformed, pagination, parse_idempotency_key, render};
 use crate::auth::Resource;
+use crate::raft_log::admission;
 
 #[tonic::async_trait]
 impl Tenants for Api {
@@ -29,13 +30,16 @@ impl Tenants for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
         let admin = admitted.delegated_admin()?;
         let tenants = tenant::all_from_proto(request.tenants, request.update_mask).map_err(malformed)?;
+        let names: Vec<String> = tenants.iter().map(|(tenant, _)| tenant.spec.name.clone()).collect();
         let (index, _) = admitted
             .write(
                 parse_idempotency_key(&request.idempotency_key)?,
                 Command::ApplyTenants { tenants, force: request.force, admin },
             )
             .await?;
-        Ok(Response::new(v1::ApplyTenantsReply { index }))
+
+        let warnings = admission::stuck_runs::tenant_warnings(&admitted.server.log.latest().state, &names);
+        Ok(Response::new(v1::ApplyTenantsReply { index, warnings }))
     }
 
     async fn delete(

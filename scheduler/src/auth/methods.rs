@@ -9,6 +9,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Jobs/Validate", Action::Read),
     ("berth.v1.Jobs/Parse", Action::Read),
     ("berth.v1.Jobs/Stop", Action::Submit),
+    ("berth.v1.Jobs/Dismiss", Action::Submit),
     ("berth.v1.Jobs/Pause", Action::Submit),
     ("berth.v1.Jobs/Delete", Action::Submit),
     ("berth.v1.Jobs/ListVersions", Action::Read),

@@ -104,6 +104,10 @@ impl Calendar for Round<'_> {
         self.metered(owner, |cache| cache.start_of(when, owner, time))
     }
 
+    fn wall_clock(&self, zone: &str, time: Timestamp) -> Timestamp {
+        self.shared.cache.wall_clock(zone, time)
+    }
+
     fn evaluations(&self) -> u64 {
         self.shared.cache.evaluations()
     }

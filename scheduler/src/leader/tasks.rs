@@ -13,7 +13,9 @@
 //! The *view* is the leader's copy of the state. A task that did not wait for it would see the same work as
 //! still undone, and propose it twice.
 
+use berth_calendar::ScheduleCache;
 use berth_planner::explain::AWAITING_RESUME;
+use berth_planner::health::HealthChecks;
 use berth_planner::placement::Planner;
 use berth_planner::replicas::ReplicaScaler;
 use berth_raft::entry::EntryId;
@@ -76,6 +78,7 @@ leader_tasks!(
     StartControlTasks,
     Fire,
     SetIntervals,
+    RecordStalls,
     ResolveConditions,
     DecideServices,
     Advance,
@@ -105,6 +108,9 @@ pub(super) struct LeaderTasks {
     pub(super) replicas: ReplicaScaler,
     planner: Planner,
     calendar: SharedCalendar,
+    job_checks: HealthChecks,
+    /// The checks limit their own work, and must not use up the shares with which schedules fire.
+    calendar_of_checks: ScheduleCache,
     conditions: ConditionEvaluator,
     control_queues: WorkShares,
     states: [ProposalState; LEADER_TASKS.len()],
@@ -134,6 +140,8 @@ impl LeaderTasks {
             replicas: ReplicaScaler::default(),
             planner: Planner::new(&view.state),
             calendar: SharedCalendar::default(),
+            job_checks: HealthChecks::new(now.monotonic),
+            calendar_of_checks: ScheduleCache::default(),
             conditions: ConditionEvaluator::default(),
             control_queues: WorkShares::new(CONTROL_QUEUES_LIMIT),
             states: [ProposalState::Idle; LEADER_TASKS.len()],
@@ -267,6 +275,7 @@ impl LeaderTasks {
             | LeaderTask::StartControlTasks
             | LeaderTask::Fire
             | LeaderTask::SetIntervals
+            | LeaderTask::RecordStalls
             | LeaderTask::ResolveConditions
             | LeaderTask::DecideServices
             | LeaderTask::Advance
@@ -285,6 +294,7 @@ impl LeaderTasks {
                     .evaluate(&view.state, now.monotonic, |calendar| due::intervals(&view.state, calendar));
                 (!intervals.is_empty()).then_some(Command::SetIntervals(intervals))
             }
+            LeaderTask::RecordStalls => self.check_jobs(&view.state, now),
             LeaderTask::ResolveConditions => {
                 let results = self.conditions.evaluate(&view.state, now.monotonic);
                 (!results.is_empty()).then_some(Command::ResolveConditions(results))
@@ -391,6 +401,17 @@ impl LeaderTasks {
         }
 
         (!starts.is_empty()).then_some(Command::StartControlTasks(starts))
+    }
+
+    fn check_jobs(&mut self, state: &State, now: Now) -> Option<Command> {
+        // With a clock that cannot be trusted, nothing can be said to be due.
+        if now.schedules_suspended {
+            return None;
+        }
+
+        let reports =
+            self.job_checks.due(state, &mut self.calendar_of_checks, now.cluster_time(state), now.monotonic);
+        (!reports.is_empty()).then_some(Command::RecordStalls(reports))
     }
 
     fn fire(&mut self, view: &View, now: Now) -> Option<Command> {

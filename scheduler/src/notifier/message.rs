@@ -31,7 +31,7 @@ impl Message<'_> {
             | NotificationEvent::Late { .. }
             | NotificationEvent::NeverStarted { .. }
             | NotificationEvent::Stalled { .. }
-            | NotificationEvent::StallEnded
+            | NotificationEvent::StallEnded { .. }
             | NotificationEvent::Data(_)
             | NotificationEvent::CrashLoop { .. }
             | NotificationEvent::CrashLoopEnded
@@ -69,7 +69,10 @@ impl Message<'_> {
                 format!("{subject} has not started its run for {}", format_time(*logical_date))
             }
             NotificationEvent::Stalled { description, .. } => format!("{subject} is stalled: {description}"),
-            NotificationEvent::StallEnded => format!("{subject} is no longer stalled"),
+            NotificationEvent::StallEnded { remaining: 0, .. } => format!("{subject} is no longer stalled"),
+            NotificationEvent::StallEnded { remaining, .. } => {
+                format!("{subject} has one problem fewer, but is still stalled by {remaining} more")
+            }
             NotificationEvent::CrashLoop { index, reason, .. } => {
                 let cause =
                     if reason.is_success() { "exited with code 0".to_owned() } else { reason.to_string() };
@@ -145,7 +148,7 @@ impl Message<'_> {
                 format!("berth job run {subject} --as-of {}", logical_date.rfc3339()),
             ],
             NotificationEvent::Stalled { .. } => vec![format!("berth why {subject}")],
-            NotificationEvent::StallEnded => vec![format!("berth job history {subject}")],
+            NotificationEvent::StallEnded { .. } => vec![format!("berth job history {subject}")],
             NotificationEvent::Data(event) => vec![event.command.clone()],
             _ => vec![format!("berth notify deliveries --channel {}", self.notification.channel)],
         }
@@ -195,7 +198,7 @@ impl Message<'_> {
             NotificationEvent::Late { due, .. } => field("was due", format_time(*due)),
             NotificationEvent::Resolved { .. }
             | NotificationEvent::Stalled { .. }
-            | NotificationEvent::StallEnded
+            | NotificationEvent::StallEnded { .. }
             | NotificationEvent::CrashLoop { .. }
             | NotificationEvent::CrashLoopEnded
             | NotificationEvent::UpdateFailed { .. }
@@ -242,6 +245,7 @@ fn describe_skip(reason: SkipReason) -> &'static str {
         }
         SkipReason::Upstream => "an upstream job did not succeed",
         SkipReason::Superseded => "the schedule was changed",
+        SkipReason::Dismissed => "a user dismissed the date",
         SkipReason::Paused => "the job was paused",
         SkipReason::AlreadySucceeded => "another run had already succeeded",
         SkipReason::Condition

@@ -2,7 +2,7 @@
 //!
 //! The deduplication key of an alert is the ID of the run that failed or was late. That run's success resolves the
 //! alert, and so does the recovery from a failure streak that it began. Notifications that report no problem become
-//! change events, which page nobody. A service has one alert for all of its crash loops, and a job has one for being stalled.
+//! change events, which page nobody. A service has one alert for all of its crash loops, and a job has one for each cause of a stall.
 
 use std::fmt;
 
@@ -69,12 +69,15 @@ impl PagerDuty {
     pub(super) fn requests(&self, message: &Message<'_>) -> Vec<HttpRequest<'_>> {
         let key = |run: &RunId| format!("berth/{}/{run}", message.cluster);
         let subject_key = || format!("berth/{}/{}", message.cluster, message.subject());
+        let stall_key = |id: &u64| format!("{}/{id:x}", subject_key());
 
         match &message.notification.event {
-            NotificationEvent::CrashLoop { .. } | NotificationEvent::Stalled { .. } => {
+            NotificationEvent::Stalled { id, .. } => vec![self.trigger(&stall_key(id), message)],
+            NotificationEvent::StallEnded { id, .. } => vec![self.resolve(&stall_key(id))],
+            NotificationEvent::CrashLoop { .. } => {
                 vec![self.trigger(&subject_key(), message)]
             }
-            NotificationEvent::CrashLoopEnded | NotificationEvent::StallEnded => {
+            NotificationEvent::CrashLoopEnded => {
                 vec![self.resolve(&subject_key())]
             }
             NotificationEvent::Failed { run, .. }

@@ -117,7 +117,7 @@ fn reason_of(event: &NotificationEvent) -> Option<String> {
         NotificationEvent::Recovered { .. }
         | NotificationEvent::Late { .. }
         | NotificationEvent::Succeeded { .. }
-        | NotificationEvent::StallEnded
+        | NotificationEvent::StallEnded { .. }
         | NotificationEvent::CrashLoopEnded
         | NotificationEvent::Resolved { .. }
         | NotificationEvent::Data(_)

@@ -7,10 +7,10 @@
 
 pub(crate) mod data;
 mod references;
-pub(crate) mod upstream;
+mod upstream;
 mod schedule;
 pub(crate) mod services;
-mod stuck_runs;
+pub(crate) mod stuck_runs;
 mod templates;
 
 use berth_planner::explain::{self, Obstacle, UnschedulableTask};

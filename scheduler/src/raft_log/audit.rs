@@ -57,6 +57,9 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
 
         Command::Submit(submit) => return submitted(state, submit),
         Command::StopJob { tenant, job } => as_work_event(audit_event(tenant, "stop job", job, [])),
+        Command::DismissDates { tenant, job, .. } => {
+            as_work_event(audit_event(tenant, "dismiss dates", job, []))
+        }
         Command::DeleteJob { tenant, job } => as_work_event(audit_event(tenant, "delete job", job, [])),
         Command::PauseJob { tenant, job, pause: None } => {
             as_work_event(audit_event(tenant, "resume job", job, []))
@@ -233,6 +236,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::ExpireSessions(_)
         | Command::Fire(_)
         | Command::SetIntervals(_)
+        | Command::RecordStalls(_)
         | Command::ResolveConditions(_)
         | Command::Advance
         | Command::CheckHash { .. }

@@ -63,6 +63,7 @@ impl DiskSpace {
             | Command::RetryRun(_)
             | Command::MarkTask(_) => self < DiskSpace::Scarce,
             Command::StopJob { .. }
+            | Command::DismissDates { .. }
             | Command::CancelRun { .. }
             | Command::KillRun { .. }
             | Command::RegisterNode(_)
@@ -88,6 +89,7 @@ impl DiskSpace {
             | Command::Report(_)
             | Command::Fire(_)
             | Command::SetIntervals(_)
+            | Command::RecordStalls(_)
             | Command::ResolveConditions(_)
             | Command::Advance
             | Command::CheckHash { .. }

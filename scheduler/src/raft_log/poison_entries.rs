@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use berth_state::{State, due};
 use berth_types::command::reply::Reply;
-use berth_types::command::{Command, Emit, Envelope, Origin, Submit};
+use berth_types::command::{Command, Emit, Envelope, IntervalSubject, Origin, Submit};
 use berth_types::encoding::canonical::VariantName as _;
 use berth_types::id::{JobHandle, TaskHandle, TenantHandle};
 
@@ -60,8 +60,14 @@ fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
         }
         Command::Fire(fires) => fires.iter().filter_map(|fire| of_job(fire.job)).collect(),
         Command::SetIntervals(intervals) => {
-            intervals.iter().filter_map(|interval| of_job(tables.runs().get(interval.run)?.job)).collect()
+            let subjects = intervals.iter().filter_map(|interval| match interval.subject {
+                IntervalSubject::Run { run, .. } => of_job(tables.runs().get(run)?.job),
+                IntervalSubject::Task(task) => of_task(task),
+                IntervalSubject::Join { join, .. } => of_job(join.job),
+            });
+            subjects.collect()
         }
+        Command::RecordStalls(reports) => reports.iter().filter_map(|report| of_job(report.job)).collect(),
         Command::ResolveConditions(results) => {
             let steps = results.iter().filter_map(|result| tables.steps().get(result.step));
             steps.filter_map(|step| of_job(tables.runs().get(step.run)?.job)).collect()

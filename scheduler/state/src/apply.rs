@@ -124,7 +124,11 @@ fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
         Command::Report(report) => runs::apply_report(cx, report),
         Command::PinImage(report) => runs::pin_image(cx, &report),
         Command::Fire(fires) => Ok(triggers::fire_all(cx, fires)),
-        Command::SetIntervals(intervals) => Ok(runs::set_intervals(cx, intervals)),
+        Command::SetIntervals(intervals) => Ok(triggers::set_intervals(cx, intervals)),
+        Command::RecordStalls(reports) => Ok(notifications::record_stalls(cx, reports)),
+        Command::DismissDates { tenant, job, from, until, stall } => {
+            notifications::dismiss_dates(cx, &tenant, &job, from..=until, stall)
+        }
         Command::ResolveConditions(results) => Ok(match recovery::replayed_run(cx.state) {
             Some(replayed) => recovery::replay_conditions(cx, replayed, results),
             None => runs::resolve_conditions(cx, results),

@@ -33,10 +33,7 @@ pub(crate) use crate::lineage::{
     Blocker, begin_window, blocker_of_run, blocker_of_target, declare_data, inputs_of, is_materialized,
     is_wait_satisfied, repair_after, superseding_repair, target_window_for, uris_to_check, window_blocker,
 };
-pub(crate) use crate::notifications::{
-    arm_deadline, disarm_deadline, notify, observe_cancellation, observe_dependencies, observe_due_run,
-    observe_new_triggers,
-};
+pub(crate) use crate::notifications::{arm_deadline, disarm_deadline, notify};
 pub(crate) use crate::recovery::update_recovered;
 pub(crate) use crate::services::{
     begin_rollout, check_cancellable, check_same_kind, check_services_fit, close_service_attempt,
@@ -46,9 +43,10 @@ pub(crate) use crate::services::{
     service_pin, service_rival, sync_services_later, update_leader, use_kept_capacity, watch_service,
 };
 pub(crate) use crate::triggers::{
-    LimitedCalendar, Timetable, begin_schedule, check_not_poller, end_schedule, has_fired, known_files,
-    owner_of_poller, poller_checkpoint, poller_of, remap_join, revoke_unused_successes, stop_backfills,
-    sync_event_queue, track_backfill_run, trigger_task_dependents, wake_downstream,
+    LimitedCalendar, awaited_times, begin_schedule, check_not_poller, end_schedule, has_fired, known_files,
+    matching_dates, owner_of_poller, poller_checkpoint, poller_of, remap_join, revoke_unused_successes,
+    stop_backfills, sync_event_queue, track_backfill_run, trigger_task_dependents, wake_downstream,
+    wake_gap_readers,
 };
 
 // Used by `triggers`.
@@ -56,7 +54,6 @@ pub(crate) use crate::lineage::{
     abandon_rebuilds, advance_repair, delete_rebuilds, notify_repair_ended, requeue_failed_windows,
     runs_of_repair, windows_at,
 };
-pub(crate) use crate::notifications::observe_skip;
 pub(crate) use crate::recovery::downstream_run_recovered;
 
 // Used by `recovery`.
@@ -76,7 +73,6 @@ pub(crate) fn run_ended(cx: &mut Change<'_>, run: RunHandle, reason: &EndReason)
         return services::end_instance(cx, run);
     }
 
-    notifications::observe_run_end(cx, run, reason);
     notifications::notify_run_ended(cx, run);
     lineage::end_window(cx, run, reason.is_success());
 }
@@ -86,17 +82,12 @@ pub(crate) fn outcome_recorded(cx: &mut Change<'_>, run: RunHandle, reason: &End
     triggers::enqueue_polled_events(cx, run);
     runs::fill_free_slots(cx, cx.state.run(run).job);
     triggers::trigger_downstream(cx, run, reason);
-    notifications::observe_downstream(cx, run);
     track_backfill_run(cx, run);
 }
 
 /// A logical date of a job has been recorded as skipped.
 pub(crate) fn date_skipped(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, kind: OutcomeKind) {
     notifications::arm_missed_run_deadline(cx, job, logical_date, kind);
-    if let OutcomeKind::Skipped(reason) = kind {
-        observe_skip(cx, job, reason);
-    }
-
     triggers::skip_downstream_jobs_later(cx, job, logical_date);
 }
 
@@ -122,8 +113,6 @@ pub(crate) fn pause_ended(cx: &mut Change<'_>, job: JobHandle, at: Timestamp) {
 
 /// A job is no longer paused or stopped.
 pub(crate) fn job_resumed(cx: &mut Change<'_>, job: JobHandle) {
-    observe_new_triggers(cx, job);
-    observe_dependencies(cx, job);
     if let Some(dataset) = cx.state.dataset_of(job) {
         lineage::recheck_dataset(cx, dataset);
     }
@@ -141,7 +130,7 @@ pub(crate) fn job_deleted(cx: &mut Change<'_>, job: JobHandle) {
     stop_backfills(cx, job);
     lineage::unlink_job(cx, job);
     services::remove_service(cx, job);
-    observe_new_triggers(cx, job);
+    notifications::resolve_all_stalls(cx, job);
 }
 
 /// Rejects a spec whose services conflict with those that exist.
@@ -161,13 +150,13 @@ pub(crate) fn queue_for(cx: &Change<'_>, item: &WorkItem) -> Option<TenantHandle
         WorkItem::Open(step) | WorkItem::Release { step, .. } => {
             state.owner_of_run(state.tables.steps().get(step)?.run)
         }
-        WorkItem::SyncChild(task) | WorkItem::CheckAwaitedDate(task) => {
-            Some(state.tenant_of_step(state.step(state.step_of(task)?)))
-        }
+        WorkItem::SyncChild(task) => Some(state.tenant_of_step(state.step(state.step_of(task)?))),
         WorkItem::OfferPermits { tenant, .. } => Some(tenant),
         WorkItem::Retry(run) | WorkItem::Admit(run) | WorkItem::SyncServices(run) => state.owner_of_run(run),
         WorkItem::Request(ref request) => state.owner_of_job(request.job),
         WorkItem::CancelRuns { job, .. }
+        | WorkItem::Retime { job, .. }
+        | WorkItem::CheckWaiters { job, .. }
         | WorkItem::Join { job, .. }
         | WorkItem::SkipDownstream { job, .. }
         | WorkItem::WakeRuns { job, .. }

@@ -4,7 +4,7 @@
 //!   Command ──> apply ──> Reply + Events
 //!                 │
 //!                 v
-//!   recovery > services > lineage > triggers > notifications > runs > cluster > store
+//!   recovery > health > services > lineage > triggers > notifications > runs > cluster > store
 //! ```
 //!
 //! [`apply`] passes each command, timer and work item to a subsystem. A subsystem writes only the tables that its `tables.rs`
@@ -15,6 +15,7 @@
 //! the same state. `clippy.toml` enforces that. Placement and scaling decisions are in `berth-planner`.
 
 mod cluster;
+pub mod health;
 pub mod lineage;
 mod notifications;
 mod recovery;
@@ -32,7 +33,6 @@ pub mod injected_bugs;
 pub mod testing;
 
 pub use cluster::{CertificateStatus, RECENT_USAGE_PERIOD, blobs, quota};
-pub use notifications::health;
 pub use recovery::{adoption, forecast};
 pub use runs::{
     Affinity, Details, Location, NodeAllocation, QueueKey, admission, assignment, conditions, control,

@@ -40,7 +40,9 @@ pub use self::graph::{Graph, Vertex};
 pub use self::plan::RepairPlan;
 pub use self::tally::Tally;
 
-pub(crate) use self::blocker::{blocker_of_run, uris_to_check, window_blocker};
+pub(crate) use self::blocker::{
+    blocked_inputs, blocker_of_run, is_about_to_be_built, uris_to_check, window_blocker,
+};
 pub(crate) use self::edges::{inputs_of, windows_at};
 pub(crate) use self::invariants::data_waits_have_blockers;
 pub(crate) use self::plan::select_windows;
@@ -55,7 +57,7 @@ pub(crate) use self::windows::repair::{
 pub(crate) use self::windows::run::{
     begin_window, blocker_of_target, end_window, is_wait_satisfied, target_window_for,
 };
-pub(crate) use self::windows::start::{recheck_queued, start_queued, start_window};
+pub(crate) use self::windows::start::{has_new_input, recheck_queued, start_queued, start_window};
 pub(crate) use self::windows::{
     check_window, mark_readers, recheck_dataset, recheck_windows, superseding_repair, wake_readers,
 };
@@ -179,7 +181,7 @@ pub(crate) fn is_fresh(state: &State, window: Window) -> bool {
 }
 
 /// Returns the unfinished runs that materialize a time window.
-fn runs_for(state: &State, window: Window) -> impl Iterator<Item = RunHandle> {
+pub(crate) fn runs_for(state: &State, window: Window) -> impl Iterator<Item = RunHandle> {
     state
         .index
         .runs_of_window()

@@ -18,11 +18,10 @@
 //!         └────────── skipped ────── deadline     never started, unless a later run has succeeded
 //! ```
 
-pub mod health;
+mod stalls;
 mod tables;
 #[cfg(test)]
 mod tests;
-mod watchdog;
 
 use std::sync::Arc;
 
@@ -40,11 +39,10 @@ use berth_types::time::{Millis, Timestamp};
 use crate::store::{Change, Check, Shift, ensure};
 use crate::{Index, State, runs};
 
-pub(crate) use self::tables::{OwnIndexes, OwnTables};
-pub(crate) use self::watchdog::{
-    observe_backlog, observe_cancellation, observe_dependencies, observe_downstream, observe_due_run,
-    observe_new_triggers, observe_run_end, observe_skip,
+pub(crate) use self::stalls::{
+    channels_to_tell, dismiss_dates, is_same_cause, record_stalls, resolve_all_stalls, stalls_fingerprint,
 };
+pub(crate) use self::tables::{OwnIndexes, OwnTables};
 
 /// Updates the job's failure streak with the result of a run, and sends the matching notification, if
 /// any.
@@ -238,11 +236,6 @@ pub(crate) fn on_deadline(cx: &mut Change<'_>, handle: RunHandle) {
     }
 
     if deadline.cancel {
-        let run = cx.state.run(handle);
-        if !run.cause.is_explicit() {
-            let job = run.job;
-            observe_cancellation(cx, job);
-        }
         runs::cancel_run(cx, handle, DEADLINE);
     }
 }
@@ -325,7 +318,12 @@ fn is_missed(kind: OutcomeKind) -> bool {
             | SkipReason::NotApproved,
         ) => false,
         // These skips result from a user's action.
-        OutcomeKind::Skipped(SkipReason::Paused | SkipReason::Superseded | SkipReason::AlreadySucceeded)
+        OutcomeKind::Skipped(
+            SkipReason::Paused
+            | SkipReason::Superseded
+            | SkipReason::AlreadySucceeded
+            | SkipReason::Dismissed,
+        )
         | OutcomeKind::Run(_) => false,
     }
 }

@@ -39,19 +39,23 @@ pub use self::index::{NodeAllocation, QueueKey};
 pub use self::templates::instances::{Forecast, forecast_instances, instance_error};
 
 pub(crate) use self::admission::admit::{
-    ALL_DATES, admit, apply_overlap_policy, dispatch_queue, end_jitter, fill_free_slots, readmit,
-    set_intervals, start_run, wake_runs, wake_runs_from,
+    ALL_DATES, admit, apply_overlap_policy, dispatch_queue, end_jitter, fill_free_slots, readmit, retime,
+    set_run_interval, start_run, wake_runs, wake_runs_from,
 };
-pub(crate) use self::admission::past::depends_on_past;
-pub(crate) use self::admission::{WAITING_MAX, busy_cost, has_too_many_waiting, is_busy};
+pub(crate) use self::admission::explain::{Need, command_for, unmet_needs};
+pub(crate) use self::admission::past::{depends_on_past, unmet_past};
+pub(crate) use self::admission::{
+    WAITING_MAX, busy_cost, has_too_many_waiting, is_busy, provides, upstream_by_timetable,
+};
 pub(crate) use self::affinity::volume_owners;
 pub(crate) use self::assignment::DateFormatter;
 pub(crate) use self::charges::{check_finished_runs, check_room_for_run_of, postpone_if_full};
 pub(crate) use self::control::approval::decide_approval;
-pub(crate) use self::control::child::sync_child;
-pub(crate) use self::control::lifecycle::{
-    check_awaited_date, start_control_tasks, time_out_control_task, wake_window_waiters,
+pub(crate) use self::control::awaited::{
+    awaited_needs, check_waiters, set_awaited_times, wake_window_waiters,
 };
+pub(crate) use self::control::child::sync_child;
+pub(crate) use self::control::lifecycle::{start_control_tasks, time_out_control_task};
 pub(crate) use self::erasure::{
     abandon_killed_attempts, erase_job_record, erase_semaphore, erase_volume, stop_for_erasure,
 };
@@ -65,16 +69,17 @@ pub(crate) use self::job::control::{
 };
 pub(crate) use self::job::{continue_stopping, disable_job, register_and_start, stop_job, submit};
 pub(crate) use self::outcomes::join::{Joined, join_by_date, latest_join_key};
-pub(crate) use self::outcomes::record::{record_skip, record_skipped_outcome};
+pub(crate) use self::outcomes::record::{open_date, record_skip, record_skipped_outcome};
 pub(crate) use self::outcomes::{
-    DateStatus, Timezone, ancestors, are_tasks_done, date_sources, deciding_step, descendants,
-    has_task_succeeded, is_ad_hoc, is_dated_variant, is_variant, outcome_for, params_key, required_tasks,
-    status_of, timezone_of,
+    DAY_MARGIN, DateStatus, Timezone, ancestors, are_tasks_done, closes_date, date_sources, deciding_step,
+    descendants, has_task_succeeded, has_timetable, is_ad_hoc, is_dated_variant, is_variant,
+    jobs_waiting_for, joins_by_timetable, open_dates, outcome_for, params_key, required_tasks,
+    run_of_interval, status_of, timezone_of, window_of,
 };
 pub(crate) use self::records::{
     assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,
     mark_service_ready, raise_retry_count, record_alert, record_first_failure, record_job_health,
-    record_misses, renumber_attempt, set_target, update_schedule,
+    renumber_attempt, set_stalls, set_target, update_schedule,
 };
 pub(crate) use self::results::{item_upstream_steps, upstream_steps};
 pub(crate) use self::retention::{
@@ -96,6 +101,7 @@ pub(crate) use self::run::{
     request_run_with_id, run_id, spend_on_steps, sweep_step,
 };
 pub(crate) use self::semaphores::commands::{delete_semaphore, offer_permits, set_semaphore};
+pub(crate) use self::semaphores::lasting_shortage;
 pub(crate) use self::specs::{intern_spec, release_spec, retain_spec};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 pub(crate) use self::task::eviction::{abandon_attempts, end_steps_needing_files, stop_attempts_on};

@@ -11,16 +11,21 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
+use berth_types::command::reply::Reply;
+use berth_types::command::{FoundInterval, IntervalSubject};
+
+use crate::runs;
 use crate::store::{Change, Shift};
 
 pub(crate) use self::backfill::{backfill, stop_backfills, track_backfill_run};
 pub(crate) use self::batch::{add_batch, advance_batch, control_batch, erase_batch};
 pub(crate) use self::calendar::{delete_calendar, erase_calendar, reschedule, set_calendar};
 pub(crate) use self::downstream::{
-    DateJoin, create_downstream_run, forget_join, remap_join, resume_join, revoke_unused_successes,
-    skip_downstream_jobs, skip_downstream_jobs_later, trigger_downstream, trigger_task_dependents,
-    wake_downstream,
+    DateJoin, create_downstream_run, forget_join, pending_joins_of, remap_join, resume_join,
+    revoke_unused_successes, skip_downstream_jobs, skip_downstream_jobs_later, trigger_downstream,
+    trigger_task_dependents, wake_downstream, wake_gap_readers,
 };
+pub(crate) use self::due::period::{awaited_times, matching_dates, needs_of};
 pub(crate) use self::due::timetable::{LimitedCalendar, Timetable};
 pub(crate) use self::event_queue::commands::{
     check_not_poller, emit_trigger_event, enqueue_polled_events, recheck_event_queue, remove_event_queue,
@@ -29,6 +34,18 @@ pub(crate) use self::event_queue::commands::{
 pub(crate) use self::event_queue::{known_files, owner_of_poller, poller_checkpoint, poller_of};
 pub(crate) use self::schedule::{begin_schedule, end_schedule, fire_all, has_fired};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
+
+/// Passes the upstream times that the leader has found to the runs, tasks and joins that wait for them.
+pub(crate) fn set_intervals(cx: &mut Change<'_>, intervals: Vec<FoundInterval>) -> Reply {
+    for FoundInterval { subject, interval } in intervals {
+        match subject {
+            IntervalSubject::Run { run, version } => runs::set_run_interval(cx, run, version, interval),
+            IntervalSubject::Task(task) => runs::set_awaited_times(cx, task, interval),
+            IntervalSubject::Join { join, date } => downstream::resolve_join(cx, join, date, &interval),
+        }
+    }
+    Reply::Done
+}
 
 pub(crate) fn rewind_triggers(cx: &mut Change<'_>, shift: Shift) {
     tables::batches::rewrite(cx.state, |batch| {

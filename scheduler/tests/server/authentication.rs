@@ -303,6 +303,7 @@ async fn viewer_cannot_change_work_or_enter_tasks() {
     for method in [
         "Jobs/Submit",
         "Jobs/Stop",
+        "Jobs/Dismiss",
         "Jobs/Delete",
         "Jobs/Rollback",
         "Services/Scale",

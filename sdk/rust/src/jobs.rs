@@ -11,9 +11,9 @@ use berth_api::time;
 use berth_api::v1::events_client::EventsClient;
 use berth_api::v1::jobs_client::JobsClient;
 use berth_api::v1::{
-    DeleteJobRequest, EmitReply, EmitRequest, EmitSignedRequest, GetJobRequest, JobInstanceView, JobSource,
-    JobSpec, JobView, ListEventsReply, ListEventsRequest, ListJobInstancesRequest, ListJobsRequest, Pause,
-    PauseJobRequest, StopJobRequest, SubmitRequest,
+    DeleteJobRequest, DismissDatesRequest, EmitReply, EmitRequest, EmitSignedRequest, GetJobRequest,
+    JobInstanceView, JobSource, JobSpec, JobView, ListEventsReply, ListEventsRequest,
+    ListJobInstancesRequest, ListJobsRequest, Pause, PauseJobRequest, StopJobRequest, SubmitRequest,
 };
 
 use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
@@ -206,6 +206,31 @@ impl Client {
         let request =
             StopJobRequest { tenant: tenant.to_owned(), job: job.to_owned(), idempotency_key: key.wire() };
         self.write(key, call!(JobsClient::stop, request)).await.map(drop)
+    }
+
+    /// Gives up on a job's stalled dates from `from` through `until`: cancels their runs, and records them as skipped.
+    /// Each end is a day or a time as in a backfill, or `None` for no limit. `stall` selects one cause by its ID.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if no date in the range is stalled.
+    pub async fn dismiss_dates(
+        &self,
+        tenant: &str,
+        job: &str,
+        from: Option<&str>,
+        until: Option<&str>,
+        stall: Option<&str>,
+    ) -> Result<(), Error> {
+        let key = WriteKey::or_random(None);
+        let request = DismissDatesRequest {
+            tenant: tenant.to_owned(),
+            job: job.to_owned(),
+            from: from.unwrap_or_default().to_owned(),
+            until: until.unwrap_or_default().to_owned(),
+            stall: stall.unwrap_or_default().to_owned(),
+            idempotency_key: key.wire(),
+        };
+        self.write(key, call!(JobsClient::dismiss, request)).await.map(drop)
     }
 
     /// Pauses a job's schedule until `until_ms`, or until it is resumed if that is `None`. Active runs

@@ -21,12 +21,12 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the settings are invalid.
     pub async fn apply_tenant(&self, tenant: TenantSpec) -> Result<(), Error> {
-        self.apply_tenants(vec![tenant], &[], false).await
+        self.apply_tenants(vec![tenant], &[], false).await.map(drop)
     }
 
     /// Atomically creates or updates tenants. `force` allows limits that are below
     /// current usage, as well as guarantees and resources that the nodes cannot provide.
-    /// `paths` is an [update mask](Client#updates).
+    /// `paths` is an [update mask](Client#updates). Returns a warning for each job that the limits can never admit.
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if the settings are invalid. Also fails if a change requires `force` and it
@@ -36,7 +36,7 @@ impl Client {
         tenants: Vec<TenantSpec>,
         paths: &[String],
         force: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<String>, Error> {
         let key = IdempotencyKey::random();
         let request = v1::ApplyTenantsRequest {
             tenants,
@@ -44,7 +44,7 @@ impl Client {
             update_mask: update_mask(paths),
             idempotency_key: key.wire(),
         };
-        self.write(key, call!(TenantsClient::apply, request)).await.map(drop)
+        self.write(key, call!(TenantsClient::apply, request)).await.map(|reply| reply.warnings)
     }
 
     /// Deletes a tenant that owns nothing, and starts to erase its past runs and logs. Its name stays reserved.

@@ -65,6 +65,7 @@ const LAYERS: &[Layers] = &[
             "triggers",
             "lineage",
             "services",
+            "health",
             "recovery",
             "apply",
             "invariants",

@@ -35,6 +35,13 @@ pub(super) fn test_random_commands() -> Result<()> {
     Ok(())
 }
 
+/// Reruns the generated histories of scheduled jobs for whole years. The crate tests run a few weeks.
+pub(super) fn test_histories() -> Result<()> {
+    let executables = executables::build(&[&SIMULATION_PROFILE[..], &["--test", "histories"]].concat())?;
+    let mut histories = executables::find(&executables, "histories")?.run_tests();
+    run(histories.env("BERTH_TEST_SIZE", size()))
+}
+
 pub(super) fn test_fixed_seeds() -> Result<()> {
     run_optimized(&["--skip", "injected_bugs::"])
 }

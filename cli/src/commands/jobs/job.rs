@@ -84,6 +84,8 @@ pub(crate) enum Job {
     History(control::History),
     /// Run a job for past scheduled times, or a downstream job for those of its upstream jobs
     Backfill(backfill::Backfill),
+    /// Give up on a job's stalled dates, and cancel their runs
+    Dismiss(control::Dismiss),
     /// Pause a job's schedule; active runs continue
     Pause(control::Pause),
     /// Resume a paused or stopped job's schedule from now
@@ -147,6 +149,7 @@ impl Job {
             Job::Rollback(rollback) => Box::pin(versions::rollback(session, rollback)).await,
             Job::History(history) => Box::pin(control::history(session, history)).await,
             Job::Backfill(backfill) => Box::pin(backfill::run(session, backfill)).await,
+            Job::Dismiss(dismiss) => Box::pin(control::dismiss(session, &dismiss)).await,
             Job::Pause(pause) => Box::pin(control::pause(session, pause)).await,
             Job::Resume(jobs) => Box::pin(control::resume(session, &jobs)).await,
             Job::Delete { job } => Box::pin(control::delete(session, &job)).await,

@@ -3,6 +3,7 @@
 use crate::encoding::canonical::canonical;
 use crate::id::{RunId, TaskHandle};
 use crate::job_spec::Values;
+use crate::model::AwaitedTimes;
 use crate::reason::EndReason;
 use crate::time::Timestamp;
 
@@ -24,15 +25,17 @@ pub enum ControlInput {
     Message(String),
     /// The parameters of a child run.
     Params(Values),
-    /// The logical date that a `wait_for_run` task waits for.
+    /// The logical date of a run whose `wait_for_run` task gives none. The leader turns it into `Times`.
     Date(Timestamp),
+    /// What a `wait_for_run` task waits for.
+    Times(AwaitedTimes),
     /// A delay has no templates.
     Delay,
     /// The templates could not be rendered.
     Failed(EndReason),
 }
 
-canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 4: Date(date), 5: Delay });
+canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 4: Date(date), 5: Delay, 6: Times(times) });
 
 /// A user's decision on a task that is waiting for approval.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 use crate::encoding::canonical::canonical;
-use crate::id::{JobHandle, RunHandle};
-use crate::model::Interval;
+use crate::id::{JobHandle, RunHandle, TaskHandle};
+use crate::model::{Interval, PendingJoin, Stall};
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
 
@@ -43,13 +43,36 @@ impl FireDecision {
     }
 }
 
-/// The interval that the leader computed for a waiting run.
+/// The upstream times that the leader has found for a run, a task or a join.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RunInterval {
-    pub run: RunHandle,
-    /// The job version that the interval is based on. The interval is ignored if the run has switched to another.
-    pub version: u64,
+pub struct FoundInterval {
+    pub subject: IntervalSubject,
     pub interval: Interval,
 }
 
-canonical!(RunInterval { 1: run, 2: version, 3: interval });
+canonical!(FoundInterval { 1: subject, 2: interval });
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IntervalSubject {
+    /// A waiting run. The interval is ignored if the run has switched to another job version.
+    Run { run: RunHandle, version: u64 },
+    /// A `wait_for_run` task whose times were outdated.
+    Task(TaskHandle),
+    /// A result of an upstream job, with the date of the downstream job to whose period it belongs, if there is one.
+    Join { join: PendingJoin, date: Option<Timestamp> },
+}
+
+canonical!(enum IntervalSubject { 1: Run { 1: run, 2: version }, 2: Task(task), 3: Join { 1: join, 2: date } });
+
+/// The result of a job's health check, if it differs from the recorded one or a channel has yet to be told.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StallReport {
+    pub job: JobHandle,
+    /// The fingerprint of the stalls that these replace. The report is ignored if they have changed since.
+    pub replaces: u128,
+    pub stalls: Vec<Stall>,
+    /// The IDs of the stalls that are over.
+    pub resolved: Vec<u64>,
+}
+
+canonical!(StallReport { 1: job, 2: replaces, 3: stalls, 4: resolved });

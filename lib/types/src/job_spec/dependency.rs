@@ -330,11 +330,11 @@ impl UpstreamResult {
 /// How successful upstream runs are matched with each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum JoinPolicy {
-    /// Match runs with the same logical date. The job runs once per date, however often the upstream jobs
-    /// succeed.
+    /// Match the runs of daily jobs by day, and others by logical date. The job runs once per date, however often
+    /// the upstream jobs succeed.
     #[default]
     SameRun,
-    /// Match the latest success of each job. Each success is used once.
+    /// Match the latest success of each job. Each success is used once. Daily jobs with the same days are matched by day.
     Latest,
     /// Match all runs within one interval of the job's own schedule, such as 24 hourly runs for a daily job.
     Window,

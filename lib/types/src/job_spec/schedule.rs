@@ -329,6 +329,11 @@ pub trait Calendar {
         time
     }
 
+    /// Returns what a wall clock in a zone shows at `time`, as if that were in UTC. An empty name means UTC.
+    fn wall_clock(&self, _zone: &str, time: Timestamp) -> Timestamp {
+        time
+    }
+
     /// Returns the number of pattern evaluations so far. One call can take anywhere from one to 200,000 of them.
     fn evaluations(&self) -> u64;
 }

@@ -1,9 +1,11 @@
 //! Records of control tasks: approvals, child jobs and delays.
 
+use std::sync::Arc;
+
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, RunId};
 use crate::reason::EndReason;
-use crate::time::Timestamp;
+use crate::time::{DayOrTime, Timestamp};
 
 /// The latest attempt of a control task. It takes the place of an [`crate::model::Attempt`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,14 +34,31 @@ pub enum ControlSubject {
         /// Why and how the child run is being stopped.
         stop: Option<(EndReason, ChildStop)>,
     },
-    /// The task waits until a job has succeeded for a logical date.
+    /// The task waits until a job has succeeded for all of the awaited times.
     Date {
         job: JobHandle,
+        /// The time whose success wakes the task next.
         date: Timestamp,
+        awaited: Arc<AwaitedTimes>,
+        /// Set from an edit of the job's timetable until the leader has found the times again.
+        is_outdated: bool,
     },
 }
 
-canonical!(enum ControlSubject { 1: None, 2: Approval { 1: message, 2: decision }, 3: Child { 1: run, 2: stop }, 4: Date { 1: job, 2: date } });
+canonical!(enum ControlSubject { 1: None, 2: Approval { 1: message, 2: decision }, 3: Child { 1: run, 2: stop }, 4: Date { 1: job, 2: date, 3: awaited, 4: is_outdated } });
+
+/// The logical dates of another job that a `wait_for_run` task waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AwaitedTimes {
+    /// The task's `date`, or else the logical date of its run.
+    pub given: DayOrTime,
+    /// In ascending order.
+    pub times: Vec<Timestamp>,
+    /// The other job's [`crate::model::Job::retimed`] when the times were found.
+    pub retimed: Timestamp,
+}
+
+canonical!(AwaitedTimes { 1: given, 2: times, 3: retimed });
 
 /// A user's response to an approval. The attempt's result shows whether it was approved.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -19,7 +19,7 @@ use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHand
 use crate::job_spec::rules::TaskSet;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, RunServices, TaskSpec, Values, resolve_name};
-use crate::model::{Author, FailureStreak, JobSource, MissStreak};
+use crate::model::{Author, FailureStreak, JobSource, Stall};
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
 
@@ -60,8 +60,8 @@ pub struct Job {
     /// The newest logical date for which a run has succeeded or failed. Runs for older dates do not affect
     /// `failing`.
     pub health_date: Timestamp,
-    /// The consecutive times that the job was due without finishing a run, or `None` if there are none.
-    pub misses: Option<Arc<MissStreak>>,
+    /// What the latest health check has found, by oldest date. `None` if it found nothing.
+    pub stalls: Option<Arc<Vec<Stall>>>,
     /// Set if the job is an instance of a template.
     pub template: Option<Arc<TemplateLink>>,
     pub created: Timestamp,
@@ -72,6 +72,8 @@ pub struct Job {
     pub suspended_count: Option<u32>,
     /// The newest logical date whose outcome was evicted. The job's history is complete only after it.
     pub evicted_until: Option<Timestamp>,
+    /// When an edit last changed the times of this job or of a job upstream of it, or zero. It only ever increases.
+    pub retimed: Timestamp,
 }
 
 canonical!(Job {
@@ -93,14 +95,19 @@ canonical!(Job {
     16: evicted_until,
     17: failing,
     18: health_date,
-    19: misses,
+    19: stalls,
     20: source,
     21: author,
     22: draft,
     23: template,
+    24: retimed,
 });
 
 impl Job {
+    pub fn stalls(&self) -> &[Stall] {
+        self.stalls.as_deref().map_or(&[], Vec::as_slice)
+    }
+
     /// Returns when the leader next has to evaluate the job's schedules.
     pub fn due_at(&self) -> Option<Timestamp> {
         let superseded = self.superseded.first().map(|schedule| schedule.until);
@@ -536,6 +543,32 @@ pub struct LatestJoin {
 }
 
 canonical!(LatestJoin { 1: succeeded, 2: logical_date, 3: timezone, 4: ad_hoc });
+
+/// A result of an upstream job, for which the leader has yet to find the date of the downstream job `job`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PendingJoin {
+    pub job: JobHandle,
+    pub upstream: JobHandle,
+    /// The logical date of the upstream job.
+    pub time: Timestamp,
+    pub input: JoinInput,
+}
+
+canonical!(PendingJoin { 1: job, 2: upstream, 3: time, 4: input });
+
+/// What has become of one date of an upstream job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum JoinInput {
+    Skipped,
+    Failed,
+    /// `run` has succeeded. Downstream runs with a lower handle than `outdates` have read an earlier result.
+    Succeeded {
+        run: RunHandle,
+        outdates: RunHandle,
+    },
+}
+
+canonical!(enum JoinInput { 1: Skipped, 2: Failed, 3: Succeeded { 1: run, 2: outdates } });
 
 pub const TRIGGER_EVENT_ID_BYTES_MAX: usize = 200;
 pub const TRIGGER_EVENT_DATA_BYTES_MAX: usize = 4096;

@@ -52,10 +52,11 @@ pub enum NotificationEvent {
     /// No run for `logical_date` had started by its deadline, `due`. The run is either still waiting or was
     /// skipped.
     NeverStarted { run: Option<RunId>, logical_date: Timestamp, due: Timestamp, skipped: Option<SkipReason> },
-    /// The job keeps being due, and finishes no run. `run` is set if an unfinished run is the cause.
-    Stalled { run: Option<RunId>, description: String },
-    /// The job is no longer stalled.
-    StallEnded,
+    /// A date of the job cannot proceed without a person. `id` is that of the [`crate::model::Stall`], and `run` is
+    /// the run for its oldest date, if there is one.
+    Stalled { id: u64, run: Option<RunId>, description: String },
+    /// The dates of a stall have run or were dismissed. `remaining` is the number of the job's other stalls.
+    StallEnded { id: u64, remaining: u32 },
     /// A run succeeded, as did the previous one.
     Succeeded { run: RunId },
     /// A task is waiting for approval. `index` is set if it belongs to an array.
@@ -78,8 +79,8 @@ canonical!(enum NotificationEvent {
     3: Late { 1: run, 2: logical_date, 3: due },
     4: NeverStarted { 1: run, 2: logical_date, 3: due, 4: skipped },
     5: Succeeded { 1: run },
-    6: Stalled { 1: run, 2: description },
-    7: StallEnded,
+    6: Stalled { 1: run, 2: description, 3: id },
+    7: StallEnded { 1: id, 2: remaining },
     8: Test { 1: by },
     9: Data(windows),
     10: ApprovalRequested { 1: run, 2: task, 3: index, 4: message },
@@ -115,7 +116,7 @@ impl NotificationEvent {
             NotificationEvent::Recovered { .. } | NotificationEvent::CrashLoopEnded => {
                 Some(NotificationTrigger::Recovered)
             }
-            NotificationEvent::Resolved { .. } | NotificationEvent::StallEnded => {
+            NotificationEvent::Resolved { .. } | NotificationEvent::StallEnded { .. } => {
                 Some(NotificationTrigger::Resolved)
             }
             NotificationEvent::Late { .. } | NotificationEvent::Stalled { .. } => {
@@ -136,7 +137,7 @@ impl NotificationEvent {
             NotificationEvent::Recovered { .. }
                 | NotificationEvent::Resolved { .. }
                 | NotificationEvent::CrashLoopEnded
-                | NotificationEvent::StallEnded
+                | NotificationEvent::StallEnded { .. }
                 | NotificationEvent::Succeeded { .. }
         )
     }
@@ -154,7 +155,7 @@ impl NotificationEvent {
             | NotificationEvent::Succeeded { run } => Some(*run),
             NotificationEvent::NeverStarted { run, .. } | NotificationEvent::Stalled { run, .. } => *run,
             NotificationEvent::Data(_)
-            | NotificationEvent::StallEnded
+            | NotificationEvent::StallEnded { .. }
             | NotificationEvent::CrashLoopEnded
             | NotificationEvent::Test { .. } => None,
         }
@@ -191,48 +192,3 @@ pub struct FailureStreak {
 }
 
 canonical!(FailureStreak { 1: since, 2: first, 3: runs });
-
-/// The consecutive times that a job was due without finishing a run.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MissStreak {
-    /// The time of the first miss.
-    pub since: Timestamp,
-    /// The time of the latest miss.
-    pub last: Timestamp,
-    /// The cause of the latest miss.
-    pub cause: MissCause,
-    pub count: u32,
-    /// How many of the misses were skipped by the overlap policy.
-    pub overlaps: u32,
-    /// Whether the streak is longer than a healthy job would have.
-    pub stalled: bool,
-    /// The channels that were told that the job is stalled.
-    pub channels: Vec<String>,
-}
-
-canonical!(MissStreak { 1: since, 2: last, 3: cause, 4: count, 5: overlaps, 6: stalled, 7: channels });
-
-impl MissStreak {
-    /// Creates a streak in which no miss has been counted yet.
-    pub fn new(since: Timestamp, cause: MissCause) -> MissStreak {
-        MissStreak { since, last: since, cause, count: 0, overlaps: 0, stalled: false, channels: Vec::new() }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MissCause {
-    /// An earlier run has not finished.
-    Unfinished,
-    /// The job's overlap policy or deadline has cancelled a run.
-    Cancelled,
-    /// The job or its tenant had no room for another run.
-    Full,
-    /// The catch-up policy has skipped a scheduled time.
-    CatchUp,
-    /// An upstream job provides no results.
-    Upstream,
-    /// The upstream jobs have succeeded for different logical dates.
-    Unjoined,
-}
-
-canonical!(enum MissCause { 1: Unfinished, 2: Cancelled, 3: Full, 4: CatchUp, 5: Upstream, 6: Unjoined });

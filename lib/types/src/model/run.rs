@@ -85,7 +85,7 @@ pub struct Run {
     /// The logical date is only the time at which a user or an event requested the run, or the one that caused it.
     /// That includes an exact time that the job's schedules do not have.
     pub ad_hoc: bool,
-    /// What a run with `join: window` or `depends_on_past` depends on. `None` until the leader has computed it.
+    /// The dates that the run depends on, if only the timetables can tell. `None` until the leader has computed them.
     pub interval: Option<Arc<Interval>>,
 }
 
@@ -124,21 +124,25 @@ canonical!(Run {
     32: alerts,
 });
 
-/// The scheduled times of a run's upstream jobs between the previous scheduled time of its own job and its
-/// logical date.
+/// The times of its upstream jobs that a run needs, as the leader has found them in the timetables (ADR 203).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Interval {
-    /// The start of the interval, exclusive.
+    /// With `join: window`, the job's previous scheduled time, after which the run's period begins.
     pub from: Timestamp,
-    /// The scheduled times of each upstream job, by position in `after`. Cleared when the run starts.
+    /// The times of each upstream job, by position in `after`. Empty if the upstream jobs have no common period.
+    /// Cleared when the run starts.
     pub times: Vec<Vec<Timestamp>>,
     /// Set if there were more than [`Interval::TIMES_MAX`] scheduled times, or if finding them was too expensive.
     pub overflowed: bool,
     /// For `depends_on_past`, the scheduled time before the logical date, if that date is itself a scheduled time.
     pub previous: Option<Timestamp>,
+    /// The job's [`crate::model::Job::retimed`] when this was computed. Another value makes it outdated.
+    pub retimed: Timestamp,
+    /// Set if the period is empty only because this daily job has moved ahead of a daily upstream job.
+    pub has_overtaken: bool,
 }
 
-canonical!(Interval { 1: from, 2: times, 3: overflowed, 4: previous });
+canonical!(Interval { 1: from, 2: times, 3: overflowed, 4: previous, 5: retimed, 6: has_overtaken });
 
 impl Interval {
     /// The maximum number of scheduled times in an interval, summed over all upstream jobs.
@@ -409,6 +413,11 @@ impl Run {
     /// Returns the time from which the run counts as waiting for `queue_timeout`.
     pub fn queued_since(&self) -> Timestamp {
         self.moved_start().map_or(self.created, |start| start.max(self.created))
+    }
+
+    /// Returns true if the run's input has been replaced, unless it has failed, which matters more.
+    pub fn is_stale(&self) -> bool {
+        self.outdated && !matches!(&self.state, RunState::Ended { reason, .. } if !reason.is_success())
     }
 
     pub fn times_retried(&self) -> u32 {

@@ -22,11 +22,14 @@ pub enum WorkItem {
     CancelRuns { job: JobHandle, from: RunHandle, until: RunHandle, cause: CancelCause },
     /// Passes a child run's result on to its `job` task, or the task's stop request on to the child run.
     SyncChild(TaskHandle),
+    /// Passes on to a job that an edit at the time `at` has changed the timetable of one of its upstream jobs.
+    Retime { job: JobHandle, at: Timestamp },
     /// Matches the run `upstream` with those of the other upstream jobs of `job`. If its success `is_new`, the existing
     /// runs of `job` become outdated, so this precedes the requests that create further ones.
     Join { upstream: RunHandle, job: JobHandle, logical_date: Timestamp, ad_hoc: bool, is_new: bool },
-    /// Ends a `wait_for_run` task if its date has succeeded.
-    CheckAwaitedDate(TaskHandle),
+    /// Checks the `wait_for_run` tasks that wait for a job, from the task `from` for `date` up to and including the
+    /// date `until`.
+    CheckWaiters { job: JobHandle, date: Timestamp, from: TaskHandle, until: Timestamp },
     /// Skips a logical date in the downstream jobs of a job that had no run for it.
     SkipDownstream { logical_date: Timestamp, job: JobHandle },
     /// Creates a run that an upstream run's result has triggered.
@@ -96,12 +99,13 @@ canonical!(enum WorkItem {
     19: Release { 1: step, 2: from, 3: until },
     20: SyncChild(task),
     21: OfferPermits { 1: tenant, 2: semaphore, 3: from },
-    22: CheckAwaitedDate(task),
+    22: CheckWaiters { 1: job, 2: date, 3: from, 4: until },
     23: Reschedule { 1: tenant, 2: calendar, 3: from },
     24: SyncTemplate { 1: tenant, 2: name, 3: from },
     25: SyncTenant { 1: tenant, 2: after },
     26: SyncServices(run),
     27: Reconcile(job),
+    28: Retime { 1: job, 2: at },
 });
 
 impl WorkItem {
@@ -173,8 +177,8 @@ pub struct DownstreamRequest {
     pub inherits_timezone: bool,
     /// True if the upstream run has values for the job's parameters. They are too large to copy into each request.
     pub inherits_params: bool,
-    /// The outcomes of the job's other upstream jobs that supply further values.
-    pub partners: Vec<(JobHandle, ParamsKey)>,
+    /// The outcomes of the job's other upstream jobs that supply further values, by job and date.
+    pub partners: Vec<((JobHandle, Timestamp), ParamsKey)>,
     /// Whether `logical_date` is ad hoc.
     pub ad_hoc: bool,
 }

@@ -21,7 +21,7 @@ use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{Node, NodeState, RequestClass, Step};
 use berth_types::name::pluralize;
 use berth_types::resources;
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
 use super::reserved::ReservedCapacity;
 use super::size;
@@ -263,6 +263,24 @@ pub(super) fn explain(state: &State, step: &Step, reserved: &ReservedCapacity) -
         None => pluralize(nodes.len(), "node"),
     };
     format!("{surveyed}: {}", parts.join(", "))
+}
+
+/// Returns true if some node could run the step's next task once it has room. A node that was lost only minutes ago may
+/// be restarting, and counts.
+pub(super) fn has_eligible_node(state: &State, step: &Step, now: Timestamp) -> bool {
+    const RESTART: Millis = Millis::from_secs(300);
+    let class = state.class(state.step_class(step));
+    let ties = state.affinities(step);
+
+    state.tables().nodes().iter().any(|(handle, node)| {
+        match blocker(state, handle, node, class, &ties, step) {
+            None | Some((Blocker::Full(_) | Blocker::Reserved | Blocker::Distinct, _)) => true,
+            Some((Blocker::Lost, _)) => {
+                matches!(node.state, NodeState::Lost { at } if now.since(at) < RESTART)
+            }
+            Some(_) => false,
+        }
+    })
 }
 
 /// Like [`explain`], for a task that is pinned to one node by its files.

@@ -8,11 +8,14 @@ use std::fmt;
 
 use berth_state::State;
 use berth_state::quota::Quota;
+use berth_types::id::TenantHandle;
 use berth_types::job_spec::{Constraint, ConstraintOp, Count, ExecutorKind, JobSpec, TaskSpec};
-use berth_types::model::{NodeFacts, POOL_ATTRIBUTE};
+use berth_types::model::{NodeFacts, POOL_ATTRIBUTE, Step};
 use berth_types::resources;
+use berth_types::time::Timestamp;
 
-use super::size;
+use super::reserved::ReservedCapacity;
+use super::{nodes, size};
 use crate::scaling;
 
 /// A task that could not be placed even in an empty cluster.
@@ -48,6 +51,53 @@ pub fn unschedulable_tasks(state: &State, spec: &JobSpec) -> Vec<UnschedulableTa
         }
     }
     found
+}
+
+/// Explains why a step's ready tasks would not start even if nothing else were running, with the remedy.
+pub fn lasting_obstacle(state: &State, step: &Step, now: Timestamp) -> Option<String> {
+    let task = state.task_spec(step);
+    if let Some(text) = describe_over_limit(state, state.tenant_of_step(step), task) {
+        return Some(text);
+    }
+    if scaling::offers_for(state, state.step_class(step)).any(|offer| offer.headroom > 0) {
+        return None;
+    }
+
+    if nodes::has_eligible_node(state, step, now) {
+        let Obstacle::Gang { tasks, capacity } = large_gang(state, task)? else { return None };
+        return Some(format!(
+            "the gang has {tasks} tasks, but the cluster has capacity for only {capacity}; add nodes"
+        ));
+    }
+
+    let run = state.run(step.run);
+    let cause = nodes::explain(state, step, &ReservedCapacity::for_step(state, run.step(step.position)));
+    Some(format!("{cause}; see `berth why {}` for what would help", run.id))
+}
+
+/// Explains that a task alone exceeds a limit of its tenant or an ancestor, with the command that raises it.
+fn describe_over_limit(state: &State, tenant: TenantHandle, task: &TaskSpec) -> Option<String> {
+    let excess = Quota::of(state, tenant).never_fits(task)?;
+    let (tenant, resource) = (excess.tenant, excess.resource);
+    let requested = resources::display(resource, excess.requested);
+    let limit = resources::display(resource, excess.limit);
+    Some(format!(
+        "it requests {requested} {resource}, but tenant {tenant} is limited to {limit}; request less, or run \
+         `berth tenant apply {tenant} --limit {resource}={requested}`"
+    ))
+}
+
+/// Describes the jobs of a tenant that have a task which its limits can never admit, in the job or in an unfinished run.
+pub fn tasks_over_limit(state: &State, tenant: TenantHandle) -> impl Iterator<Item = String> {
+    let jobs = state.index().jobs().range((tenant, String::new())..);
+    jobs.take_while(move |((owner, _), _)| *owner == tenant).filter_map(move |((_, name), &job)| {
+        let oldest_run = state.index().active_runs_of(job).next().map(|run| state.run(run).spec);
+        let specs = oldest_run.into_iter().chain([state.job(job).spec]).map(|spec| state.spec(spec));
+        let mut tasks = specs.filter(|spec| !spec.is_template()).flat_map(|spec| &spec.tasks);
+
+        let (task, cause) = tasks.find_map(|task| Some((task, describe_over_limit(state, tenant, task)?)))?;
+        Some(format!("task {} of {}/{name} can never start: {cause}", task.name, state.tenant(tenant).name))
+    })
 }
 
 fn over_limit(state: &State, tenant: &str, task: &TaskSpec) -> Option<Obstacle> {

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use berth_calendar::{ScheduleCache, format_date};
+use berth_calendar::ScheduleCache;
 use berth_proto::v1::{BackfillMode, BackfillRequest, ErrorCode};
 use berth_state::State;
 use berth_state::apply::backfill::LOGICAL_DATES_MAX;
@@ -102,9 +102,8 @@ pub(super) fn select(
 
     // If the schedule has moved from 02:00 to 04:00, a day that succeeded at 02:00 has no outcome for 04:00.
     // Find such dates, so that their days do not run twice.
-    let moved = timetable
-        .former_times(&mut ScheduleCache::default(), &candidates, format_date)
-        .map_err(cannot_backfill)?;
+    let moved =
+        timetable.former_times(&mut ScheduleCache::default(), &candidates).map_err(cannot_backfill)?;
 
     let mut selection = Selection { edit: timetable.edit_after(from), ..Selection::default() };
     for date in candidates {
@@ -151,7 +150,7 @@ fn requested_range(
     now: Timestamp,
 ) -> Result<RangeInclusive<Timestamp>, Status> {
     let span = |field: &str, text: &str| match RequestedDate::parse(text) {
-        Some(date) => Ok(timetable.requested_span(date, now, format_date)),
+        Some(date) => Ok(timetable.requested_span(&ScheduleCache::default(), date, now)),
         None => Err(invalid(field, RequestedDate::EXPECTED)),
     };
 

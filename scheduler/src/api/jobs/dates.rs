@@ -8,12 +8,13 @@
 //! A *draft* is a job that has been run but never applied, so its schedule is not active yet.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use berth_calendar::{ScheduleCache, format_date};
-use berth_proto::v1::ErrorCode;
-use berth_state::State;
+use berth_proto::v1::{DismissDatesRequest, ErrorCode};
 use berth_state::forecast::simulate;
 use berth_state::timetable::{Error, RunDate, Timetable};
+use berth_state::{State, health};
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, Submit};
 use berth_types::id::JobHandle;
@@ -48,7 +49,7 @@ pub(super) fn resolve(
     let name = format!("{}/{}", submit.tenant, submit.job);
     let timetable = Timetable::of(&state, job);
     let date = timetable
-        .run_date(&mut ScheduleCache::default(), requested, now, format_date)
+        .run_date(&mut ScheduleCache::default(), requested, now)
         .map_err(|error| date_error_status(&error, &name, text))?;
 
     let (RunDate::Scheduled(time)
@@ -87,6 +88,10 @@ pub(super) fn resolve(
             "if this run succeeds, it replaces the one that is due then, even if the job changes in between"
         };
         notes.push(format!("{shown} is still ahead: {effect}"));
+    }
+
+    if !submit.no_downstream {
+        notes.extend(state.describe_downstream_failures(&mut ScheduleCache::default(), job, time));
     }
     Ok(notes)
 }
@@ -139,10 +144,40 @@ fn note_for_date(name: &str, shown: &str, date: RunDate, timetable: &Timetable<'
     }
 }
 
+/// Returns the dates that a request to dismiss covers. Both ends are open by default.
+pub(super) fn dismissed_range(
+    state: &State,
+    job: JobHandle,
+    request: &DismissDatesRequest,
+    now: Timestamp,
+) -> Result<RangeInclusive<Timestamp>, Status> {
+    let timetable = Timetable::of(state, job);
+    let span = |field: &str, text: &str| {
+        if text.is_empty() {
+            return Ok(Timestamp(0)..=Timestamp::LATEST);
+        }
+        let date = RequestedDate::parse(text).ok_or_else(|| invalid(field, RequestedDate::EXPECTED))?;
+        Ok::<_, Status>(timetable.requested_span(&ScheduleCache::default(), date, now))
+    };
+
+    Ok(*span("from", &request.from)?.start()..=*span("until", &request.until)?.end())
+}
+
+/// Says what applying a job has done to today's run, and which runs it will strand.
+pub(super) fn notes_for_edit(state: &State, job: JobHandle, now: Timestamp) -> Vec<String> {
+    if state.tables().jobs().get(job).is_none() {
+        return Vec::new();
+    }
+
+    let mut notes = Vec::from_iter(note_for_moved_time(state, job));
+    notes.extend(health::warnings(state, &mut ScheduleCache::default(), format_date, job, now));
+    notes
+}
+
 /// Warns if the edit that was just made to a job's schedule leaves today without a run, or gives it two.
-pub(super) fn note_for_edit(state: &State, job: JobHandle) -> Option<String> {
+fn note_for_moved_time(state: &State, job: JobHandle) -> Option<String> {
     let record = state.tables().jobs().get(job).filter(|record| record.cursor.is_some())?;
-    let (day, times) = Timetable::of(state, job).day_of_move(&mut ScheduleCache::default(), format_date)?;
+    let (day, times) = Timetable::of(state, job).day_of_move(&mut ScheduleCache::default())?;
 
     let name = format!("{}/{}", state.tenant(record.tenant).name, record.name);
     let midnight = day.rfc3339();
@@ -166,8 +201,10 @@ pub(super) fn notes_for_ad_hoc_run(state: &State, job: JobHandle) -> Vec<String>
         return Vec::new();
     }
 
-    let failures =
-        state.downstream_of(job).filter_map(|downstream| state.describe_upstream_failure(downstream, job));
+    let mut calendar = ScheduleCache::default();
+    let failures = state
+        .downstream_of(job)
+        .filter_map(|downstream| state.describe_upstream_failure(&mut calendar, downstream, job));
     failures.map(|failure| format!("this run does not replace an earlier one: {failure}")).collect()
 }
 
@@ -176,10 +213,11 @@ pub(super) fn upstream_failures(state: &State, job: JobHandle) -> Vec<String> {
     let record = state.job(job);
     let names = state.spec(record.spec).after.iter().flat_map(|after| &after.jobs);
 
+    let mut calendar = ScheduleCache::default();
     let mut lines = BTreeSet::new();
     for upstream in names.filter_map(|name| state.job_named(record.tenant, name)) {
-        lines.extend(state.describe_upstream_failure(job, upstream));
-        lines.extend(state.describe_open_join(job, upstream));
+        lines.extend(state.describe_upstream_failure(&mut calendar, job, upstream));
+        lines.extend(state.describe_open_join(&mut calendar, job, upstream));
     }
     Vec::from_iter(lines)
 }

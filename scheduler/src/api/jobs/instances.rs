@@ -1,6 +1,5 @@
 //! Lists the instances of a job template, including those that cannot be created.
 
-use berth_calendar::SearchBudget;
 use berth_proto::v1;
 use berth_state::State;
 use berth_state::apply::instance_error;
@@ -34,22 +33,15 @@ pub(super) fn list(
 
     let size = pagination::size(request.page_size).min(PAGE_SIZE_MAX);
     let runs = request.runs.clamp(1, RUNS_MAX);
-    let mut budget = SearchBudget::default();
     Ok(pagination::paginate(
         listed,
         size,
-        |child| view(state, *child, &request.job, runs as usize, &mut budget),
+        |child| view(state, *child, &request.job, runs as usize),
         |child| pagination::name_token(name(child)),
     ))
 }
 
-fn view(
-    state: &State,
-    child: TenantHandle,
-    name: &str,
-    runs: usize,
-    budget: &mut SearchBudget,
-) -> v1::JobInstanceView {
+fn view(state: &State, child: TenantHandle, name: &str, runs: usize) -> v1::JobInstanceView {
     let instance = state.instance_named(child, name);
     let error = instance_error(state, child, name);
     let instance_state = match instance.map(|(job, _)| state.job(job)).filter(|job| job.enabled) {
@@ -65,7 +57,7 @@ fn view(
         state: instance_state.into(),
         error: error.map(|error| error.to_string()).unwrap_or_default(),
         template_version: instance.map(|(_, link)| link.version),
-        job: instance.map(|(job, _)| render::job(state, job, runs, false, budget)),
+        job: instance.map(|(job, _)| render::job(state, job, runs, false)),
     }
 }
 

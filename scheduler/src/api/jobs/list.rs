@@ -1,12 +1,10 @@
 //! Lists jobs by tenant and name, or by their next scheduled time.
 //!
 //! A page token is the `TENANT/JOB` at which the next page starts. A list by scheduled time has only one
-//! page. Determining a job's health can require a search of schedules, so a `SearchBudget` bounds that work
-//! per request.
+//! page.
 
 use std::collections::BinaryHeap;
 
-use berth_calendar::SearchBudget;
 use berth_proto::v1;
 use berth_state::State;
 use berth_state::health::Health;
@@ -16,7 +14,6 @@ use tonic::Status;
 
 use crate::api::{error_status, pagination, render};
 use crate::auth::Scope;
-use crate::raft_log::admission::upstream::job_health;
 
 /// Maximum number of runs returned with each job.
 pub(super) const RUNS_MAX: u32 = 20;
@@ -28,15 +25,12 @@ pub(in crate::api) fn list(
     request: &v1::ListJobsRequest,
     selector: Option<&Selector>,
 ) -> Result<(Vec<v1::JobView>, String), Status> {
-    let mut filter_budget = SearchBudget::default();
-    let jobs = jobs_from(state, scope, &request.page_token)?.filter(|handle| {
-        matches_filters(state, *handle, request, &mut filter_budget) && is_selected(state, selector, *handle)
-    });
+    let jobs = jobs_from(state, scope, &request.page_token)?
+        .filter(|handle| matches_filters(state, *handle, request) && is_selected(state, selector, *handle));
 
-    let mut view_budget = SearchBudget::default();
     let runs = request.runs.clamp(1, RUNS_MAX) as usize;
     let size = pagination::size(request.page_size);
-    let view = |job: &JobHandle| render::job(state, *job, runs, false, &mut view_budget);
+    let view = |job: &JobHandle| render::job(state, *job, runs, false);
     if request.firing_next {
         return Ok((
             pagination::first_page(firing_next(state, jobs, size).into_iter(), size, view),
@@ -47,12 +41,7 @@ pub(in crate::api) fn list(
 }
 
 /// Returns whether a job passes all of a request's filters other than its selector.
-fn matches_filters(
-    state: &State,
-    handle: JobHandle,
-    request: &v1::ListJobsRequest,
-    budget: &mut SearchBudget,
-) -> bool {
+fn matches_filters(state: &State, handle: JobHandle, request: &v1::ListJobsRequest) -> bool {
     let job = state.job(handle);
     if !job.name.contains(&request.name_contains) {
         return false;
@@ -69,8 +58,7 @@ fn matches_filters(
         return false;
     }
 
-    // Check the health last, so that no search budget is spent on jobs that a cheaper filter excludes.
-    !request.unhealthy_only || job_health(state, handle, budget).is_some_and(Health::needs_attention)
+    !request.unhealthy_only || state.job_health(handle).is_some_and(Health::needs_attention)
 }
 
 /// Returns the jobs and services in a scope by tenant and name, starting at a page token.

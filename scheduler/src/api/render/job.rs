@@ -1,6 +1,6 @@
 //! Renders jobs, with their triggers and the outcomes of their schedules.
 
-use berth_calendar::{CompiledSchedule, SearchBudget};
+use berth_calendar::CompiledSchedule;
 use berth_proto::convert::ProtoEnum;
 use berth_proto::convert::job_spec;
 use berth_proto::{time, v1};
@@ -15,19 +15,12 @@ use super::found_run;
 use crate::api::pagination;
 use crate::api::runs::list::{self, Cursor, RunFilter};
 use crate::auth::Scope;
-use crate::raft_log::admission::upstream::job_health;
 
 /// Number of upcoming scheduled times returned with a job.
 const NEXT_SHOWN: usize = 5;
 
-/// Renders a job with its latest `runs` runs, and optionally its spec. The jobs of one reply share `budget`.
-pub(in crate::api) fn job(
-    state: &State,
-    handle: JobHandle,
-    runs: usize,
-    with_spec: bool,
-    budget: &mut SearchBudget,
-) -> v1::JobView {
+/// Renders a job with its latest `runs` runs, and optionally its spec.
+pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_spec: bool) -> v1::JobView {
     let job = state.job(handle);
     let spec = state.spec(job.spec);
     // The entries and exits of groups are not tasks to the user.
@@ -70,7 +63,7 @@ pub(in crate::api) fn job(
             runs: failing.runs.into(),
             first_run: failing.first.to_string(),
         }),
-        health: job_health(state, handle, budget).map(|health| v1::JobHealthView {
+        health: state.job_health(handle).map(|health| v1::JobHealthView {
             status: health_status(health).into(),
             text: health.describe(state),
         }),
@@ -168,7 +161,7 @@ fn describe_triggers(state: &State, job: JobHandle) -> String {
 fn health_status(health: Health) -> v1::JobHealth {
     match health {
         Health::Stalled(_) => v1::JobHealth::Stalled,
-        Health::Blocked(_) | Health::Disjoint => v1::JobHealth::Blocked,
+        Health::Blocked(_) => v1::JobHealth::Blocked,
         Health::Ended(_) => v1::JobHealth::Ended,
     }
 }

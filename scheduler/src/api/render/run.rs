@@ -70,7 +70,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         tasks_tolerated: steps().map(|step| u64::from(state.tolerated_failures(step))).sum(),
         tasks_skipped: steps().map(|step| u64::from(skipped_tasks(state, step))).sum(),
         tasks_running: sum(|step| step.live),
-        stale: run.outdated,
+        stale: run.is_stale(),
         newer_version: if job.version > run.version { job.version } else { 0 },
         window: window.map(|window| state.grid(window.dataset).name(&window.numbers())).unwrap_or_default(),
         upstream_run: run

@@ -1,14 +1,19 @@
-//! Warns about a run that stays stuck after a spec is applied, because a run that has started keeps its version.
+//! Warns about a run that stays stuck after a spec is applied, because a run that has started keeps its version,
+//! and about the jobs that a tenant's new limits leave stuck.
+
+use std::collections::BTreeSet;
 
 use berth_planner::explain;
 use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
-use berth_state::health::Stall;
 use berth_types::code::Code;
 use berth_types::id::JobHandle;
-use berth_types::model::{Run, StepState};
+use berth_types::model::{Run, StallKind, StepState};
 
 use super::violation;
+
+/// Maximum number of jobs that the warnings about a tenant name.
+const WARNINGS_MAX: usize = 20;
 
 pub(super) fn warning(state: &State, job: JobHandle) -> Option<FieldViolation> {
     // A rollout replaces the instances of a service.
@@ -31,17 +36,55 @@ fn describe_unplaceable(state: &State, run: &Run) -> Option<String> {
 }
 
 fn describe_stall(state: &State, job: JobHandle) -> Option<String> {
-    let stall = state.job_stall(job).filter(|stall| matches!(stall, Stall::Unfinished(_)))?;
-    Some(format!("the job is stalled: {}", stall.describe(state)))
+    let stall = state.job(job).stalls().iter().find(|stall| {
+        let is_about_run = matches!(stall.cause.kind, StallKind::Hung | StallKind::Unplaceable);
+        is_about_run && stall.cause.job == job && stall.needs_person()
+    })?;
+    Some(format!("the job is stalled: {}", stall.description))
+}
+
+/// Warns about the jobs of these tenants and their descendants that the limits can never admit.
+pub(crate) fn tenant_warnings(state: &State, names: &[String]) -> Vec<String> {
+    let applied = names.iter().filter_map(|name| state.tenant_named(name));
+    let tenants: BTreeSet<_> = applied.flat_map(|tenant| state.index().quotas.subtree(tenant)).collect();
+
+    let mut all = tenants.into_iter().flat_map(|tenant| explain::tasks_over_limit(state, tenant));
+    let mut warnings: Vec<String> = all.by_ref().take(WARNINGS_MAX).collect();
+    if all.next().is_some() {
+        warnings.push("further jobs have tasks that can never start".to_owned());
+    }
+    warnings
 }
 
 #[cfg(test)]
 mod tests {
-    use berth_state::testing::Cluster;
+    use berth_state::testing::{Cluster, submit};
+    use berth_types::command::{Command, TenantInTree};
     use berth_types::fixtures::{test_job, test_task};
-    use berth_types::job_spec::Constraint;
+    use berth_types::job_spec::{Constraint, JobSpec, TaskSpec};
 
     use super::*;
+
+    #[test]
+    fn lower_limit_names_the_jobs_that_it_strands_in_child_tenants() {
+        let mut cluster = Cluster::new();
+        let tenants = |cpu: u64| {
+            let mut parent = TenantInTree::new("shop");
+            parent.spec.limit = [("cpu".to_owned(), cpu)].into();
+            Command::replace_tenants(vec![parent, TenantInTree::new("shop--eu")], false)
+        };
+        cluster.execute(tenants(4000));
+        let task = TaskSpec { resources: [("cpu".to_owned(), 2000)].into(), ..test_task("t", &[]) };
+        cluster.execute(submit(JobSpec { tenant: "shop--eu".into(), ..test_job("j", vec![task]) }, None));
+        assert!(tenant_warnings(&cluster.state, &["shop".into()]).is_empty());
+
+        cluster.execute(tenants(1000));
+        let warnings = tenant_warnings(&cluster.state, &["shop".into()]).concat();
+        assert!(
+            warnings.contains("shop--eu/j") && warnings.contains("apply shop --limit cpu=2`"),
+            "{warnings}"
+        );
+    }
 
     #[test]
     fn names_only_a_run_that_no_node_matches() {

@@ -1,8 +1,8 @@
 //! Warnings about job dependencies (`after`) that are valid but probably unintended.
 //!
 //! A job that runs after several upstream jobs is a *join*. A join by date starts when all of them have
-//! succeeded for the same *logical date*, the scheduled time that a run stands for. If one runs daily at
-//! 02:00 and another at 03:00, their dates never match, and the job silently never starts.
+//! succeeded for the same day if they are daily, and otherwise for the same scheduled time. If one runs hourly on the
+//! hour and another at half past, their times never match, and the job never starts.
 //!
 //! The checks run when a spec is validated, on the graph of jobs as it would be afterwards. That includes the
 //! *batch*: the other jobs that the client applies together with this one. Searching schedules can be
@@ -10,13 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_calendar::{CompiledSchedule, SearchBudget};
+use berth_calendar::{CompiledSchedule, ScheduleCache, SearchBudget};
 use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
-use berth_state::health::Health;
 use berth_types::code::Code;
 use berth_types::id::{JobHandle, TenantHandle};
-use berth_types::job_spec::{JobSpec, JobTriggers, Schedule, UpstreamJobs, UpstreamResult};
+use berth_types::job_spec::{Calendar, JobSpec, JobTriggers, Schedule, UpstreamJobs, UpstreamResult};
 use berth_types::time::{Millis, Timestamp};
 
 use super::violation;
@@ -113,14 +112,6 @@ fn check_downstream(graph: &mut Graph<'_>, spec: &JobTriggers, mut warn: impl Fn
     }
 }
 
-/// Returns a job's health, including a join that can never match. Once `budget` is exhausted, such a join is reported
-/// only when it has stalled.
-pub(crate) fn job_health(state: &State, handle: JobHandle, budget: &mut SearchBudget) -> Option<Health> {
-    let job = state.job(handle);
-    let mut graph = Graph { state, tenant: job.tenant, changed: BTreeMap::new(), now: state.time(), budget };
-    state.job_health(handle, || graph.find_conflict(&job.name).is_some())
-}
-
 /// Returns a job's direct and indirect downstream jobs, up to a limit.
 fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
     let mut found = BTreeSet::new();
@@ -214,18 +205,56 @@ impl<'a> Graph<'a> {
 
             if let Some(schedule) = self.triggers(name)?.schedule {
                 let owner = self.state.schedule_owner(self.tenant, name, &schedule.when);
-                plans.push(self.budget.compile(&schedule.when, owner)?);
+                plans.push((self.budget.compile(&schedule.when, owner)?, schedule.when.timezone.as_str()));
                 sources.push(name);
             } else if let Some(after) = self.join(name) {
                 pending.extend(after.jobs.iter().rev().map(String::as_str));
             }
         }
 
-        if share_scheduled_time(&plans, self.now, self.budget)? {
+        if share_period(&plans, self.now, self.budget)? {
             return None;
         }
-        Some(format!("upstream jobs {} have no scheduled time in common", sources.join(" and ")))
+        Some(format!("upstream jobs {} have no day or scheduled time in common", sources.join(" and ")))
     }
+}
+
+/// Returns whether the daily schedules share a day, and the first of them shares a time with all other schedules. Each
+/// schedule comes with its time zone. Returns `None` if that could not be decided.
+fn share_period(
+    plans: &[(CompiledSchedule, &str)],
+    now: Timestamp,
+    budget: &mut SearchBudget,
+) -> Option<bool> {
+    const DAY_MS: u64 = 86_400_000;
+    let clock = ScheduleCache::default();
+
+    let mut by_time = Vec::new();
+    let mut shared_days: Option<BTreeSet<u64>> = None;
+    for (plan, zone) in plans {
+        let mut days = BTreeSet::new();
+        let mut is_daily = true;
+        let mut after = now;
+        while is_daily && days.len() < ITERATIONS_MAX {
+            let Some(time) = budget.next_after(plan, after) else { break };
+            is_daily = days.insert(clock.wall_clock(zone, time).0 / DAY_MS);
+            after = time;
+        }
+
+        match &mut shared_days {
+            Some(shared) if is_daily => shared.retain(|day| days.contains(day)),
+            None if is_daily => {
+                shared_days = Some(days);
+                by_time.push(plan);
+            }
+            Some(_) | None => by_time.push(plan),
+        }
+    }
+
+    if budget.is_exhausted() {
+        return None;
+    }
+    Some(share_scheduled_time(&by_time, now, budget)? && shared_days.is_none_or(|days| !days.is_empty()))
 }
 
 /// Returns whether the schedules have a scheduled time in common, or `None` if one of them runs out of
@@ -235,7 +264,7 @@ impl<'a> Graph<'a> {
 /// candidate moves to 04:00, 06:00, 08:00 and 12:00, which both accept. Schedules that have not met after
 /// `ITERATIONS_MAX` rounds are assumed never to meet.
 fn share_scheduled_time(
-    plans: &[CompiledSchedule],
+    plans: &[&CompiledSchedule],
     now: Timestamp,
     budget: &mut SearchBudget,
 ) -> Option<bool> {
@@ -271,7 +300,7 @@ mod tests {
 
     #[test]
     fn batch_is_judged_as_a_whole() {
-        let at_two = "schedule: { cron: '0 2 * * *' }";
+        let half_past = "schedule: { cron: '30 * * * *' }";
         let mut cluster = Cluster::new();
         for (name, trigger) in [("a", AT_THREE), ("b", AT_THREE), ("join", "after: [a, b]")] {
             cluster.execute(submit(job(name, trigger), None));
@@ -280,11 +309,11 @@ mod tests {
         let tenant = cluster.state.tenant_named("default").unwrap();
 
         for (jobs, expected) in [
-            ([("a", at_two), ("b", at_two)], [0, 0]),
-            ([("a", at_two), ("b", AT_THREE)], [1, 0]),
-            ([("a", at_two), ("join", "after: [a, b]")], [0, 1]),
+            ([("a", half_past), ("b", half_past)], [0, 0]),
+            ([("a", half_past), ("b", AT_THREE)], [1, 0]),
+            ([("a", half_past), ("join", "after: [a, b]")], [0, 1]),
             ([("a", ""), ("join", "after: [b]")], [0, 0]),
-            ([("new", at_two), ("join", "after: [a, new]")], [0, 1]),
+            ([("new", half_past), ("join", "after: [a, new]")], [0, 1]),
             ([("new", ""), ("join", "after: [a, new]")], [0, 1]),
             ([("new", ""), ("join", "after: [new]")], [0, 0]),
             ([("new", ""), ("join", "after: [draft]")], [0, 1]),
@@ -298,20 +327,21 @@ mod tests {
     }
 
     #[test]
-    fn join_is_blocked_while_its_schedules_are_disjoint() {
+    fn daily_jobs_need_only_a_day_in_common() {
         let mut cluster = Cluster::new();
-        for (name, trigger) in [("a", AT_THREE), ("b", AT_THREE), ("join", "after: [a, b]")] {
-            cluster.execute(submit(job(name, trigger), None));
-        }
         let tenant = cluster.state.tenant_named("default").unwrap();
-        let join = cluster.state.job_named(tenant, "join").unwrap();
-
-        for (trigger, expected) in [
-            ("schedule: { cron: '30 2 * * *' }", Some(Health::Disjoint)),
-            ("schedule: { cron: '0 3 1 * *' }", None),
+        for (a, b, is_disjoint) in [
+            ("0 2 * * *", "0 3 * * *", false),
+            ("0 2 1 * *", "0 3 * * MON", false),
+            ("0 2 * * *", "0 * * * *", false),
+            ("0 2 * * TUE", "0 2 * * MON", true),
+            ("30 2 * * *", "0 * * * *", true),
         ] {
-            cluster.execute(submit(job("a", trigger), None));
-            assert_eq!(job_health(&cluster.state, join, &mut SearchBudget::default()), expected, "{trigger}");
+            for (name, cron) in [("a", a), ("b", b)] {
+                cluster.execute(submit(job(name, &format!("schedule: {{ cron: '{cron}' }}")), None));
+            }
+            let found = warnings(&cluster.state, tenant, &job("join", "after: [a, b]"), &[], cluster.now);
+            assert_eq!(found.len(), usize::from(is_disjoint), "{a} and {b}");
         }
     }
 
@@ -329,8 +359,9 @@ mod tests {
         let tenant = cluster.state.tenant_named("default").unwrap();
 
         for (name, trigger, count) in [
-            ("orders", "schedule: { cron: '30 2 * * *' }", 1),
-            ("users", "schedule: { cron: '0 3 * * *', timezone: Asia/Tokyo }", 1),
+            ("orders", "schedule: { cron: '30 * * * *' }", 1),
+            ("users", "schedule: { cron: '30 * * * *' }", 1),
+            ("orders", "schedule: { cron: '30 2 * * *' }", 0),
             ("orders", "", 1),
             ("orders", "schedule: { cron: '0 * * * *' }", 0),
             ("orders", "after: [users]", 0),

@@ -33,6 +33,7 @@ fn tenant_of_command(state: &State, command: &Command) -> Option<TenantHandle> {
         Command::RecordAudit(event) => &event.tenant,
         Command::ApplyTenants { admin, .. } | Command::DeleteTenant { admin, .. } => admin.as_ref()?,
         Command::StopJob { tenant, .. }
+        | Command::DismissDates { tenant, .. }
         | Command::ReserveBlobs { tenant, .. }
         | Command::PauseJob { tenant, .. }
         | Command::ControlService { tenant, .. }

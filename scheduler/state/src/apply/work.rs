@@ -34,8 +34,9 @@ pub(crate) fn propagate_results(cx: &mut Change<'_>) {
         matches!(
             item,
             WorkItem::SyncChild(_)
+                | WorkItem::Retime { .. }
                 | WorkItem::Join { .. }
-                | WorkItem::CheckAwaitedDate(_)
+                | WorkItem::CheckWaiters { .. }
                 | WorkItem::SkipDownstream { .. }
                 | WorkItem::Request(_)
                 | WorkItem::Retry(_)
@@ -76,7 +77,8 @@ fn must_wait(cx: &Change<'_>, item: &WorkItem) -> bool {
         | WorkItem::CancelRuns { .. }
         | WorkItem::SyncChild(_)
         | WorkItem::Join { .. }
-        | WorkItem::CheckAwaitedDate(_)
+        | WorkItem::Retime { .. }
+        | WorkItem::CheckWaiters { .. }
         | WorkItem::SkipDownstream { .. }
         | WorkItem::Request(_)
         | WorkItem::Retry(_)
@@ -136,7 +138,8 @@ fn process_work_item(cx: &mut Change<'_>, tenant: TenantHandle, item: WorkItem) 
         WorkItem::Reconcile(job) => services::reconcile_service(cx, job),
         WorkItem::Admit(run) => runs::readmit(cx, run),
         WorkItem::SyncChild(task) => runs::sync_child(cx, task),
-        WorkItem::CheckAwaitedDate(task) => runs::check_awaited_date(cx, task),
+        WorkItem::Retime { job, at } => runs::retime(cx, job, at),
+        WorkItem::CheckWaiters { job, date, from, until } => runs::check_waiters(cx, job, date..=until, from),
         WorkItem::OfferPermits { tenant, semaphore, from } => {
             runs::offer_permits(cx, tenant, semaphore, from)
         }

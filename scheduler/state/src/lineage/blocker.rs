@@ -8,7 +8,7 @@
 
 use berth_types::id::RunId;
 use berth_types::job_spec::{Condition, ConditionKind};
-use berth_types::model::{DatasetInput, Run, Window};
+use berth_types::model::{DatasetInput, RebuildState, Run, Window};
 
 use super::edges::{inputs_of, writer_of};
 use super::{is_materialized, rebuilds_of, runs_for, window_name};
@@ -111,6 +111,18 @@ pub(super) fn blocker(state: &State, window: Window, revision: u16) -> Option<Bl
     let of_inputs =
         || inputs_of(state, window, revision).find_map(|(input, read)| blocker_at(state, input, read));
     busy(state, window).or_else(of_inputs)
+}
+
+/// Returns all inputs that keep a window from being built. Adds the number of its inputs to `reads`.
+pub(crate) fn blocked_inputs(state: &State, window: Window, revision: u16, reads: &mut usize) -> Vec<Window> {
+    let inputs = inputs_of(state, window, revision).inspect(|_| *reads += 1);
+    inputs.filter(|(input, read)| blocker_at(state, *input, read).is_some()).map(|(input, _)| input).collect()
+}
+
+/// Returns true if a window is in its job's queue, or a repair will get to it.
+pub(crate) fn is_about_to_be_built(state: &State, window: Window) -> bool {
+    state.tables.queued_windows().get(&window).is_some()
+        || rebuilds_of(state, window).any(|(_, rebuild)| rebuild.state == RebuildState::Ready)
 }
 
 /// Returns why one input window blocks its reader. An optional input may be missing, unless a repair is about

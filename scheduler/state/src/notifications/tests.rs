@@ -5,7 +5,6 @@
 //! `cluster.task(run, 0, 0)` is a run's only task.
 
 mod deadline;
-mod health;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Delivery, DeliveryResult, RetryRun, TenantSpec};
@@ -48,7 +47,7 @@ impl Cluster {
             | NotificationEvent::CrashLoop { .. }
             | NotificationEvent::CrashLoopEnded
             | NotificationEvent::Stalled { .. }
-            | NotificationEvent::StallEnded
+            | NotificationEvent::StallEnded { .. }
             | NotificationEvent::UpdateFailed { .. }
             | NotificationEvent::NeverStarted { .. }
             | NotificationEvent::Data(_)

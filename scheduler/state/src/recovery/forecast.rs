@@ -119,13 +119,13 @@ impl Forecast {
     fn simulate_leader(&mut self, after: &mut State, calendar: &mut dyn Calendar, now: Timestamp) {
         for _ in 0..ROUNDS_MAX {
             let fires = due::fires(after, calendar, now, usize::MAX);
+            let intervals = due::intervals(after, calendar);
             if !fires.is_empty() {
                 simulate(after, Command::Fire(fires.clone()), now);
                 for fire in &fires {
                     self.count_skipped(after, calendar, fire);
                 }
-            } else if !after.index.runs_without_interval().is_empty() {
-                let intervals = due::intervals(after, calendar);
+            } else if !intervals.is_empty() {
                 simulate(after, Command::SetIntervals(intervals), now);
             } else if due::advance_needed(after, now) {
                 simulate(after, Command::Advance, now);

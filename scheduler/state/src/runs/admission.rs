@@ -9,25 +9,26 @@
 //!
 //! - A run's logical date is the scheduled time that it stands for, and an outcome is a job's recorded result
 //!   for one date. An ad hoc run's date is merely the time of its request.
-//! - Upstream jobs are those in the spec's `after`. A run usually needs their success for its own date. With
-//!   `join: window`, it needs all their scheduled times in its "interval", which reaches back to its job's
-//!   previous scheduled time: a daily run needs 24 runs of an hourly job.
+//! - Upstream jobs are those in the spec's `after`. A run needs their success for the times of its period, such as
+//!   its day or the 24 hours since its job's previous time. Unless that is simply its own date, the leader lists
+//!   them in the run's "interval" (`docs/adr/0203`).
 //! - A batch is a backfill or a repair, each of which requests runs for many past dates.
 
 pub(super) mod admit;
-mod explain;
+pub(super) mod explain;
 pub(super) mod past;
 
 use berth_types::id::{JobHandle, RunHandle, RunId};
 use berth_types::job_spec::{JoinPolicy, RunLimit, UpstreamJobs, UpstreamResult};
-use berth_types::model::{BatchState, ParamsKey, Run, RunCause, RunState, RunWait};
+use berth_types::model::{BatchState, Interval, Outcome, ParamsKey, Run, RunCause, RunState, RunWait};
 use berth_types::reason::SkipReason;
 use berth_types::time::Timestamp;
 
 use self::past::past_hold;
 use super::outcomes::join::input_of;
 use super::outcomes::{
-    DateStatus, are_tasks_done, has_succeeded, is_current, outcome_for, params_key, status_of, window_of,
+    DAY_MARGIN, DateStatus, ancestors, are_tasks_done, has_succeeded, is_current, joins_by_timetable,
+    outcome_for, params_key, status_of, window_of,
 };
 use super::run::params::value_reads;
 use super::semaphores::{Shortage, shortages};
@@ -37,6 +38,8 @@ use crate::{State, hooks};
 /// Maximum number of waiting runs per job. At this limit, requests from users are rejected, scheduled and
 /// downstream runs are recorded as skipped, and events and batches wait.
 pub(crate) const WAITING_MAX: usize = 10_000;
+/// Maximum number of upstream jobs that are searched for a run that may yet fill a gap.
+const UNDER_WAY_JOBS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
@@ -167,6 +170,33 @@ fn required_upstream<'a>(state: &'a State, run: &Run) -> Option<&'a UpstreamJobs
     after.filter(|after| after.on == UpstreamResult::Succeeded && !run.forced)
 }
 
+/// Returns the upstream jobs of a run whose times the leader has to find in the timetables.
+pub(crate) fn upstream_by_timetable<'a>(state: &'a State, run: &Run) -> Option<&'a UpstreamJobs> {
+    let after = state.spec(run.spec).after.as_ref().filter(|after| after.on == UpstreamResult::Succeeded)?;
+    let is_joined = stands_for_upstream_date(run) && !run.ad_hoc;
+    let needs_timetable = after.join == JoinPolicy::Window
+        || (is_joined && joins_by_timetable(state, run.job, after, run.logical_date));
+    needs_timetable.then_some(after)
+}
+
+/// Returns false if no upstream run corresponds to the logical date of a run without a schedule.
+fn stands_for_upstream_date(run: &Run) -> bool {
+    match run.cause {
+        RunCause::After(_) | RunCause::Backfill { .. } => true,
+        RunCause::Manual(_) | RunCause::Parent { .. } => !run.ad_hoc,
+        RunCause::Schedule { .. }
+        | RunCause::Inputs { .. }
+        | RunCause::Repair { .. }
+        | RunCause::Instance { .. }
+        | RunCause::TriggerEvents { .. } => false,
+    }
+}
+
+/// Returns a run's interval, unless a timetable has been edited since it was computed.
+pub(super) fn current_interval<'a>(state: &State, run: &'a Run) -> Option<&'a Interval> {
+    run.interval.as_deref().filter(|interval| interval.retimed == state.job(run.job).retimed)
+}
+
 /// Returns the logical dates for which the upstream job at `position` must have succeeded.
 fn required_dates<'a>(
     state: &'a State,
@@ -174,11 +204,13 @@ fn required_dates<'a>(
     after: &UpstreamJobs,
     position: usize,
 ) -> &'a [Timestamp] {
+    if let Some(times) = current_interval(state, run).and_then(|interval| interval.times.get(position)) {
+        return times;
+    }
+
     let same_date = std::slice::from_ref(&run.logical_date);
     match (after.join, run.cause) {
-        (JoinPolicy::Window, _) => {
-            run.interval.as_ref().and_then(|interval| interval.times.get(position)).map_or(&[], Vec::as_slice)
-        }
+        (JoinPolicy::Window, _) => &[],
         // The upstream jobs need not share any dates, so use the last one that each had by then.
         (JoinPolicy::Latest, RunCause::Backfill { .. }) if after.jobs.len() > 1 => {
             let upstream = state.job_named(state.job(run.job).tenant, &after.jobs[position]);
@@ -187,17 +219,16 @@ fn required_dates<'a>(
             });
             last.map_or(same_date, |((_, date), _)| std::slice::from_ref(date))
         }
-        (JoinPolicy::SameRun, RunCause::After(_)) | (_, RunCause::Backfill { .. }) => same_date,
-        (JoinPolicy::SameRun, RunCause::Manual(_) | RunCause::Parent { .. }) if !run.ad_hoc => same_date,
-        // No upstream run corresponds to the logical date of the remaining runs.
+        (JoinPolicy::Latest, RunCause::Backfill { .. }) => same_date,
+        (JoinPolicy::SameRun, _) if stands_for_upstream_date(run) => same_date,
         (JoinPolicy::SameRun | JoinPolicy::Latest, _) => &[],
     }
 }
 
 fn upstream_hold(state: &State, run: &Run) -> Option<Hold> {
     let after = required_upstream(state, run)?;
-    match &run.interval {
-        None if after.join == JoinPolicy::Window => return Some(Hold::Interval),
+    match current_interval(state, run) {
+        None if upstream_by_timetable(state, run).is_some() => return Some(Hold::Interval),
         Some(interval) if interval.overflowed => return Some(Hold::IntervalOverflow),
         Some(_) | None => {}
     }
@@ -217,13 +248,7 @@ fn unmet_dates<'a>(
     required_dates(state, run, after, position).iter().filter_map(move |&date| {
         let Some(upstream) = upstream else { return Some((date, DateStatus::Missing)) };
         let input = input_of(state, run, upstream, date, &mut 0);
-        // `provides` judges the date as a whole, and accepts fresh data even if the date's run has failed.
-        // That is not enough if this run needs the result for particular parameter values, and the upstream
-        // run with those values has failed or is not the date's main outcome. That outcome itself must then
-        // have succeeded.
-        let follows_data =
-            input.is_none_or(|input| input.succeeded || input.params_key == ParamsKey::DEFAULTS);
-        let is_provided = if follows_data && input == state.tables.outcomes().get(&(upstream, date)) {
+        let is_provided = if is_judged_as_whole(state, upstream, date, input) {
             provides(state, upstream, date, after)
         } else {
             input.is_some_and(|outcome| has_succeeded(state, outcome, after.tasks_of(&after.jobs[position])))
@@ -243,9 +268,24 @@ fn unmet_dates<'a>(
     })
 }
 
+/// Returns true if a run whose `input` is this outcome may go by the state of the upstream date as a whole.
+///
+/// That accepts fresh data even if the date's run has failed. It is not enough if the run needs the result for
+/// particular parameter values, and the upstream run with those values has failed or is not the date's main outcome.
+/// That outcome itself must then have succeeded.
+pub(super) fn is_judged_as_whole(
+    state: &State,
+    upstream: JobHandle,
+    date: Timestamp,
+    input: Option<&Outcome>,
+) -> bool {
+    let follows_data = input.is_none_or(|input| input.succeeded || input.params_key == ParamsKey::DEFAULTS);
+    follows_data && input == state.tables.outcomes().get(&(upstream, date))
+}
+
 /// Returns true if a job's result for a logical date is available to the jobs that run after it. For a job
 /// that declares data, this is the same test that `inputs` applies.
-pub(super) fn provides(state: &State, job: JobHandle, date: Timestamp, after: &UpstreamJobs) -> bool {
+pub(crate) fn provides(state: &State, job: JobHandle, date: Timestamp, after: &UpstreamJobs) -> bool {
     let tasks = after.tasks_of(&state.job(job).name);
     if !tasks.is_empty() {
         return are_tasks_done(state, job, date, tasks);
@@ -261,16 +301,30 @@ pub(super) fn provides(state: &State, job: JobHandle, date: Timestamp, after: &U
     }
 }
 
-/// Returns true if a job's schedule will not create a run for this time any more.
-fn is_decided(state: &State, job: JobHandle, time: Timestamp) -> bool {
-    let job = state.job(job);
-    time <= state.time() && job.superseded.is_empty() && job.cursor.is_none_or(|cursor| cursor.last >= time)
+/// Returns true if a job's triggers will not create a run for this time any more.
+fn is_decided(state: &State, handle: JobHandle, time: Timestamp) -> bool {
+    let job = state.job(handle);
+    let spec = state.spec(job.spec);
+    if time > state.time() {
+        return false;
+    }
+    if spec.schedule.is_some() || spec.after.is_none() {
+        return job.superseded.is_empty() && job.cursor.is_none_or(|cursor| cursor.last >= time);
+    }
+
+    // The job inherits its times. One that was passed over may still get a run while the upstream runs are under way.
+    let mut history = state.tables.outcomes().range((handle, time)..=(handle, Timestamp::MAX));
+    let is_passed = history.any(|(_, outcome)| !outcome.ad_hoc) || time + DAY_MARGIN < job.created;
+    let is_under_way = |upstream| matches!(state.date_status(upstream, time), DateStatus::Unfinished(_));
+    is_passed
+        && state.tables.open_dates().get(&(handle, time)).is_none()
+        && !ancestors(state, handle).take(UNDER_WAY_JOBS_MAX).any(is_under_way)
 }
 
 /// Returns true if no upstream job has produced anything in the interval of a run with `join: window`.
 fn is_interval_empty(state: &State, run: &Run) -> bool {
     let after = required_upstream(state, run).filter(|after| after.join == JoinPolicy::Window);
-    let (Some(after), Some(interval)) = (after, &run.interval) else {
+    let (Some(after), Some(interval)) = (after, current_interval(state, run)) else {
         return false;
     };
 
@@ -411,6 +465,9 @@ fn admission_cost(state: &State, run: &Run) -> usize {
 
     // The remaining checks count their own reads, and are called only for that.
     let mut reads = 0;
+    if upstream > 1 {
+        reads += ancestors(state, run.job).count();
+    }
     if let Some(after) = required_upstream(state, run)
         && !state.spec(run.spec).params.is_empty()
     {

@@ -8,7 +8,7 @@
 //! in a single tenant and the other in four descendants, the first gets a half and each descendant an eighth.
 
 pub(super) mod approval;
-mod awaited;
+pub(super) mod awaited;
 pub(super) mod child;
 pub(super) mod lifecycle;
 
@@ -92,7 +92,10 @@ pub fn starts(
             let (input, work) = assignment::control_input(state, step, index, format_date);
             let input = input.unwrap_or_else(|error| ControlInput::Failed(error.end_reason()));
             cost += TASK_COST + footprint(&input) + work as u64 / WORK_PER_BYTE;
-            let Some(input) = awaited::resolve(state, step, input, format_date, calendar) else { continue };
+            let Some(input) = awaited::resolve(state, step, input, calendar) else { continue };
+            if let ControlInput::Times(awaited) = &input {
+                cost += footprint(&awaited.times);
+            }
             starts.push(ControlStart {
                 task: step.task(index),
                 retried: state.run(step.run).times_retried(),
@@ -184,8 +187,8 @@ impl State {
                     ),
                 })
             }
-            ControlSubject::Date { job, date } => {
-                Some(WaitReason::Window { what: awaited::describe(self, *job, *date) })
+            ControlSubject::Date { job, date, .. } => {
+                Some(WaitReason::Window { what: awaited::describe(self, handle, *job, *date) })
             }
             ControlSubject::Child { run, .. } => {
                 let child = self.run(self.run_with_id(*run)?);

@@ -30,7 +30,7 @@ use berth_types::time::Timestamp;
 use self::after::check_after;
 use self::control::resolve_job;
 use self::versions::{current_version, record_source, record_version};
-use super::admission::admit::{fill_free_slots, wake_job};
+use super::admission::admit::{fill_free_slots, retime, wake_job};
 use super::charges::{check_queue_limit, check_room_for_run};
 use super::run::kill::kill_attempts_of;
 use super::run::stop::{Termination, terminate_run};
@@ -184,9 +184,6 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
         request_run(cx, job, RunRequest { started_by, params, no_downstream, forced, pinned, ..request })
     });
 
-    if changed {
-        hooks::observe_dependencies(cx, job);
-    }
     Ok(Reply::Submitted { job, version: cx.state.job(job).version, changed, run })
 }
 
@@ -377,6 +374,8 @@ fn add_job(
     let handle = JobHandle(cx.state.tables.header.next.job);
     cx.state.tables.header.next.job += 1;
 
+    let names = spec.after.iter().flat_map(|after| &after.jobs);
+    let upstream = Vec::from_iter(names.filter_map(|name| cx.state.job_named(tenant, name))).into_iter();
     let record = Job {
         tenant,
         name: spec.name.clone(),
@@ -395,12 +394,13 @@ fn add_job(
         deleted: false,
         failing: None,
         health_date: Timestamp(0),
-        misses: None,
+        stalls: None,
         template: None,
         created: cx.now,
         past_schedules: Vec::new(),
         suspended_count: None,
         evicted_until: None,
+        retimed: upstream.map(|job| cx.state.job(job).retimed).max().unwrap_or_default(),
     };
 
     tables::jobs::insert(cx.state, handle, record);
@@ -446,8 +446,11 @@ fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabl
     replace_schedule(cx, handle, old_schedule.as_ref(), spec.schedule.as_ref(), was_enabled);
     cx.state.index.charge_job(&cx.state.tables, handle);
 
-    if !was_enabled || old.schedule != spec.schedule || old.after != spec.after {
-        hooks::observe_new_triggers(cx, handle);
+    let times_of =
+        |spec: &JobSpec| spec.schedule.as_ref().map(|schedule| (schedule.when.clone(), schedule.count));
+    if times_of(&old) != times_of(spec) || old.after != spec.after {
+        let at = store::unique_timestamp(cx);
+        retime(cx, handle, at);
     }
     wake_job(cx, handle);
     cx.emit(StateEvent::JobApplied { job: handle, version });

@@ -19,9 +19,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
-use berth_types::job_spec::{EVENTS_PARAM, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult, Values};
+use berth_types::job_spec::{
+    Calendar, Control, EVENTS_PARAM, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult, Values,
+};
 use berth_types::model::{Job, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState, StepState, Window};
-use berth_types::time::Timestamp;
+use berth_types::reason::SkipReason;
+use berth_types::time::{Millis, Timestamp};
 
 use self::join::{inherit, values_of};
 use super::admission::provides;
@@ -31,6 +34,8 @@ use crate::{State, hooks, store};
 const VISITED_JOBS_MAX: usize = 1_000;
 /// Number of an upstream job's latest dates that are searched for a failure.
 const RECENT_DATES_MAX: usize = 100;
+/// Two times of one calendar day are closer than this, whatever their time zones.
+pub(crate) const DAY_MARGIN: Millis = Millis::from_secs(52 * 3600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DateStatus {
@@ -57,7 +62,12 @@ impl State {
     }
 
     /// Names the latest date for which `job` has not run because `upstream` has failed, and the command that releases it.
-    pub fn describe_upstream_failure(&self, job: JobHandle, upstream: JobHandle) -> Option<String> {
+    pub fn describe_upstream_failure(
+        &self,
+        calendar: &mut dyn Calendar,
+        job: JobHandle,
+        upstream: JobHandle,
+    ) -> Option<String> {
         let after = self.spec(self.job(job).spec).after.as_ref()?;
         if after.on != UpstreamResult::Succeeded {
             return None;
@@ -71,12 +81,14 @@ impl State {
                 inherit(self, job, values_of(self, upstream, outcome), &mut values);
                 let key = ParamsKey::of(self.spec(self.job(job).spec), Some(&values));
 
+                let (own_date, _) = hooks::matching_dates(self, calendar, job, (upstream, date));
+
                 // A skip is recorded only for a date as a whole, so a run with other values hides it.
                 let lacks_run = after.joins_by_date()
                     && key != ParamsKey::DEFAULTS
-                    && outcome_for(self, job, date, key).is_none();
+                    && outcome_for(self, job, own_date, key).is_none();
                 let holds = lacks_run
-                    || (is_date_held(self, job, after, date) && !provides(self, upstream, date, after));
+                    || (is_date_held(self, job, after, own_date) && !provides(self, upstream, date, after));
                 (holds && !outcome.ad_hoc).then_some((date, run, outcome))
             })?;
 
@@ -89,6 +101,41 @@ impl State {
         };
         let date = date.rfc3339();
         Some(format!("job {name} needs the run of {failed} for {date}, which has failed; run `{remedy}`"))
+    }
+
+    /// Names the failed runs of downstream jobs that a new success of `job` for `date` does not repeat.
+    pub fn describe_downstream_failures(
+        &self,
+        calendar: &mut dyn Calendar,
+        job: JobHandle,
+        date: Timestamp,
+    ) -> Vec<String> {
+        let describe = |downstream: JobHandle| {
+            let record = self.job(downstream);
+            let own_date = match self.spec(record.spec).after.as_ref()?.join {
+                JoinPolicy::Window => run_of_interval(self, downstream, date)?.0,
+                JoinPolicy::SameRun | JoinPolicy::Latest => {
+                    hooks::matching_dates(self, calendar, downstream, (job, date)).0
+                }
+            };
+            let DateStatus::Failed(run) = self.date_status(downstream, own_date) else { return None };
+
+            let name = format!("{}/{}", self.tenant(record.tenant).name, record.name);
+            let remedy = match self.run_with_id(run) {
+                Some(_) => format!("berth run retry {run}"),
+                None => run_command(&name, own_date, None),
+            };
+            let own_date = own_date.rfc3339();
+            Some(format!(
+                "{name} has failed for {own_date}, and does not run again by itself; afterwards, run `{remedy}`"
+            ))
+        };
+
+        let needs_success = |downstream: &JobHandle| {
+            let after = self.spec(self.job(*downstream).spec).after.as_ref();
+            after.is_some_and(|after| after.on == UpstreamResult::Succeeded)
+        };
+        self.triggered_by(job).filter(needs_success).filter_map(describe).collect()
     }
 
     /// If a date has failed with other values than the defaults, returns the command that repeats that run.
@@ -169,8 +216,67 @@ fn is_date_held(state: &State, job: JobHandle, after: &UpstreamJobs, date: Times
     }
 }
 
+/// Returns the logical date and ID of the run of `job` whose interval contains an upstream job's logical date.
+pub(crate) fn run_of_interval(state: &State, job: JobHandle, date: Timestamp) -> Option<(Timestamp, RunId)> {
+    let ((_, own_date), outcome) =
+        state.tables.outcomes().range((job, date)..=(job, Timestamp::MAX)).next()?;
+    let OutcomeKind::Run(id) = outcome.kind else { return None };
+    let interval = state.run(state.run_with_id(id)?).interval.as_ref()?;
+    (interval.from < date).then_some((*own_date, id))
+}
+
+/// Returns the dates for which a job is due and has no run, oldest first.
+pub(crate) fn open_dates(state: &State, job: JobHandle) -> impl DoubleEndedIterator<Item = Timestamp> + '_ {
+    state.tables.open_dates().range((job, Timestamp(0))..=(job, Timestamp::MAX)).map(|((_, date), ())| *date)
+}
+
+/// Returns true if nothing more is owed for a date with this outcome: it has had a run, or was skipped on purpose.
+pub(crate) fn closes_date(outcome: &Outcome) -> bool {
+    !matches!(outcome.kind, OutcomeKind::Skipped(SkipReason::Upstream | SkipReason::Full))
+}
+
+/// Returns the jobs that have a `wait_for_run` task for `job`. Adds the number of tasks visited to `reads`.
+pub(crate) fn jobs_waiting_for(state: &State, job: JobHandle, reads: &mut usize) -> Vec<JobHandle> {
+    let record = state.job(job);
+    let key = |caller| (record.tenant, record.name.clone(), JobHandle(caller));
+    let callers = state.index.callers().range(key(0)..=key(u64::MAX)).map(|(.., caller)| *caller);
+
+    let waits = |caller: &JobHandle| {
+        let tasks = &state.spec(state.job(*caller).spec).tasks;
+        *reads += tasks.len();
+        tasks
+            .iter()
+            .any(|task| matches!(task.control(), Some(Control::Await(awaited)) if awaited.job == record.name))
+    };
+    callers.chain([job]).filter(waits).collect()
+}
+
+/// Returns true if only the timetables can tell which upstream times belong to a date of a job without a schedule.
+///
+/// That is not so if a job without a timetable is among the upstream jobs, because its dates are matched as they are.
+/// Nor is it for a single upstream job, whose dates are the job's own, except up to the time of an edit.
+pub(crate) fn joins_by_timetable(
+    state: &State,
+    job: JobHandle,
+    after: &UpstreamJobs,
+    date: Timestamp,
+) -> bool {
+    let retimed = state.job(job).retimed;
+    let is_edited = retimed > Timestamp(0) && date < retimed + DAY_MARGIN;
+    let has_choice = after.jobs.len() > 1 || (is_edited && after.join == JoinPolicy::SameRun);
+    has_choice && after.join != JoinPolicy::Window && has_timetable(state, job)
+}
+
+/// Returns true if all of a job's automatic runs go back to schedules.
+pub(crate) fn has_timetable(state: &State, job: JobHandle) -> bool {
+    ancestors(state, job).map(|job| state.spec(state.job(job).spec)).all(|spec| {
+        spec.schedule.is_some()
+            || spec.after.as_ref().is_some_and(|after| after.on == UpstreamResult::Succeeded)
+    })
+}
+
 /// Returns the shell command that runs a job for a date with these values.
-pub(super) fn run_command(job: &str, date: Timestamp, values: Option<&Values>) -> String {
+pub(crate) fn run_command(job: &str, date: Timestamp, values: Option<&Values>) -> String {
     let mut words = vec![format!("berth job run {job} --as-of {}", date.rfc3339())];
     for (name, value) in values.into_iter().flatten().filter(|(name, _)| name.as_str() != EVENTS_PARAM) {
         words.push(format!("-p {name}='{}'", value.replace('\'', r"'\''")));
@@ -361,7 +467,7 @@ fn succeeded_tasks(state: &State, run: &Run, succeeded: bool) -> Option<Arc<Vec<
 }
 
 /// Returns the time window that a job materializes for a logical date, or `None` if it declares no data.
-pub(super) fn window_of(state: &State, job: JobHandle, date: Timestamp) -> Option<Window> {
+pub(crate) fn window_of(state: &State, job: JobHandle, date: Timestamp) -> Option<Window> {
     state.spec(state.job(job).spec).data.as_ref()?;
     let dataset = state.dataset_of(job)?;
     Some(Window { dataset, number: state.grid(dataset).before(date) })

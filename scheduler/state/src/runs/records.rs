@@ -9,8 +9,7 @@ use std::sync::Arc;
 use berth_types::id::{AttemptHandle, JobHandle, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::job_spec::NotificationTrigger;
 use berth_types::model::{
-    FailureStreak, Job, Mark, MissStreak, ParamsKey, RunState, StepState, TargetWindow, TaskState, Timer,
-    WorkItem,
+    FailureStreak, Job, Mark, ParamsKey, RunState, Stall, StepState, TargetWindow, TaskState, Timer, WorkItem,
 };
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
@@ -39,8 +38,8 @@ pub(crate) fn record_job_health(
     });
 }
 
-pub(crate) fn record_misses(cx: &mut Change<'_>, job: JobHandle, misses: Option<MissStreak>) {
-    tables::jobs::update(cx.state, job, |job| job.misses = misses.map(Arc::new));
+pub(crate) fn set_stalls(cx: &mut Change<'_>, job: JobHandle, stalls: Vec<Stall>) {
+    tables::jobs::update(cx.state, job, |job| job.stalls = (!stalls.is_empty()).then(|| Arc::new(stalls)));
 }
 
 /// Records that an alert about a run was sent, so that its success can resolve it.

@@ -80,10 +80,6 @@ fn rewind_job_times(job: &mut Job, shift: Shift) {
     if let Some(pause) = &mut job.pause {
         shift.move_event(&mut Arc::make_mut(pause).since);
     }
-    if let Some(misses) = job.misses.as_mut().map(Arc::make_mut) {
-        shift.move_event(&mut misses.since);
-        shift.move_event(&mut misses.last);
-    }
     if let Some(failing) = &mut job.failing {
         shift.move_event(&mut Arc::make_mut(failing).since);
     }

@@ -146,7 +146,6 @@ pub(crate) fn request_run_with_id(cx: &mut Change<'_>, id: RunId, job: JobHandle
     if let RunState::Waiting(_) = cx.state.run(handle).state {
         record_waiting_run(cx, handle);
     }
-    hooks::observe_due_run(cx, handle);
 }
 
 /// Creates a waiting run, which the caller must admit or start. Returns `None` if the ID is taken.

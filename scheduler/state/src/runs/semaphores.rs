@@ -252,6 +252,23 @@ pub(super) fn shortages<'a>(
     requests.filter(move |request| request.needed > state.free_permits(tenant, request.name))
 }
 
+/// Describes a semaphore that could not grant these permits even if nothing held any. One without any permits only
+/// pauses its users.
+pub(crate) fn lasting_shortage(
+    state: &State,
+    tenant: TenantHandle,
+    permits: &Permits,
+    holders: u32,
+) -> Option<WaitReason> {
+    let is_lasting = |shortage: &Shortage<'_>| {
+        let total = state.semaphore(tenant, shortage.name).map(|semaphore| u64::from(semaphore.permits));
+        total.is_none_or(|total| (1..shortage.needed).contains(&total))
+    };
+    shortages(state, tenant, permits, holders)
+        .find(is_lasting)
+        .map(|shortage| describe_shortage(state, tenant, shortage))
+}
+
 pub(super) fn describe_shortage(state: &State, tenant: TenantHandle, shortage: Shortage<'_>) -> WaitReason {
     let Shortage { name, needed } = shortage;
     let remedy = format!("run `berth semaphore set {name} {needed}`");

@@ -13,6 +13,7 @@
 //! and an attempt is one execution of a task. A finished run is eventually compacted, which leaves only a
 //! summary.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{
@@ -34,7 +35,9 @@ use super::history::RunEnd;
 use super::index::{NodeAllocation, QueueKey};
 use super::outputs::ValueBlock;
 use super::semaphores::SemaphoreIndex;
-use crate::store::{ColdTable, Counter, HandleSet, HotTable, Memory, USAGE_WEEK_BYTES, tables};
+use crate::store::{
+    ColdTable, Counter, HandleSet, HotTable, Memory, OPEN_DATE_BYTES, USAGE_WEEK_BYTES, tables,
+};
 
 tables! {
     owner: runs;
@@ -52,6 +55,9 @@ tables! {
             |&handle, job| (!job.deleted).then(|| ((job.tenant, job.name.clone()), handle));
         /// All jobs by tenant, including the deleted ones that still have a record.
         index pub(crate) job_records: OrdSet<(TenantHandle, JobHandle)> = |&handle, job| Some((job.tenant, handle));
+        /// The jobs that have stalls, keyed by the job that is their cause.
+        index pub(crate) stalled_by: OrdSet<(JobHandle, JobHandle)> =
+            |&handle, job| BTreeSet::from_iter(job.stalls().iter().map(|stall| (stall.cause.job, handle)));
         charge memory = |_, job| (!job.deleted).then(|| (job.tenant, job.memory()));
     },
     /// Whether each logical date ran or was skipped, by job and date.
@@ -64,6 +70,10 @@ tables! {
         index pub(crate) unsettled_outcomes: OrdSet<((JobHandle, Timestamp), bool, ParamsKey)> =
             |&(date, key), outcome| is_unsettled(outcome).then_some((date, outcome.succeeded, key));
         charge memory = |&((job, _), _), outcome, state| Some((state.job(job).tenant, outcome.memory()));
+    },
+    /// The dates for which a job is due but has no run, because an upstream run is lacking or there was no room.
+    81: open_dates: ColdTable<(JobHandle, Timestamp), ()> {
+        charge memory = |&(job, _), _, state| Some((state.job(job).tenant, OPEN_DATE_BYTES));
     },
     /// Runs that have not been compacted.
     8: runs: HotTable<RunHandle, Run> {
@@ -183,6 +193,9 @@ tables! {
         /// The live `wait_for_run` tasks, keyed by the job and the logical date that they wait for.
         index pub awaited_dates: OrdSet<(JobHandle, Timestamp, TaskHandle)> =
             |&task, attempt| awaited_date(attempt).map(|(job, date)| (job, date, task));
+        /// The live `wait_for_run` tasks whose times the leader has to find again.
+        index pub(crate) outdated_waits: OrdSet<TaskHandle> =
+            |&task, attempt| is_outdated_wait(attempt).then_some(task);
         /// The live `job` task that waits for each child run.
         index pub(crate) parent_tasks: OrdMap<RunId, TaskHandle> =
             |&task, attempt| awaited_child(attempt).map(|child| (child, task));
@@ -268,6 +281,10 @@ fn awaits_condition(task: &Task) -> bool {
 }
 
 fn awaited_date(attempt: &ControlAttempt) -> Option<(JobHandle, Timestamp)> {
-    let ControlSubject::Date { job, date } = attempt.subject else { return None };
+    let ControlSubject::Date { job, date, is_outdated: false, .. } = attempt.subject else { return None };
     attempt.ended.is_none().then_some((job, date))
+}
+
+fn is_outdated_wait(attempt: &ControlAttempt) -> bool {
+    attempt.ended.is_none() && matches!(attempt.subject, ControlSubject::Date { is_outdated: true, .. })
 }

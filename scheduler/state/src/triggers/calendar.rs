@@ -61,6 +61,8 @@ pub(crate) fn reschedule(
                 (cursor.generation, cursor.next) = (job.generation, Some(cursor.last));
             }
         });
+        let at = store::unique_timestamp(cx);
+        runs::retime(cx, job, at);
         from = JobHandle(job.0 + 1);
     }
 }

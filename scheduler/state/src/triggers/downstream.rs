@@ -2,11 +2,11 @@
 //!
 //! The downstream job's `join` policy says how the successes of its upstream jobs are combined:
 //!
-//! - `same_run`: it runs once all of them have succeeded for the same logical date (the scheduled time that a
-//!   run stands for). If one fails, the date is skipped.
-//! - `latest`: it runs once each has succeeded since the last trigger, whatever the dates. These unused
-//!   successes are kept as a bitmask. With `after: [a, b]`, the successes `a`, `a`, `b` trigger one run and
-//!   clear the mask.
+//! - `same_run`: it runs once all of them have succeeded for the same period. That is a calendar day if they are daily,
+//!   and otherwise one logical date (the scheduled time that a run stands for). If one fails, the date is skipped.
+//! - `latest`: the same, if they run on the same days. Otherwise it runs once each has succeeded since the last
+//!   trigger, whatever the dates. These unused successes are kept as a bitmask. With `after: [a, b]`, the successes
+//!   `a`, `a`, `b` trigger one run and clear the mask.
 //! - `window`: it has its own schedule, and each of its runs waits for the upstream runs of an interval.
 //!
 //! Successes are matched separately for each set of parameter values. A variant is a run with other values
@@ -14,7 +14,8 @@
 //! outside the job's sequence of dates. A downstream run becomes outdated if its input succeeds again.
 //!
 //! The command that finishes a run handles only the jobs directly after it. Whatever could cascade further (a
-//! new run, a retry or a skip) is queued as a work item.
+//! new run, a retry or a skip) is queued as a work item. A result whose period only the timetables can tell becomes
+//! a `PendingJoin`, until the leader has looked it up (`docs/adr/0203`).
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -22,21 +23,23 @@ use std::sync::Arc;
 
 use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
-use berth_types::job_spec::{JoinPolicy, UpstreamJobs, UpstreamResult, Values};
+use berth_types::job_spec::{JoinPolicy, Overlap, UpstreamJobs, UpstreamResult, Values};
 use berth_types::model::{
-    DownstreamRequest, LatestJoin, Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState,
-    RunWait, Step, WorkItem,
+    DownstreamRequest, Interval, JoinInput, LatestJoin, Outcome, OutcomeKind, ParamsKey, PendingJoin,
+    RootCause, Run, RunCause, RunState, RunWait, Step, WorkItem,
 };
 use berth_types::reason::{EndReason, SkipReason};
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
 use super::tables;
-use crate::runs::{DateStatus, Joined, RunRequest, Timezone, run_id};
+use crate::runs::{DAY_MARGIN, DateStatus, Joined, RunRequest, Timezone, run_id};
 use crate::store::Change;
 use crate::{State, hooks, runs, store};
 
 /// Maximum number of sets of values, besides the defaults, for which a job with `join: latest` keeps unused successes.
 const OPEN_JOINS_MAX: usize = 1_000;
+/// Maximum number of dates that are searched for a newer success.
+const NEWER_DATES_MAX: usize = 16;
 
 /// The input of `join: same_run`. See [`WorkItem::Join`].
 #[derive(Debug, Clone, Copy)]
@@ -56,6 +59,17 @@ impl DateJoin {
         let ad_hoc = runs::is_ad_hoc(state, run);
         DateJoin { upstream, job, logical_date: run.logical_date, ad_hoc, is_new: false }
     }
+
+    fn pending(self, cx: &Change<'_>) -> PendingJoin {
+        let outdates = if self.is_new { runs::existing_runs(cx).end } else { RunHandle(0) };
+        let input = JoinInput::Succeeded { run: self.upstream, outdates };
+        PendingJoin {
+            job: self.job,
+            upstream: cx.state.run(self.upstream).job,
+            time: self.logical_date,
+            input,
+        }
+    }
 }
 
 /// Propagates a run's result to the downstream jobs of its job.
@@ -66,6 +80,13 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
     let no_downstream = run.no_downstream;
     let ad_hoc = runs::is_ad_hoc(cx.state, run);
     let is_variant = runs::is_dated_variant(cx.state, run);
+
+    // A run that its own job's policy has replaced is not worth a report.
+    let overlap = cx.state.spec(run.spec).schedule.as_ref().map(|schedule| schedule.overlap);
+    let is_replaced = matches!(reason, EndReason::Cancelled(_)) && overlap == Some(Overlap::CancelOther);
+    let absence = if is_replaced || reason.is_success() { JoinInput::Skipped } else { JoinInput::Failed };
+    let absent =
+        |downstream| PendingJoin { job: downstream, upstream: job, time: logical_date, input: absence };
 
     wake_downstream(cx, job, logical_date..=logical_date);
     if no_downstream {
@@ -94,15 +115,15 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
             // success, unless the dependency was added after they finished. Joining again covers that case.
             (_, JoinPolicy::SameRun) if !tasks.is_empty() => {
                 if !runs::are_tasks_done(cx.state, job, logical_date, tasks) {
-                    skip_downstream(cx, downstream, logical_date, ad_hoc, SkipReason::Upstream);
+                    pass_absence(cx, after, absent(downstream), ad_hoc);
                 } else {
                     let join = DateJoin::of(cx.state, downstream, handle);
                     start_join(cx, after, join);
                 }
             }
             _ if !tasks.is_empty() => {}
-            (UpstreamResult::Succeeded, JoinPolicy::SameRun) if !reason.is_success() => {
-                skip_downstream(cx, downstream, logical_date, ad_hoc, SkipReason::Upstream);
+            (UpstreamResult::Succeeded, _) if !reason.is_success() => {
+                pass_absence(cx, after, absent(downstream), ad_hoc);
             }
             (on, _) if !on.includes(reason) => {}
             (UpstreamResult::Failed | UpstreamResult::Ended, _) => {
@@ -156,9 +177,14 @@ fn pass_success(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstr
             let join = DateJoin { is_new: true, ..DateJoin::of(cx.state, job, upstream) };
             start_join(cx, after, join);
         }
-        JoinPolicy::Latest => join_latest(cx, job, after, upstream),
+        JoinPolicy::Latest => {
+            let join = DateJoin { is_new: true, ..DateJoin::of(cx.state, job, upstream) };
+            if !ask_leader(cx, after, join.pending(cx), join.ad_hoc) {
+                join_latest(cx, job, after, upstream);
+            }
+        }
         JoinPolicy::Window => {
-            if let Some((date, used)) = run_of_interval(cx, job, date) {
+            if let Some((date, used)) = runs::run_of_interval(cx.state, job, date) {
                 runs::mark_outdated(cx, job, date, ParamsKey::DEFAULTS, used, retries);
             }
         }
@@ -169,19 +195,42 @@ fn pass_success(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstr
 pub(crate) fn wake_downstream(cx: &mut Change<'_>, job: JobHandle, dates: RangeInclusive<Timestamp>) {
     let (first, last) = dates.into_inner();
     for downstream in cx.state.downstream_of(job).collect::<Vec<_>>() {
-        let after = cx.state.spec(cx.state.job(downstream).spec).after.as_ref();
-        let needs_same_date = after.is_some_and(|after| after.join == JoinPolicy::SameRun);
+        let record = cx.state.job(downstream);
+        let Some(after) = &cx.state.spec(record.spec).after else { continue };
 
-        // With `same_run`, only runs for these dates are affected. Otherwise a run for any later date may be,
-        // if its interval reaches back far enough.
-        let until = if needs_same_date { last } else { Timestamp::MAX };
+        // The date of a run that is matched by day can be before or after the times that it needs. Unless it has
+        // `same_run`, a run for any later date may be affected, if its period reaches back far enough.
+        let may_match_days =
+            after.join != JoinPolicy::Window && (after.jobs.len() > 1 || record.retimed > Timestamp(0));
+        let margin = if may_match_days { DAY_MARGIN } else { Millis(0) };
+        let until = if after.join == JoinPolicy::SameRun { last + margin } else { Timestamp::MAX };
 
+        let is_needed = |times: &Vec<Timestamp>| {
+            times.get(times.partition_point(|time| *time < first)).is_some_and(|time| *time <= last)
+        };
         cx.spend_on_reads(1);
-        runs::wake_runs(cx, downstream, first..=until, |run| {
+        runs::wake_runs(cx, downstream, first - margin..=until, |run| {
+            let listed = run.interval.as_ref().filter(|interval| !interval.times.is_empty());
             run.state == RunState::Waiting(RunWait::Runs)
-                && run.interval.as_ref().is_none_or(|interval| interval.from < last)
+                && listed.is_none_or(|interval| interval.times.iter().any(is_needed))
         });
     }
+}
+
+/// Wakes the runs with `allow_gaps` after a job that inherits its times has got an outcome, because that shows which
+/// earlier times it has left out.
+pub(crate) fn wake_gap_readers(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
+    let state = &*cx.state;
+    let after_of = |job| state.spec(state.job(job).spec).after.as_ref();
+    if after_of(job).is_none() || !state.downstream_of(job).filter_map(after_of).any(|after| after.allow_gaps)
+    {
+        return;
+    }
+
+    let mut earlier = state.tables.outcomes().range((job, Timestamp(0))..(job, date));
+    let previous = earlier.rfind(|(_, outcome)| !outcome.ad_hoc).map_or(Timestamp(0), |((_, date), _)| *date);
+    drop(earlier);
+    wake_downstream(cx, job, previous..=date);
 }
 
 /// Withdraws from jobs with `join: latest` the successes that a retry undoes. `is_rerun` tells whether the step at
@@ -261,14 +310,124 @@ fn request_after(state: &State, job: JobHandle, upstream: RunHandle) -> Downstre
     }
 }
 
+/// The dates of the upstream jobs that the leader has matched with a success.
+struct Matched {
+    /// By position in `after`.
+    dates: Vec<Timestamp>,
+    /// See [`JoinInput::Succeeded`].
+    outdates: RunHandle,
+}
+
+/// Leaves an upstream result to the leader if only the timetables can tell its period. Returns true if it did.
+fn ask_leader(cx: &mut Change<'_>, after: &UpstreamJobs, join: PendingJoin, ad_hoc: bool) -> bool {
+    let is_pending = !ad_hoc && runs::joins_by_timetable(cx.state, join.job, after, join.time);
+    if after.jobs.len() > 1 || is_pending {
+        let reads = runs::ancestors(cx.state, join.job).count();
+        cx.spend_on_reads(reads);
+    }
+    if is_pending {
+        tables::pending_joins::insert(cx.state, join, ());
+    }
+    is_pending
+}
+
+pub(crate) fn pending_joins_of(state: &State, job: JobHandle) -> impl Iterator<Item = PendingJoin> + '_ {
+    let first = PendingJoin { job, upstream: JobHandle(0), time: Timestamp(0), input: JoinInput::Skipped };
+    state
+        .tables
+        .pending_joins()
+        .range(first..)
+        .map(|(join, ())| *join)
+        .take_while(move |join| join.job == job)
+}
+
+/// Continues a join with the job's `date` and its `needs`, which the leader has found. It stays pending, so that the
+/// leader answers again, if a timetable has changed meanwhile or the budget is exhausted.
+pub(crate) fn resolve_join(
+    cx: &mut Change<'_>,
+    pending: PendingJoin,
+    date: Option<Timestamp>,
+    needs: &Interval,
+) {
+    let job = pending.job;
+    let is_pending = cx.state.tables.pending_joins().get(&pending).is_some();
+    if !is_pending || cx.state.job(job).retimed != needs.retimed || !cx.try_spend() {
+        return;
+    }
+    tables::pending_joins::remove(cx.state, &pending);
+
+    // The dependency may have been removed since.
+    let spec = Arc::clone(cx.state.spec(cx.state.job(job).spec));
+    let Some(after) = spec.after.as_ref().filter(|after| after.on == UpstreamResult::Succeeded) else {
+        return;
+    };
+    let name = cx.state.tables.jobs().get(pending.upstream).map(|upstream| &upstream.name);
+    let Some(position) = after.jobs.iter().position(|other| Some(other) == name) else { return };
+    if after.join == JoinPolicy::Window {
+        return;
+    }
+
+    let JoinInput::Succeeded { run, outdates } = pending.input else {
+        if let Some(date) = date {
+            record_absence(cx, pending, date, false);
+        }
+        return;
+    };
+
+    // The day of an edit can have two times. The join goes by the first, and its run then waits for the second.
+    let dates: Vec<Timestamp> = needs.times.iter().filter_map(|times| times.first().copied()).collect();
+    let is_new = outdates > RunHandle(0) && dates.get(position).is_none_or(|first| *first == pending.time);
+
+    // A day that has run before an edit of `after` has not read the first result of a new upstream job.
+    let is_edited = date.is_some_and(|date| date < cx.state.job(job).retimed);
+    let is_first_result =
+        cx.state.tables.runs().get(run).is_some_and(|run| run.root_cause() == RootCause::Schedule);
+    let is_new = is_new && !(is_edited && is_first_result);
+
+    let join =
+        DateJoin { upstream: run, job, logical_date: date.unwrap_or(pending.time), ad_hoc: false, is_new };
+
+    let is_retained = cx.state.tables.runs().get(run).is_some_and(|run| !run.compacting);
+    match (date, after.join) {
+        _ if !is_retained || needs.overflowed => abandon_join(cx, join),
+        (Some(_), _) => join_same_date(cx, after, join, Some(&Matched { dates, outdates })),
+        (None, JoinPolicy::Latest) => join_latest(cx, job, after, run),
+        (None, _) => join_same_date(cx, after, join, None),
+    }
+}
+
+/// Skips the date of a downstream job to which an upstream time without a success belongs.
+fn pass_absence(cx: &mut Change<'_>, after: &UpstreamJobs, join: PendingJoin, ad_hoc: bool) {
+    if !ask_leader(cx, after, join, ad_hoc) && after.joins_by_date() {
+        record_absence(cx, join, join.time, ad_hoc);
+    }
+}
+
+/// Skips a date of a downstream job. After a failure, the date stays open, because a retry would let it run.
+fn record_absence(cx: &mut Change<'_>, join: PendingJoin, date: Timestamp, ad_hoc: bool) {
+    let upstream = cx.state.tables.outcomes().get(&(join.upstream, join.time));
+    if upstream.is_some_and(|outcome| outcome.kind == OutcomeKind::Skipped(SkipReason::Dismissed)) {
+        return skip_downstream(cx, join.job, date, ad_hoc, SkipReason::Dismissed);
+    }
+
+    skip_downstream(cx, join.job, date, ad_hoc, SkipReason::Upstream);
+    if join.input == JoinInput::Failed && !ad_hoc {
+        runs::open_date(cx, join.job, date);
+    }
+}
+
 /// Performs a join, or queues it if it can have many combinations and the budget is exhausted.
 fn start_join(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin) {
     let DateJoin { upstream, job, logical_date, ad_hoc, is_new } = join;
+    if ask_leader(cx, after, join.pending(cx), ad_hoc) {
+        return;
+    }
+
     let has_one_combination =
         after.jobs.len() == 1 || cx.state.spec(cx.state.job(job).spec).params.is_empty();
 
     if has_one_combination || cx.has_budget() {
-        join_same_date(cx, after, join);
+        join_same_date(cx, after, join, None);
     } else if store::is_queue_full(cx, cx.state.job(job).tenant) {
         abandon_join(cx, join);
     } else {
@@ -286,7 +445,7 @@ pub(crate) fn resume_join(cx: &mut Change<'_>, join: DateJoin) {
         return abandon_join(cx, join);
     };
     if after.jobs.contains(&cx.state.job(run.job).name) {
-        join_same_date(cx, after, join);
+        join_same_date(cx, after, join, None);
     }
 }
 
@@ -306,22 +465,31 @@ fn abandon_join(cx: &mut Change<'_>, join: DateJoin) {
     if is_new && let Some(used) = run_for_date(cx.state, job, logical_date, key) {
         runs::mark_outdated(cx, job, logical_date, key, used, false);
     }
-    hooks::observe_skip(cx, job, SkipReason::Full);
 }
 
 /// Requests a run of the job for each set of parameters with which the upstream run and all other upstream jobs have
-/// succeeded for its logical date. A new success makes the runs that exist already outdated.
-fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin) {
+/// succeeded for its logical date, or for the `matched` dates. A new success makes the runs that exist already outdated.
+fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin, matched: Option<&Matched>) {
     let DateJoin { upstream, job, logical_date: date, is_new, .. } = join;
     let run = cx.state.run(upstream);
     let retries = run.retries.as_ref().is_some_and(|retries| retries.downstream);
 
     let mut reads = 0;
-    let joins = runs::join_by_date(cx.state, job, after, run, &mut reads);
+    let joins = runs::join_by_date(
+        cx.state,
+        job,
+        after,
+        run,
+        matched.map_or(&[], |matched| &matched.dates),
+        &mut reads,
+    );
     cx.spend_on_reads(reads);
     let Some(joins) = joins else { return abandon_join(cx, join) };
 
-    let request = request_after(cx.state, job, upstream);
+    // Running one upstream job for a time from before this job existed does not make the others owe theirs.
+    let is_due = matched.is_some() && cx.state.run(upstream).logical_date >= cx.state.job(job).created;
+
+    let request = DownstreamRequest { logical_date: date, ..request_after(cx.state, job, upstream) };
     let mut existing = Vec::new();
     for Joined { values, partners, is_ready } in joins {
         let id = joined_run_id(cx.state, job, date, &values);
@@ -334,7 +502,14 @@ fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin) {
             // The time zone must not depend on which upstream job finished last.
             let inherits_timezone = after.jobs.len() == 1;
             request_downstream(cx, DownstreamRequest { id, partners, inherits_timezone, ..request.clone() });
+        } else if is_due && key == ParamsKey::DEFAULTS {
+            runs::open_date(cx, job, date);
         }
+    }
+
+    // A run that was created while this success waited for the leader has read it already.
+    if let Some(matched) = matched {
+        existing.retain(|(_, id)| cx.state.run_with_id(*id).is_none_or(|run| run < matched.outdates));
     }
 
     if is_new {
@@ -348,6 +523,13 @@ fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin) {
 /// same values. The run gets the newest of their logical dates.
 fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) {
     let Some(key) = join_key(cx, job, after, upstream) else { return };
+
+    // A run for an older date must not take the place of the latest one.
+    let run = cx.state.run(upstream);
+    if after.jobs.len() > 1 && key == ParamsKey::DEFAULTS && has_newer_success(cx.state, run) {
+        return;
+    }
+
     let mut join = tables::joins::remove(cx.state, &(job, key)).unwrap_or_default();
 
     let run = cx.state.run(upstream);
@@ -371,6 +553,14 @@ fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstre
     let timezone = join.timezone;
     let request = request_after(cx.state, job, upstream);
     request_downstream(cx, DownstreamRequest { logical_date, timezone, ad_hoc: join.ad_hoc, ..request });
+}
+
+/// Returns true if a run's job has succeeded for a later date that is no longer ahead.
+fn has_newer_success(state: &State, run: &Run) -> bool {
+    let later =
+        state.tables.outcomes().range((run.job, run.logical_date + Millis(1))..=(run.job, Timestamp::MAX));
+    let mut past = later.take(NEWER_DATES_MAX).take_while(|((_, date), _)| *date <= state.time());
+    past.any(|(_, outcome)| outcome.succeeded && !outcome.ad_hoc)
 }
 
 /// Drops the oldest join for other values than the defaults if a job has too many, and records its date as skipped.
@@ -436,16 +626,6 @@ fn run_for_date(state: &State, job: JobHandle, date: Timestamp, key: ParamsKey) 
     may_succeed.then_some(id)
 }
 
-/// Returns the logical date and ID of the run of `job` whose interval contains an upstream job's logical date.
-fn run_of_interval(cx: &Change<'_>, job: JobHandle, date: Timestamp) -> Option<(Timestamp, RunId)> {
-    let ((_, own_date), outcome) =
-        cx.state.tables.outcomes().range((job, date)..=(job, Timestamp::MAX)).next()?;
-    let OutcomeKind::Run(id) = outcome.kind else { return None };
-    let run = cx.state.run_with_id(id)?;
-    let interval = cx.state.run(run).interval.as_ref()?;
-    (interval.from < date).then_some((*own_date, id))
-}
-
 fn skip_downstream(
     cx: &mut Change<'_>,
     job: JobHandle,
@@ -454,8 +634,10 @@ fn skip_downstream(
     reason: SkipReason,
 ) {
     // Never overwrite an existing outcome. Otherwise a job that is reachable by several paths would be
-    // visited once per path.
-    if cx.state.tables.outcomes().get(&(job, logical_date)).is_none() {
+    // visited once per path. Only a date that is still owed can be skipped again, on purpose.
+    let is_on_purpose = matches!(reason, SkipReason::Paused | SkipReason::Dismissed);
+    let existing = cx.state.tables.outcomes().get(&(job, logical_date));
+    if existing.is_none_or(|outcome| is_on_purpose && !runs::closes_date(outcome)) {
         cx.spend_saturating(1);
         let outcome = Outcome { ad_hoc, ..Outcome::new(OutcomeKind::Skipped(reason)) };
         runs::record_skipped_outcome(cx, job, logical_date, outcome);
@@ -481,9 +663,11 @@ pub(crate) fn skip_downstream_jobs(cx: &mut Change<'_>, job: JobHandle, logical_
     let ad_hoc = cx.state.tables.outcomes().get(&(job, logical_date)).is_some_and(|outcome| outcome.ad_hoc);
 
     for downstream in downstream_jobs {
-        let after = cx.state.spec(cx.state.job(downstream).spec).after.as_ref();
-        if after.is_some_and(UpstreamJobs::joins_by_date) {
-            skip_downstream(cx, downstream, logical_date, ad_hoc, SkipReason::Upstream);
+        let spec = Arc::clone(cx.state.spec(cx.state.job(downstream).spec));
+        if let Some(after) = spec.after.as_ref().filter(|after| after.on == UpstreamResult::Succeeded) {
+            let join =
+                PendingJoin { job: downstream, upstream: job, time: logical_date, input: JoinInput::Skipped };
+            pass_absence(cx, after, join, ad_hoc);
         }
     }
 }
@@ -539,4 +723,8 @@ fn take_joins(cx: &mut Change<'_>, job: JobHandle) -> Vec<(ParamsKey, LatestJoin
 /// Forgets which upstream runs a deleted job has seen.
 pub(crate) fn forget_join(cx: &mut Change<'_>, job: JobHandle) {
     take_joins(cx, job);
+    for join in Vec::from_iter(pending_joins_of(cx.state, job)) {
+        cx.spend_saturating(1);
+        tables::pending_joins::remove(cx.state, &join);
+    }
 }

@@ -12,6 +12,7 @@
 
 mod decisions;
 mod intervals;
+pub(crate) mod period;
 #[cfg(test)]
 mod tests;
 pub mod timetable;

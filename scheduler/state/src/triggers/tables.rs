@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use berth_types::encoding::canonical::Digested;
 use berth_types::id::{JobHandle, TenantHandle};
-use berth_types::model::{Batch, EventQueue, LatestJoin, ParamsKey, TriggerEvent};
+use berth_types::model::{Batch, EventQueue, LatestJoin, ParamsKey, PendingJoin, TriggerEvent};
 use berth_types::time::business::BusinessCalendar;
 use imbl::OrdSet;
 
@@ -17,6 +17,10 @@ tables! {
     19: joins: ColdTable<(JobHandle, ParamsKey), LatestJoin> {
         charge memory = |&(job, key), join, state|
             (key != ParamsKey::DEFAULTS).then(|| (state.job(job).tenant, join.memory()));
+    },
+    /// The upstream results that wait for the leader to match them with a date of their downstream job.
+    80: pending_joins: ColdTable<PendingJoin, ()> {
+        charge memory = |join, _, state| Some((state.job(join.job).tenant, join.memory()));
     },
     /// Backfills and repairs, by ID.
     27: batches: ColdTable<u64, Batch> {

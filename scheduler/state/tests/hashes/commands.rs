@@ -9,8 +9,8 @@ use std::sync::Arc;
 use berth_types::blob::Blob;
 use berth_types::command::{
     AttemptReport, AttemptUpdate, BackfillRequest, Command, ConditionResult, Delivery, DeliveryResult,
-    DrainRequest, Fire, FireDecision, MarkTask, NodeReport, PauseRequest, Placement, Registration,
-    RetentionUpdate, RetryRun, RunInterval, Submit, TenantSpec, Verdict,
+    DrainRequest, Fire, FireDecision, FoundInterval, IntervalSubject, MarkTask, NodeReport, PauseRequest,
+    Placement, Registration, RetentionUpdate, RetryRun, Submit, TenantSpec, Verdict,
 };
 use berth_types::id::{
     AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, RunHandle, TaskHandle,
@@ -58,9 +58,8 @@ pub(crate) fn add(hashes: &mut Hashes) {
         ),
         (
             "set-intervals",
-            Command::SetIntervals(vec![RunInterval {
-                run: RunHandle(1),
-                version: 2,
+            Command::SetIntervals(vec![FoundInterval {
+                subject: IntervalSubject::Run { run: RunHandle(1), version: 2 },
                 interval: an_interval(),
             }]),
         ),

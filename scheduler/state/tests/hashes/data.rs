@@ -70,7 +70,7 @@ fn work_items(hashes: &mut Hashes) {
     let request = DownstreamRequest {
         upstream: run,
         inherits_params: true,
-        partners: vec![(job, ParamsKey(3))],
+        partners: vec![((job, at), ParamsKey(3))],
         ad_hoc: true,
         job,
         id: RunId(2),

@@ -12,8 +12,8 @@ use berth_state::testing::Fixture;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, NotificationHandle, RunHandle};
 use berth_types::model::{
-    Counters, FailureStreak, Job, MissCause, MissStreak, Notification, NotificationEvent, NotificationState,
-    Tenant, Timer,
+    Counters, FailureStreak, Job, Notification, NotificationEvent, NotificationState, Stall, StallCause,
+    StallKind, StalledDate, Tenant, Timer,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
@@ -39,16 +39,23 @@ pub(crate) fn add(hashes: &mut Hashes) {
 
     hashes.add("failing", &failing());
     hashes.add("job failing", &Job { failing: Some(Arc::new(failing())), ..a_job() });
-    let misses = MissStreak {
-        since: Timestamp(1),
-        last: Timestamp(2),
-        cause: MissCause::Unfinished,
-        count: 4,
-        overlaps: 3,
-        stalled: true,
+    let cause = StallCause {
+        job: JobHandle(1),
+        kind: StallKind::Missing,
+        key: 2,
+        first: Timestamp(3),
+        last: Timestamp(4),
+    };
+    let stall = Stall {
+        id: 5,
+        cause,
+        dates: vec![StalledDate { date: Timestamp(6), run: Some(RUN_ID) }],
+        description: "why".into(),
+        is_remedied: true,
+        is_dismissed: true,
         channels: vec!["ops".into()],
     };
-    hashes.add("job misses", &Job { misses: Some(Arc::new(misses)), ..a_job() });
+    hashes.add("job stalls", &Job { stalls: Some(Arc::new(vec![stall])), ..a_job() });
 
     hashes.add("tenant notify", &Tenant { notify: specs::notify(), ..a_tenant() });
     hashes.add("counters notification", &Counters { notification: 1, ..Counters::default() });
@@ -79,8 +86,8 @@ fn events() -> [NotificationEvent; 8] {
             skipped: Some(SkipReason::Overlap),
         },
         NotificationEvent::Succeeded { run },
-        NotificationEvent::Stalled { run: Some(run), description: "why".into() },
-        NotificationEvent::StallEnded,
+        NotificationEvent::Stalled { id: 1, run: Some(run), description: "why".into() },
+        NotificationEvent::StallEnded { id: 1, remaining: 2 },
     ]
 }
 

@@ -312,7 +312,8 @@ pub(crate) fn a_job() -> Job {
         deleted: true,
         failing: None,
         health_date: Timestamp(10),
-        misses: None,
+        stalls: None,
+        retimed: Timestamp(0),
         created: Timestamp(11),
         past_schedules: vec![PastSchedule { when: None, until: Timestamp(12) }],
         suspended_count: Some(13),
@@ -379,6 +380,8 @@ fn a_run() -> Run {
 
 pub(crate) fn an_interval() -> Interval {
     Interval {
+        retimed: Timestamp(9),
+        has_overtaken: true,
         from: Timestamp(1),
         times: vec![vec![Timestamp(2)]],
         overflowed: true,

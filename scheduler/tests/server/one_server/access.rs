@@ -178,6 +178,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Jobs/Validate", Some(Invalid)),
         ("berth.v1.Jobs/Parse", None),
         ("berth.v1.Jobs/Stop", Some(UnknownJob)),
+        ("berth.v1.Jobs/Dismiss", Some(UnknownJob)),
         ("berth.v1.Jobs/Pause", Some(UnknownJob)),
         ("berth.v1.Jobs/Delete", Some(UnknownJob)),
         ("berth.v1.Jobs/ListVersions", Some(UnknownJob)),

@@ -53,6 +53,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::POST, "/v1/jobs/{tenant}/{job}/rollback", "Jobs/Rollback"),
     route(Method::GET, "/v1/jobs/{tenant}/{job}/instances", "Jobs/ListInstances"),
     route(Method::POST, "/v1/jobs/{tenant}/{job}/stop", "Jobs/Stop"),
+    route(Method::POST, "/v1/jobs/{tenant}/{job}/dismiss", "Jobs/Dismiss"),
     route(Method::PUT, "/v1/jobs/{tenant}/{job}/pause", "Jobs/Pause"),
     route(Method::GET, "/v1/blobs/{tenant}/{digest}", "Blobs/Read"),
     // Services

@@ -162,6 +162,10 @@ impl Jobs for Script {
         unimplemented!()
     }
 
+    async fn dismiss(&self, _: Request<DismissDatesRequest>) -> Result<Response<DismissDatesReply>, Status> {
+        unimplemented!()
+    }
+
     async fn pause(&self, _: Request<PauseJobRequest>) -> Result<Response<PauseJobReply>, Status> {
         unimplemented!()
     }

@@ -43,6 +43,9 @@ const RELEASE: &str = "release";
 const GATE: &str = "gate";
 /// A job that fails. Its runs are killed, retried and marked.
 const BROKEN: &str = "broken";
+/// A job that fails for one date, and one that runs after it. That date is reported, and then dismissed.
+const LOST: &str = "lost";
+const STRANDED: &str = "stranded";
 
 /// The day on which the backfills and repairs begin. Both datasets already have its windows.
 const FIRST_DAY: &str = "2026-03-01";
@@ -183,6 +186,17 @@ impl Pipelines {
 
         for (&id, _) in tables.batches().iter().filter(|(_, batch)| batch.state == BatchState::Paused) {
             commands.push(Command::ControlBatch { id, action: BatchAction::Resume });
+        }
+
+        if tables.jobs().iter().any(|(handle, job)| job.name == STRANDED && state.is_stalled(handle)) {
+            let (from, until) = (Timestamp(0), Timestamp::LATEST);
+            commands.push(Command::DismissDates {
+                tenant: tenant(),
+                job: STRANDED.to_owned(),
+                from,
+                until,
+                stall: None,
+            });
         }
 
         for (&(_, digest), _) in tables.blobs().iter().filter(|(_, blob)| !blob.committed) {

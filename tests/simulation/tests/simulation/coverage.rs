@@ -19,10 +19,12 @@ const UNREACHED: [(&str, &str); 3] = [
 ];
 
 /// The commands that the few seeds of the default tier may miss. The `simulation` suite must reach them.
-const RARE: [(&str, &str); 4] = [
+const RARE: [(&str, &str); 6] = [
     ("DecideServices", "A version with a recycling schedule must still be current when that is due."),
     ("DeleteVolume", "A host must lose its data directory while it has a service's volume."),
+    ("DismissDates", "A leader must last long enough to check the jobs, and a user must then react."),
     ("ExpireSessions", "A live instance must miss its renewals while the leader stays the same."),
+    ("RecordStalls", "A leader must last long enough to check the jobs while one is stalled."),
     ("RemoveNode", "The node must be idle and either lost or drained, or its host must have been replaced."),
 ];
 

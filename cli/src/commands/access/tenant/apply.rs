@@ -136,9 +136,10 @@ impl Apply {
             None => vec![self.settings.change(before(self.name.as_deref().unwrap_or_default()))?],
         };
         let specs = tenants.iter().map(|tenant| to_update(tenant, &paths)).collect();
-        client.apply_tenants(specs, &paths, self.force).await?;
+        let stranded = client.apply_tenants(specs, &paths, self.force).await?;
 
-        for warning in tenants.iter().flat_map(|tenant| warnings(&before(&tenant.spec.name), tenant)) {
+        let of_settings = tenants.iter().flat_map(|tenant| warnings(&before(&tenant.spec.name), tenant));
+        for warning in of_settings.chain(stranded.iter().map(|warning| berth_spec::escape(warning))) {
             session.output.warn(&warning);
         }
 

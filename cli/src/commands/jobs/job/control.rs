@@ -1,4 +1,4 @@
-//! `berth job pause | resume | delete | history`
+//! `berth job pause | resume | dismiss | delete | history`
 
 use berth_client::api::JobView;
 use berth_client::{Client, Error, time};
@@ -16,6 +16,32 @@ use crate::output::units;
 use crate::session::Session;
 use crate::session::contexts::{default_tenant, split_qualified};
 use crate::view::job as view;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Dismiss {
+    #[command(flatten)]
+    job: JobArg,
+    /// Only dismiss this cause, as named by `berth why` or a notification
+    #[arg(long, value_name = "ID")]
+    stall: Option<String>,
+    /// First day or time to dismiss; by default, the oldest that is stalled
+    #[arg(long, value_name = "DATE")]
+    from: Option<String>,
+    /// Last day or time to dismiss; by default, the newest that is stalled
+    #[arg(long, value_name = "DATE")]
+    until: Option<String>,
+}
+
+pub(super) async fn dismiss(session: &Session, args: &Dismiss) -> Result<Exit, Failure> {
+    let (tenant, name) = args.job.parts();
+    session
+        .client()?
+        .dismiss_dates(tenant, name, args.from.as_deref(), args.until.as_deref(), args.stall.as_deref())
+        .await?;
+
+    let text = format!("{tenant}/{name}: dismissed; `berth job history {tenant}/{name}` lists the dates\n");
+    session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "dismissed": true }))
+}
 
 /// One job, or the jobs that match a label selector.
 #[derive(Debug, clap::Args)]

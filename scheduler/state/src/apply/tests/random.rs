@@ -13,7 +13,7 @@ use berth_types::command::{
     IdentityChange, MarkTask, NodeReport, PauseRequest, Placement, Registration, RetentionUpdate, RetryRun,
     TenantInTree, TenantSpec, UpdateMask,
 };
-use berth_types::fixtures::{image_report, test_job, test_node, test_task};
+use berth_types::fixtures::{SimpleCalendar, image_report, test_job, test_node, test_task};
 use berth_types::id::{
     AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, RequestId, RunHandle,
     TaskHandle,
@@ -24,9 +24,10 @@ use berth_types::job_spec::{
 };
 use berth_types::model::{NodeState, Retention};
 use berth_types::reason::{EndReason, FailureSource};
-use berth_types::time::Millis;
+use berth_types::time::{Millis, Timestamp};
 use proptest::prelude::*;
 
+use crate::health;
 use crate::runs::tests::job_control::deploy;
 use crate::store::Limits;
 use crate::testing::{Cluster, every, submit};
@@ -115,6 +116,12 @@ pub(crate) enum Step {
         from: u8,
     },
     TestChannel,
+    /// Checks the health of this job. No node can admit any task.
+    CheckHealth(u8),
+    Dismiss {
+        tenant: u8,
+        job: u8,
+    },
     /// Each pair selects a task and a node.
     Place(Vec<(u16, u8)>),
     /// `what` selects the content. `ahead` is 0 for a duplicate, 1 for the next report, and more for a gap.
@@ -171,6 +178,8 @@ pub(crate) fn step() -> impl Strategy<Value = Step> {
         1 => (any::<u8>(), any::<bool>()).prop_map(|(notification, delivered)| Step::Deliver { notification, delivered }),
         1 => any::<u8>().prop_map(|from| Step::RetryNotifications { from }),
         1 => Just(Step::TestChannel),
+        2 => (0u8..8).prop_map(Step::CheckHealth),
+        1 => (0u8..4, 0u8..4).prop_map(|(tenant, job)| Step::Dismiss { tenant, job }),
         6 => prop::collection::vec((any::<u16>(), 0u8..4), 1..8).prop_map(Step::Place),
         8 => (any::<u16>(), any::<u8>(), prop::bool::weighted(0.1), prop_oneof![8 => Just(1u8), 2 => 0u8..4])
             .prop_map(|(attempt, what, stale, ahead)| Step::Report { attempt, what, stale, ahead }),
@@ -399,6 +408,26 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             Command::RetryNotifications((u64::from(*from)..).take(3).map(NotificationHandle).collect())
         }
         Step::TestChannel => Command::TestChannel { channel: "ops".into(), tenant: String::new() },
+        Step::CheckHealth(job) => {
+            let job = JobHandle((*job).into());
+            cluster.state.tables().jobs().get(job)?;
+            let later = cluster.now + Millis::from_secs(600);
+            let checked = health::check(
+                &cluster.state,
+                &mut SimpleCalendar,
+                |_, _, _| Some("no node".into()),
+                job,
+                later,
+            );
+            Command::RecordStalls(vec![checked.report?])
+        }
+        Step::Dismiss { tenant, job } => Command::DismissDates {
+            tenant: tenant_name(*tenant),
+            job: format!("j{job}"),
+            from: Timestamp(0),
+            until: Timestamp::MAX,
+            stall: None,
+        },
         Step::Place(picks) => {
             Command::Place(picks.iter().flat_map(|(task, node)| placements(cluster, *task, *node)).collect())
         }

@@ -20,7 +20,7 @@ use crate::lineage::edges::{has_lost_input, inputs_of};
 use crate::lineage::{ALL_WINDOWS, is_materialized, materializations, rebuilds_of, tables};
 use crate::runs::RunRequest;
 use crate::store::Change;
-use crate::{State, notifications, runs, store};
+use crate::{State, runs, store};
 
 /// Maximum number of queued windows per dataset. Additional windows stay missing until a repair selects them.
 const QUEUED_MAX: u32 = 100_000;
@@ -84,9 +84,6 @@ fn queue_window(cx: &mut Change<'_>, window: Window) {
         && tables::queued_windows::insert(cx.state, window, ()).is_none()
     {
         tables::datasets::update(cx.state, &window.dataset, |dataset| dataset.queued += 1);
-        if let Some(job) = cx.state.dataset(window.dataset).job {
-            notifications::observe_backlog(cx, job);
-        }
     }
 }
 
@@ -152,23 +149,23 @@ pub(super) fn run_window(
 /// writes its changed input any longer, because the run would only read the old data again.
 fn needs_run(cx: &Change<'_>, window: Window) -> bool {
     let state = &*cx.state;
-    let dataset = cx.state.dataset(window.dataset);
     if start_candidates(cx, window.dataset, window.numbers()).next().is_none()
         || !state.grid(window.dataset).has(window.number)
     {
         return false;
     }
 
-    // A missing window gets a run only if its input was first produced after the job was linked to it.
-    // Repairing older data does not trigger a run.
+    if is_materialized(state, window) { !has_lost_input(state, window) } else { has_new_input(state, window) }
+}
+
+/// Returns true if a required input of a window was first produced after the job was linked to it. Only then does a
+/// missing window get a run, so repairing older data triggers none.
+pub(crate) fn has_new_input(state: &State, window: Window) -> bool {
+    let dataset = state.dataset(window.dataset);
     let is_new =
         |first: &Materialization| first.run != Materialization::ACCEPTED && first.ended > dataset.since;
-    if is_materialized(state, window) {
-        !has_lost_input(state, window)
-    } else {
-        inputs_of(state, window, dataset.revision)
-            .any(|(input, read)| !read.optional && materializations(state, input).first().is_some_and(is_new))
-    }
+    inputs_of(state, window, dataset.revision)
+        .any(|(input, read)| !read.optional && materializations(state, input).first().is_some_and(is_new))
 }
 
 fn may_start(cx: &Change<'_>, dataset: DatasetHandle) -> bool {

@@ -73,7 +73,7 @@ impl Fixture {
             | NotificationEvent::CrashLoop { .. }
             | NotificationEvent::CrashLoopEnded
             | NotificationEvent::Stalled { .. }
-            | NotificationEvent::StallEnded
+            | NotificationEvent::StallEnded { .. }
             | NotificationEvent::UpdateFailed { .. }
             | NotificationEvent::Recovered { .. }
             | NotificationEvent::Succeeded { .. }

@@ -16,14 +16,13 @@
 //!   Paused     the job or batch was resumed       Admit: all waiting runs of the job
 //!   Until      its timer fired
 //!   Interval   the leader proposed `SetIntervals`
+//!   any        a timetable was edited             Retime, and then Admit: all waiting runs of the job
 //! ```
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use berth_types::command::RunInterval;
 use berth_types::command::event::StateEvent;
-use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RunHandle, StepHandle};
 use berth_types::job_spec;
 use berth_types::job_spec::{JobSpec, Overlap};
@@ -36,7 +35,8 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::past::depends_on_past;
 use super::{Admission, Hold, admission_cost, busy_cost, running_outside_batches};
-use crate::runs::outcomes::record::record_run;
+use crate::runs::control::awaited::wake_waiters;
+use crate::runs::outcomes::record::{open_date, record_run};
 use crate::runs::outcomes::{Timezone, is_ad_hoc};
 use crate::runs::retry::resume_step;
 use crate::runs::run::step::fail_waiting_step;
@@ -109,7 +109,15 @@ fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, turn: Turn) {
     let admission = cx.state.admission(run);
     cx.spend_on_reads(admission_cost(cx.state, run));
     match admission {
-        Admission::Skip(reason) => skip_run(cx, handle, reason),
+        Admission::Skip(reason) => {
+            let run = cx.state.run(handle);
+            let date = run.logical_date;
+            let has_overtaken = run.interval.as_ref().is_some_and(|interval| interval.has_overtaken);
+            skip_run(cx, handle, reason);
+            if has_overtaken {
+                open_date(cx, job, date);
+            }
+        }
         Admission::Wait(hold) => {
             park(cx, handle, hold.wait());
             if let Hold::Services(_) = hold {
@@ -220,6 +228,22 @@ pub(in crate::runs) fn wake_job(cx: &mut Change<'_>, job: JobHandle) {
     fill_free_slots(cx, job);
 }
 
+/// Makes everything that was derived from a job's timetable outdated, after an edit at the time `at`. That includes the
+/// timetables of its downstream jobs.
+pub(crate) fn retime(cx: &mut Change<'_>, job: JobHandle, at: Timestamp) {
+    // The job may be reachable by several paths.
+    if cx.state.tables.jobs().get(job).is_none_or(|job| job.deleted || job.retimed >= at) {
+        return;
+    }
+
+    tables::jobs::update_unindexed(cx.state, job, |job| job.retimed = at);
+    wake_runs(cx, job, ALL_DATES, |_| true);
+    wake_waiters(cx, job, ALL_DATES);
+    for downstream in Vec::from_iter(cx.state.downstream_of(job)) {
+        cx.enqueue_work(WorkItem::Retime { job: downstream, at });
+    }
+}
+
 /// Applies a job's overlap policy to a scheduled run that is due, and returns the reason if it must be
 /// skipped. Cancels earlier runs if the policy requires it. `run` is the handle that the run has or will get.
 pub(crate) fn apply_overlap_policy(
@@ -249,7 +273,6 @@ pub(crate) fn apply_overlap_policy(
         return Err(SkipReason::Overlap);
     }
 
-    hooks::observe_cancellation(cx, job);
     cancel_runs(cx, job, existing_runs(cx), CancelCause::NewerRun(run), None);
     Ok(())
 }
@@ -263,26 +286,22 @@ pub(crate) fn end_jitter(cx: &mut Change<'_>, handle: RunHandle) {
     match apply_overlap_policy(cx, job, handle) {
         Ok(()) => {
             park(cx, handle, RunWait::Queued);
-            hooks::observe_due_run(cx, handle);
             cx.enqueue_work(WorkItem::Admit(handle));
         }
         Err(reason) => skip_run(cx, handle, reason),
     }
 }
 
-/// Stores the intervals that the leader has computed. A run that has changed since then is left alone.
-pub(crate) fn set_intervals(cx: &mut Change<'_>, intervals: Vec<RunInterval>) -> Reply {
-    for RunInterval { run, version, interval } in intervals {
-        let Some(record) = cx.state.tables.runs().get(run) else { continue };
-        if record.state != RunState::Waiting(RunWait::Interval) || record.version != version {
-            continue;
-        }
-
-        set_interval(cx, run, Some(interval));
-        park(cx, run, RunWait::Runs);
-        cx.enqueue_work(WorkItem::Admit(run));
+/// Stores the interval that the leader has computed for a run, unless the run has changed since.
+pub(crate) fn set_run_interval(cx: &mut Change<'_>, run: RunHandle, version: u64, interval: Interval) {
+    let Some(record) = cx.state.tables.runs().get(run) else { return };
+    if record.state != RunState::Waiting(RunWait::Interval) || record.version != version {
+        return;
     }
-    Reply::Done
+
+    set_interval(cx, run, Some(interval));
+    park(cx, run, RunWait::Runs);
+    cx.enqueue_work(WorkItem::Admit(run));
 }
 
 fn set_interval(cx: &mut Change<'_>, handle: RunHandle, interval: Option<Interval>) {

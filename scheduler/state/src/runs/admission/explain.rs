@@ -3,6 +3,7 @@
 //! `berth why` shows these messages. They are not stored: each query repeats the admission check that decides
 //! whether the run may start, and describes the first obstacle (`Hold`) that it finds.
 
+use berth_types::id::JobHandle;
 use berth_types::job_spec::{RunLimit, Values};
 use berth_types::model::{BatchState, DateState, Interval, ParamsKey, Run, RunCause};
 use berth_types::reason::WaitReason;
@@ -12,7 +13,7 @@ use super::past::describe_past;
 use super::{Admission, Hold, queue_head, required_dates, required_upstream, run_shortage, unmet_dates};
 use crate::State;
 use crate::runs::outcomes::join::{inherit, input_of, values_of};
-use crate::runs::outcomes::{DateStatus, run_command};
+use crate::runs::outcomes::{DateStatus, run_command, status_of};
 use crate::runs::semaphores::describe_shortage;
 
 /// Maximum number of upstream dates listed in an explanation.
@@ -129,7 +130,13 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
     let part = if tasks.is_empty() { String::new() } else { format!("task {} of ", tasks.join(" or ")) };
     let mut text = format!("{part}upstream job {name} has not succeeded for {scope}{}", listed.join(", "));
 
-    if let Some(command) = command_for_absent_dates(state, run, name, &unmet) {
+    let mut absent = unmet_needs(state, run);
+    absent.retain(|need| {
+        state.job(need.job).name == *name
+            && need.time <= state.time()
+            && matches!(need.status, DateStatus::Missing | DateStatus::Failed(_))
+    });
+    if let Some(command) = command_for(name, &absent) {
         text += &format!("; run `{command}`");
     } else if tasks.is_empty() && unmet.iter().any(|(_, status)| *status == DateStatus::Succeeded) {
         text += &format!("; run `berth repair {name} --stale`");
@@ -141,40 +148,68 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
     Some(text)
 }
 
-/// Returns the command that runs the upstream job `name` for the past dates that are missing or have failed, if any.
-fn command_for_absent_dates(
-    state: &State,
-    run: &Run,
-    name: &str,
-    unmet: &[(Timestamp, DateStatus)],
-) -> Option<String> {
-    let mut absent = unmet.iter().filter(|(date, status)| {
-        *date <= state.time() && matches!(status, DateStatus::Missing | DateStatus::Failed(_))
-    });
-    let &(first, _) = absent.next()?;
-    let values = upstream_values(state, run, name, first);
+/// Returns the upstream times that a waiting run still needs.
+pub(crate) fn unmet_needs(state: &State, run: &Run) -> Vec<Need> {
+    let Some(after) = required_upstream(state, run) else { return Vec::new() };
 
-    // A backfill can only run the defaults.
-    if values.is_none()
-        && let Some(&(last, _)) = absent.next_back()
-    {
-        let first = first.rfc3339();
-        let last = last.rfc3339();
-        return Some(format!("berth job backfill {name} --from {first} --until {last} --mode failed"));
+    let mut needs = Vec::new();
+    for (position, name) in after.jobs.iter().enumerate() {
+        let Some(job) = state.job_named(state.job(run.job).tenant, name) else { continue };
+        needs.extend(
+            unmet_dates(state, run, after, position).map(|(time, _)| Need::of(state, run, job, time)),
+        );
     }
-    Some(run_command(name, first, values.as_ref()))
+    needs
 }
 
-/// Returns the values with which an upstream job has to succeed for a waiting run, or `None` for its defaults.
-fn upstream_values(state: &State, run: &Run, name: &str, date: Timestamp) -> Option<Values> {
-    let upstream = state.job_named(state.job(run.job).tenant, name)?;
-    let given = match input_of(state, run, upstream, date, &mut 0) {
-        Some(input) => values_of(state, upstream, input),
-        None => run.params.as_deref(),
-    };
+/// A time for which a job has to succeed, but has not.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Need {
+    pub(crate) job: JobHandle,
+    pub(crate) time: Timestamp,
+    /// `Succeeded` means that the result is stale, or lacks a required task.
+    pub(crate) status: DateStatus,
+    /// The values with which the job has to run, or `None` for its defaults.
+    pub(crate) values: Option<Values>,
+}
 
-    let mut values = Values::new();
-    inherit(state, upstream, given, &mut values);
-    let key = ParamsKey::of(state.spec(state.job(upstream).spec), Some(&values));
-    (key != ParamsKey::DEFAULTS).then_some(values)
+impl Need {
+    /// Describes a time of an upstream job, for the parameters that it shares with a run.
+    pub(crate) fn of(state: &State, run: &Run, job: JobHandle, time: Timestamp) -> Need {
+        let input = input_of(state, run, job, time, &mut 0);
+        let given = input.map_or(run.params.as_deref(), |input| values_of(state, job, input));
+        Need::with_values(state, job, time, status_of(state, input), given)
+    }
+
+    /// Describes a time of a job as a whole.
+    pub(crate) fn of_date(state: &State, job: JobHandle, time: Timestamp) -> Need {
+        let outcome = state.tables.outcomes().get(&(job, time));
+        let given = outcome.and_then(|outcome| values_of(state, job, outcome));
+        Need::with_values(state, job, time, status_of(state, outcome), given)
+    }
+
+    fn with_values(
+        state: &State,
+        job: JobHandle,
+        time: Timestamp,
+        status: DateStatus,
+        given: Option<&Values>,
+    ) -> Need {
+        let mut values = Values::new();
+        inherit(state, job, given, &mut values);
+        let key = ParamsKey::of(state.spec(state.job(job).spec), Some(&values));
+        Need { job, time, status, values: (key != ParamsKey::DEFAULTS).then_some(values) }
+    }
+}
+
+/// Returns the command that runs the job `name` for these needs, or for the first if no command covers all.
+pub(crate) fn command_for(name: &str, needs: &[Need]) -> Option<String> {
+    let (first, last) = (needs.first()?, needs.last()?);
+
+    // A backfill can only run the defaults, and leaves successes alone.
+    if needs.len() > 1 && first.values.is_none() && first.status != DateStatus::Succeeded {
+        let (from, until) = (first.time.rfc3339(), last.time.rfc3339());
+        return Some(format!("berth job backfill {name} --from {from} --until {until} --mode failed"));
+    }
+    Some(run_command(name, first.time, first.values.as_ref()))
 }

@@ -17,13 +17,17 @@ use berth_types::model::{Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCau
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
-use super::Hold;
+use super::explain::Need;
+use super::{Hold, current_interval, joins_on_date};
 use crate::State;
 use crate::runs::outcomes::join::values_of;
 use crate::runs::outcomes::{
     DateStatus, date_sources, is_ad_hoc, is_variant, outcome_for, params_key, run_command, status_of,
 };
 use crate::runs::run::params::value_reads;
+
+/// Maximum number of earlier dates that an explanation goes back.
+const PAST_DATES_MAX: usize = 1_500;
 
 /// Returns true for a run that an upstream job has triggered. Each set of inherited parameters has its own sequence of dates.
 fn has_own_sequence(run: &Run) -> bool {
@@ -71,7 +75,7 @@ fn gap_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
     }
 
     // The state machine cannot evaluate schedules, so the leader supplies the previous scheduled time.
-    let Some(interval) = &run.interval else { return Some(Hold::Interval) };
+    let Some(interval) = current_interval(state, run) else { return Some(Hold::Interval) };
     let previous = interval.previous.filter(|date| Some(*date) > state.job(run.job).evicted_until)?;
     if state.tables.outcomes().get(&(run.job, previous)).is_some() {
         return None;
@@ -86,14 +90,24 @@ fn gap_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
             *reads += 1;
             !outcome.ad_hoc
         });
-    (leaves_gap || has_pending_upstream_run(state, run.job, previous)).then_some(Hold::Past(previous))
+    (leaves_gap || has_pending_upstream_run(state, run, previous)).then_some(Hold::Past(previous))
 }
 
 /// Returns true if the upstream runs for a date have been requested, and will give the job a run or a skip for it.
-fn has_pending_upstream_run(state: &State, job: JobHandle, date: Timestamp) -> bool {
+fn has_pending_upstream_run(state: &State, run: &Run, date: Timestamp) -> bool {
+    let job = run.job;
+
+    // Of upstream jobs that are matched by day, only the one from which the job takes its dates has this very time.
+    let mut needed = run.interval.iter().flat_map(|interval| interval.times.iter().flatten());
+    let is_matched_by_day = joins_on_date(state, run) && needed.any(|time| *time != run.logical_date);
+
     let mut has_recent_run = false;
     for source in date_sources(state, job) {
-        let Some(outcome) = state.tables.outcomes().get(&(source, date)) else { return false };
+        let outcome = match state.tables.outcomes().get(&(source, date)) {
+            Some(outcome) => outcome,
+            None if is_matched_by_day => continue,
+            None => return false,
+        };
         let OutcomeKind::Run(id) = outcome.kind else { return false };
         if outcome.no_downstream {
             return false;
@@ -175,6 +189,32 @@ fn was_meant_to_run(state: &State, job: JobHandle, outcome: OutcomeKind) -> bool
     }
 }
 
+/// Returns `date` and the dates directly before it that have not succeeded either, oldest first. They have to run in
+/// that order. `run` is the one that waits for them, if any.
+pub(crate) fn unmet_past(state: &State, job: JobHandle, run: Option<&Run>, date: Timestamp) -> Vec<Need> {
+    let sequence = run.and_then(|run| sequence_of(state, run));
+    let need = |time, outcome: Option<&Outcome>| {
+        let values = outcome.filter(|outcome| outcome.params_key != ParamsKey::DEFAULTS);
+        let values = values.and_then(|outcome| values_of(state, job, outcome)).cloned();
+        Need { job, time, status: status_of(state, outcome), values }
+    };
+
+    let history = state.tables.outcomes().range((job, Timestamp(0))..=(job, date)).rev().take(PAST_DATES_MAX);
+    let mut needs: Vec<Need> = history
+        .filter(|(_, outcome)| !outcome.ad_hoc && was_meant_to_run(state, job, outcome.kind))
+        .filter_map(|((_, time), _)| {
+            Some(need(*time, Some(outcome_in_sequence(state, job, sequence, *time)?)))
+        })
+        .take_while(|need| need.status != DateStatus::Succeeded)
+        .collect();
+    needs.reverse();
+
+    if run.is_some() && state.tables.outcomes().get(&(job, date)).is_none() {
+        needs.push(need(date, None));
+    }
+    needs
+}
+
 pub(super) fn describe_past(state: &State, run: &Run, date: Timestamp) -> String {
     let name = &state.job(run.job).name;
     let run_for = |date: Timestamp| run_command(name, date, run.params.as_deref());
@@ -190,7 +230,7 @@ pub(super) fn describe_past(state: &State, run: &Run, date: Timestamp) -> String
         DateStatus::Unfinished(_) | DateStatus::Succeeded => None,
         DateStatus::Missing
             if state.tables.outcomes().get(&(run.job, date)).is_none()
-                && has_pending_upstream_run(state, run.job, date) =>
+                && has_pending_upstream_run(state, run, date) =>
         {
             return format!("`depends_on_past`: the upstream runs for {} have not finished", date.rfc3339());
         }

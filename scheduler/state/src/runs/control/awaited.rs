@@ -1,32 +1,44 @@
-//! `wait_for_run`: which logical date a task waits for, and why it still does (`docs/adr/0137`).
+//! `wait_for_run`: which logical dates a task waits for, when it ends, and why it still waits (`docs/adr/0203`).
 //!
-//! A `wait_for_run` task succeeds once another job has succeeded for a logical date, the scheduled time that
-//! a run stands for. The task gives a day or a time, by default its own run's date, and that need not be on
-//! the other job's schedule. The leader therefore calls `resolve` when it starts the task. For a job that
-//! runs daily at 02:00, both "March 5" and "March 5, 06:00" become March 5, 02:00.
+//! The task gives a day or a time, by default its own run's date, and that need not be on the other job's schedule. The
+//! leader therefore calls `resolve` when it starts the task, and again after an edit of that schedule. For a job that
+//! runs every six hours, "March 5" becomes the four times of that day, and "March 5, 07:00" becomes 06:00.
+//!
+//! The task succeeds once the other job has for all of these times, with the parameters that both jobs declare. It is
+//! indexed by one time that is still lacking, whose success makes it look for the next.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use berth_types::command::ControlInput;
-use berth_types::id::JobHandle;
+use berth_types::id::{JobHandle, TaskHandle};
 use berth_types::job_spec::template::Variable;
 use berth_types::job_spec::{AwaitedRun, Calendar, Control};
-use berth_types::model::Step;
+use berth_types::model::{
+    AwaitedTimes, ControlAttempt, ControlSubject, Interval, Run, Step, Window, WorkItem,
+};
 use berth_types::reason::{EndReason, REASON_TEXT_MAX};
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
-use crate::hooks::{LimitedCalendar, Timetable};
-use crate::runs::assignment::DateFormatter;
-use crate::runs::outcomes::join::values_of;
-use crate::runs::outcomes::{DateStatus, date_sources, is_current, run_command, window_of};
+use super::lifecycle::{end_control_task, store_control_attempt};
+use super::run_of_task;
+use crate::hooks::LimitedCalendar;
+use crate::runs::admission::explain::{Need, command_for};
+use crate::runs::admission::is_judged_as_whole;
+use crate::runs::outcomes::join::input_of;
+use crate::runs::outcomes::{DateStatus, date_sources, is_readable, run_command, window_of};
 use crate::runs::templates::check_runnable;
+use crate::store::Change;
 use crate::{State, hooks};
 
-/// Replaces the date that a `wait_for_run` task gives with a logical date of its job, and leaves other inputs as they are.
+const TOO_MANY_TIMES: &str = "its scheduled times are too many or take too long to find; name a time instead of a day, or simplify `except`";
+
+/// Replaces the date that a `wait_for_run` task gives with logical dates of its job, and leaves other inputs as they are.
 /// Returns `None` if the job's schedule cannot be evaluated now.
 pub(super) fn resolve(
     state: &State,
     step: &Step,
     input: ControlInput,
-    format_date: DateFormatter,
     calendar: &mut dyn Calendar,
 ) -> Option<ControlInput> {
     let Some(Control::Await(awaited)) = state.task_spec(step).control() else { return Some(input) };
@@ -41,7 +53,9 @@ pub(super) fn resolve(
             Some(given) => given,
             None => return fail(&format!("`{text:.40}` is not {}", DayOrTime::EXPECTED)),
         },
-        ControlInput::Params(_) | ControlInput::Delay | ControlInput::Failed(_) => return Some(input),
+        ControlInput::Times(_) | ControlInput::Params(_) | ControlInput::Delay | ControlInput::Failed(_) => {
+            return Some(input);
+        }
     };
 
     let Some(job) = state.job_named(state.tenant_of_step(step), &awaited.job) else {
@@ -51,49 +65,40 @@ pub(super) fn resolve(
         return fail(&rejection.to_string());
     }
 
+    // The date of an ad hoc run is just the instant of its request, for which a job without scheduled times would
+    // never have a run.
     let run = state.run(step.run);
-    let timetable = Timetable::of(state, job);
-    let mut calendar = LimitedCalendar::for_run(calendar);
-    if !timetable.is_supported(&mut calendar) {
-        return None;
+    let has_no_date = run.ad_hoc && matches!(given, DayOrTime::Time(_)) && follows_own_date(awaited);
+    if has_no_date && date_sources(state, job).is_empty() {
+        return fail("it has no scheduled times, and this run has no date; set `date`, or use `--as-of`");
     }
 
-    let span = timetable.span(given, format_date);
-    let date = if date_sources(state, job).is_empty() {
-        // No schedule determines the job's dates, so there is none to round to. The date of an ad hoc run is
-        // just the instant of its request, for which the other job would never have a run.
-        if run.ad_hoc && matches!(given, DayOrTime::Time(_)) && follows_own_date(awaited) {
-            return fail("it has no scheduled times, and this run has no date; set `date`, or use `--as-of`");
-        }
-
-        let start = *span.start();
-        timetable.times(&mut calendar, span, 1).pop().unwrap_or(start)
-    } else {
-        // Wait for the latest scheduled time that is not after the given day or time.
-        let until = *span.end() + Millis(1);
-        let Some(time) = timetable.last_before(&mut calendar, until) else {
-            return fail(&format!("no scheduled time was found before {}", until.rfc3339()));
-        };
-        match timetable.former_time(&mut calendar, time, format_date) {
-            Ok(Some(former)) if !calendar.is_exhausted() => former,
-            Ok(_) => time,
-            Err(error) => return fail(&error.to_string()),
-        }
-    };
-
-    if job == run.job && date == run.logical_date {
+    let mut calendar = LimitedCalendar::for_run(calendar);
+    let times = hooks::awaited_times(state, &mut calendar, job, given)?;
+    if calendar.is_exhausted() || times.len() > Interval::TIMES_MAX {
+        return fail(TOO_MANY_TIMES);
+    }
+    if times.is_empty() {
+        let (DayOrTime::Day(until) | DayOrTime::Time(until)) = given;
+        return fail(&format!("no scheduled time was found before {}", until.rfc3339()));
+    }
+    if job == run.job && times.contains(&run.logical_date) {
         return fail("a run cannot wait for its own date");
     }
 
-    // A job's history is bounded. If the date's result may have been dropped, the task could wait forever.
-    let may_be_evicted = state.job(job).evicted_until.is_some_and(|until| date <= until);
-    if state.date_status(job, date) == DateStatus::Missing && may_be_evicted {
+    // A job's history is bounded. If a date's result may have been dropped, the task could wait forever.
+    let record = state.job(job);
+    let is_evicted = |time: &&Timestamp| {
+        Some(**time) <= record.evicted_until && state.date_status(job, **time) == DateStatus::Missing
+    };
+    if let Some(time) = times.iter().find(is_evicted) {
         return fail(&format!(
             "{} is no longer in its history; check it, and mark this task",
-            date.rfc3339()
+            time.rfc3339()
         ));
     }
-    Some(ControlInput::Date(date))
+
+    Some(ControlInput::Times(AwaitedTimes { given, times, retimed: record.retimed }))
 }
 
 /// Returns true if the awaited time is the waiting run's logical date, or an offset from it.
@@ -105,29 +110,167 @@ fn follows_own_date(awaited: &AwaitedRun) -> bool {
     awaited.date.as_ref().is_none_or(|date| date.variables().any(keeps_time))
 }
 
-/// Explains why a job has not succeeded for a date yet.
-pub(super) fn describe(state: &State, job: JobHandle, date: Timestamp) -> String {
+/// Returns what a task waits for at first, or `None` if there are no times.
+pub(super) fn subject_for(job: JobHandle, awaited: AwaitedTimes) -> Option<ControlSubject> {
+    let date = *awaited.times.first()?;
+    Some(ControlSubject::Date { job, date, awaited: Arc::new(awaited), is_outdated: false })
+}
+
+/// Returns true if a run may read the result of a job for a time.
+fn is_met(state: &State, run: &Run, job: JobHandle, time: Timestamp, reads: &mut usize) -> bool {
+    *reads += 1;
+    let input = input_of(state, run, job, time, reads);
+    if is_judged_as_whole(state, job, time, input) {
+        return is_readable(state, job, time);
+    }
+    input.is_some_and(|outcome| outcome.succeeded && !outcome.stale)
+}
+
+/// Ends a `wait_for_run` task whose times have all succeeded, or moves it on to one that has not.
+pub(super) fn check_waiter(cx: &mut Change<'_>, task: TaskHandle) {
+    let Some(attempt) = cx.state.live_control_attempt(task).cloned() else { return };
+    let ControlSubject::Date { job, date, awaited, is_outdated: false } = attempt.subject.clone() else {
+        return;
+    };
+    let Some(record) = cx.state.tables.jobs().get(job) else { return };
+
+    if record.retimed != awaited.retimed {
+        let subject = ControlSubject::Date { job, date, awaited, is_outdated: true };
+        return store_control_attempt(cx, task, ControlAttempt { subject, ..attempt });
+    }
+
+    // The earlier times have succeeded before, so they come last. One of them may be running again by now.
+    let (earlier, later) = awaited.times.split_at(awaited.times.partition_point(|time| *time < date));
+    let run = run_of_task(cx.state, task);
+    let mut reads = 0;
+    let unmet =
+        later.iter().chain(earlier).copied().find(|time| !is_met(cx.state, run, job, *time, &mut reads));
+    cx.spend_on_reads(reads);
+
+    match unmet {
+        None => end_control_task(cx, task, EndReason::Succeeded),
+        Some(next) if next == date => {}
+        Some(date) => {
+            let subject = ControlSubject::Date { job, date, awaited, is_outdated: false };
+            store_control_attempt(cx, task, ControlAttempt { subject, ..attempt });
+        }
+    }
+}
+
+/// Gives a task whose times were outdated those that the leader has found since.
+pub(crate) fn set_awaited_times(cx: &mut Change<'_>, task: TaskHandle, interval: Interval) {
+    let Some(attempt) = cx.state.live_control_attempt(task).cloned() else { return };
+    let ControlSubject::Date { job, ref awaited, is_outdated: true, .. } = attempt.subject else { return };
+
+    let times = interval.times.concat();
+    let Some(subject) =
+        subject_for(job, AwaitedTimes { given: awaited.given, times, retimed: interval.retimed })
+    else {
+        let cause = if interval.overflowed { TOO_MANY_TIMES } else { "it has no such time any more" };
+        let reason = EndReason::StartFailed(format!("cannot wait for the edited job: {cause}").into());
+        return end_control_task(cx, task, reason);
+    };
+
+    store_control_attempt(cx, task, ControlAttempt { subject, ..attempt });
+    check_waiter(cx, task);
+}
+
+fn next_waiter(
+    state: &State,
+    job: JobHandle,
+    date: Timestamp,
+    from: TaskHandle,
+) -> Option<(Timestamp, TaskHandle)> {
+    let &(other, date, task) = state.index.awaited_dates().get_next(&(job, date, from))?;
+    (other == job).then_some((date, task))
+}
+
+/// Queues a check of the tasks that wait for these dates of a job.
+pub(in crate::runs) fn wake_waiters(cx: &mut Change<'_>, job: JobHandle, dates: RangeInclusive<Timestamp>) {
+    let (first, until) = dates.into_inner();
+    if let Some((date, from)) =
+        next_waiter(cx.state, job, first, TaskHandle(0)).filter(|(date, _)| *date <= until)
+    {
+        cx.enqueue_work(WorkItem::CheckWaiters { job, date, from, until });
+    }
+}
+
+/// Checks the first task in a range of waiters, and queues the rest.
+pub(crate) fn check_waiters(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    dates: RangeInclusive<Timestamp>,
+    from: TaskHandle,
+) {
+    let (first, until) = dates.into_inner();
+    let Some((date, task)) = next_waiter(cx.state, job, first, from).filter(|(date, _)| *date <= until)
+    else {
+        return;
+    };
+
+    check_waiter(cx, task);
+    cx.enqueue_work(WorkItem::CheckWaiters { job, date, from: TaskHandle(task.0 + 1), until });
+}
+
+/// Wakes the tasks that wait for the logical dates of a time window, which another date's run may have rebuilt.
+pub(crate) fn wake_window_waiters(cx: &mut Change<'_>, window: Window) {
+    let Some(job) = cx.state.dataset(window.dataset).job else { return };
+    if cx.state.index.awaited_dates().is_empty() {
+        return;
+    }
+
+    // A run writes the last window that has ended by its logical date, so the dates are those of the next window.
+    let dates = cx.state.grid(window.dataset).range(window.number + 1);
+    wake_waiters(cx, job, dates.start..=dates.end - Millis(1));
+}
+
+/// Returns the times that a live `wait_for_run` task still needs.
+pub(crate) fn awaited_needs(state: &State, task: TaskHandle) -> Vec<Need> {
+    let subject = state.live_control_attempt(task).map(|attempt| &attempt.subject);
+    let Some(&ControlSubject::Date { job, ref awaited, is_outdated: false, .. }) = subject else {
+        return Vec::new();
+    };
+    if state.tables.jobs().get(job).is_none_or(|job| job.deleted) {
+        return Vec::new();
+    }
+
+    let run = run_of_task(state, task);
+    let unmet = awaited.times.iter().filter(|time| !is_met(state, run, job, **time, &mut 0));
+    unmet.map(|time| Need::of(state, run, job, *time)).collect()
+}
+
+/// Explains why a task still waits for a job. `date` is the time by which it is indexed.
+pub(super) fn describe(state: &State, task: TaskHandle, job: JobHandle, date: Timestamp) -> String {
     let Some(record) = state.tables.jobs().get(job).filter(|job| !job.deleted) else {
         return "the job that it waits for was deleted; cancel this run".to_owned();
     };
 
     let name = &record.name;
-    let time = date.rfc3339();
-    let blocker = window_of(state, job, date).and_then(|window| hooks::window_blocker(state, window));
-    let values = state.tables.outcomes().get(&(job, date)).and_then(|outcome| values_of(state, job, outcome));
-    let rerun = format!("`{}`", run_command(name, date, values));
+    let mut needs = awaited_needs(state, task);
+    let Some(first) = needs.first().cloned() else {
+        return format!("job {name} for {} is about to be checked", date.rfc3339());
+    };
 
-    let status = match state.date_status(job, date) {
+    let blocker = window_of(state, job, first.time).and_then(|window| hooks::window_blocker(state, window));
+    let rerun = format!("`{}`", run_command(name, first.time, first.values.as_ref()));
+    let status = match first.status {
         DateStatus::Succeeded => match blocker {
             Some(blocker) => format!("has succeeded, but {}", blocker.describe(state)),
-            None if is_current(state, job, date) => "has just succeeded".to_owned(),
             None => format!("is stale; run {rerun}"),
         },
         DateStatus::Failed(run) if state.run_with_id(run).is_none() => format!("has failed; run {rerun}"),
         DateStatus::Unfinished(run) => format!("is in progress as run {run}"),
         DateStatus::Failed(run) => format!("has failed; run `berth run retry {run}`"),
-        DateStatus::Missing if date > state.time() => "is not due yet".to_owned(),
+        DateStatus::Missing if first.time > state.time() => "is not due yet".to_owned(),
         DateStatus::Missing => format!("has no run; start one with {rerun}"),
     };
-    format!("job {name} for {time} {status}")
+    let mut text = format!("job {name} for {} {status}", first.time.rfc3339());
+
+    needs.retain(|need| {
+        need.time <= state.time() && matches!(need.status, DateStatus::Missing | DateStatus::Failed(_))
+    });
+    if let Some(command) = command_for(name, &needs).filter(|_| needs.len() > 1) {
+        text += &format!("; {} of its times lack a success, so consider `{command}`", needs.len());
+    }
+    text
 }

@@ -13,18 +13,17 @@ use std::sync::Arc;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
 use berth_types::command::{ControlInput, ControlStart};
-use berth_types::id::{JobHandle, StepHandle, TaskHandle};
+use berth_types::id::{StepHandle, TaskHandle};
 use berth_types::job_spec::{ApprovalTimeout, Control};
 use berth_types::model::{
-    ChildStop, ControlAttempt, ControlSubject, Outputs, Task, TaskState, Timer, Window, WorkItem,
+    ChildStop, ControlAttempt, ControlSubject, Outputs, Task, TaskState, Timer, WorkItem,
 };
 use berth_types::reason::{EndReason, REASON_TEXT_MAX, SkipReason};
-use berth_types::time::{Millis, Timestamp};
 
 use super::approval::request_approval;
+use super::awaited::{check_waiter, subject_for};
 use super::child::start_child;
 use super::{approval, run_of_task};
-use crate::runs::outcomes::{is_readable, window_of};
 use crate::runs::run::flow::halt_ready_task;
 use crate::runs::run::stop::stop_reason;
 use crate::runs::run::sweep_step;
@@ -93,17 +92,20 @@ fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlSta
                 EndReason::StartFailed(format!("cannot run job `{}`: {cause}", job.name).into())
             })
         }
-        (Control::Await(awaited), ControlInput::Date(date)) => {
+        (Control::Await(awaited), ControlInput::Times(times)) => {
             let tenant = cx.state.job(run_of_task(cx.state, task).job).tenant;
-            let subject =
-                cx.state.job_named(tenant, &awaited.job).map(|job| ControlSubject::Date { job, date });
+            let subject = cx.state.job_named(tenant, &awaited.job).and_then(|job| subject_for(job, times));
             subject.ok_or_else(|| EndReason::StartFailed(format!("job `{}` was deleted", awaited.job).into()))
         }
         (Control::Delay(_), ControlInput::Delay) => Ok(ControlSubject::None),
         (_, ControlInput::Failed(reason)) => Err(reason),
         (
             _,
-            ControlInput::Message(_) | ControlInput::Params(_) | ControlInput::Date(_) | ControlInput::Delay,
+            ControlInput::Message(_)
+            | ControlInput::Params(_)
+            | ControlInput::Date(_)
+            | ControlInput::Times(_)
+            | ControlInput::Delay,
         ) => Err(EndReason::StartFailed("the input is for another kind of task".into())),
     };
 
@@ -119,49 +121,7 @@ fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlSta
     } else if spec.child_job().is_some_and(|job| job.detached) {
         end_control_task(cx, task, EndReason::Succeeded);
     } else {
-        check_awaited_date(cx, task);
-    }
-}
-
-/// Ends a `wait_for_run` task whose date is done.
-pub(crate) fn check_awaited_date(cx: &mut Change<'_>, task: TaskHandle) {
-    if let Some(&ControlAttempt { subject: ControlSubject::Date { job, date }, .. }) =
-        cx.state.live_control_attempt(task)
-        && is_readable(cx.state, job, date)
-    {
-        end_control_task(cx, task, EndReason::Succeeded);
-    }
-}
-
-/// Wakes the first task that waits for a date that has succeeded. Each wakes the next as it ends, so the cost is bounded.
-pub(in crate::runs) fn wake_date_waiter(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
-    let waiters = (job, date, TaskHandle(0))..=(job, date, TaskHandle(u64::MAX));
-    if let Some(&(.., task)) = cx.state.index.awaited_dates().range(waiters).next()
-        && is_readable(cx.state, job, date)
-    {
-        cx.enqueue_work(WorkItem::CheckAwaitedDate(task));
-    }
-}
-
-/// Wakes the tasks that wait for the logical dates of a time window, which another date's run may have rebuilt.
-pub(crate) fn wake_window_waiters(cx: &mut Change<'_>, window: Window) {
-    let Some(job) = cx.state.dataset(window.dataset).job else { return };
-    if cx.state.index.awaited_dates().is_empty() {
-        return;
-    }
-
-    // A run writes the last window that has ended by its logical date, so the dates begin at the window's
-    // end.
-    let grid = cx.state.grid(window.dataset);
-    let mut from = grid.range(window.number).end;
-    while let Some(&(other, date, _)) =
-        cx.state.index.awaited_dates().range((job, from, TaskHandle(0))..).next()
-        && other == job
-        && window_of(cx.state, job, date) == Some(window)
-    {
-        cx.spend_on_reads(1);
-        wake_date_waiter(cx, job, date);
-        from = date + Millis(1);
+        check_waiter(cx, task);
     }
 }
 
@@ -197,10 +157,7 @@ pub(in crate::runs) fn end_control_task(cx: &mut Change<'_>, task: TaskHandle, r
         && matches!(attempt.child().and_then(|run| cx.state.run_result(run)), Some(EndReason::Cancelled(_)));
 
     let ended = Some((reason.clone(), cx.now));
-    store_control_attempt(cx, task, ControlAttempt { ended, ..attempt.clone() });
-    if let ControlSubject::Date { job, date } = attempt.subject {
-        wake_date_waiter(cx, job, date);
-    }
+    store_control_attempt(cx, task, ControlAttempt { ended, ..attempt });
 
     let is_final = reason.is_success()
         || is_cancelled

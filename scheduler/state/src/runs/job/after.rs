@@ -12,7 +12,7 @@ use berth_types::job_spec::{AFTER_MAX, JobSpec, JoinPolicy, TaskRole, UpstreamJo
 use berth_types::model::Job;
 
 use crate::State;
-use crate::runs::outcomes::required_tasks;
+use crate::runs::outcomes::{date_sources, required_tasks};
 use crate::store::Change;
 
 /// Maximum number of dependencies that are followed in search of a cycle.
@@ -207,8 +207,10 @@ fn find_upstream_error(
     if let Some(task) = missing_task(upstream_spec, after.tasks_of(upstream)) {
         return Some(format!("job `{upstream}` has no task `{task}` in its `tasks`"));
     }
-    if after.join == JoinPolicy::Window && upstream_spec.schedule.is_none() {
-        return Some(format!("`join: window` requires upstream job `{upstream}` to have a schedule"));
+    if after.join == JoinPolicy::Window && date_sources(state, handle).is_empty() {
+        return Some(format!(
+            "`join: window` requires upstream job `{upstream}` to have a schedule, or to run after jobs that have one"
+        ));
     }
 
     let others = state.downstream_of(handle).filter(|other| state.job(*other).name != spec.name);

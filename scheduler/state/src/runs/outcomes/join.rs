@@ -21,15 +21,15 @@
 //! entry.
 
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{EVENTS_PARAM, JobSpec, UpstreamJobs, Values};
+use berth_types::job_spec::{Calendar, EVENTS_PARAM, JobSpec, UpstreamJobs, Values};
 use berth_types::model::{Outcome, OutcomeKind, ParamsKey, Run, RunCause};
 use berth_types::time::Timestamp;
 
 use super::{
     RECENT_DATES_MAX, has_succeeded, is_dated_variant, is_done, outcome_for, params_key, run_command,
 };
-use crate::State;
 use crate::runs::run::params::{inheritable, value_reads};
+use crate::{State, hooks};
 
 /// Maximum number of reads for the matches of one run. Upstream jobs with different parameters multiply them.
 const JOIN_READS_MAX: usize = 100_000;
@@ -88,7 +88,7 @@ pub(crate) struct Joined {
     /// The values that the run inherits.
     pub(crate) values: Values,
     /// See [`berth_types::model::DownstreamRequest::partners`].
-    pub(crate) partners: Vec<(JobHandle, ParamsKey)>,
+    pub(crate) partners: Vec<((JobHandle, Timestamp), ParamsKey)>,
     /// Whether every upstream job has succeeded for these values.
     pub(crate) is_ready: bool,
 }
@@ -107,30 +107,32 @@ impl<'a> PartialJoin<'a> {
         &self,
         state: &'a State,
         job: JobHandle,
-        upstream: JobHandle,
+        (upstream, date): (JobHandle, Timestamp),
         outcome: &'a Outcome,
     ) -> PartialJoin<'a> {
         let member = Arguments::of_outcome(state, upstream, outcome);
 
         let mut extended = self.clone();
         inherit(state, job, member.given, &mut extended.joined.values);
-        extended.joined.partners.push((upstream, outcome.params_key));
+        extended.joined.partners.push(((upstream, date), outcome.params_key));
         extended.members.push(member);
         extended
     }
 }
 
 /// Returns the runs of `job` for which `trigger` is an input, or `None` if there are too many combinations.
+///
+/// `dates` has the date of each upstream job, by position in `after`. If it is empty, all have that of `trigger`.
 pub(crate) fn join_by_date(
     state: &State,
     job: JobHandle,
     after: &UpstreamJobs,
     trigger: &Run,
+    dates: &[Timestamp],
     reads: &mut usize,
 ) -> Option<Vec<Joined>> {
     let record = state.job(job);
     let spec: &JobSpec = state.spec(record.spec);
-    let date = trigger.logical_date;
 
     // A variant is a run with other values than the job's automatic runs, such as a rerun for one customer.
     // If `job` does not inherit all of those values, it would take the partial result for that of the whole
@@ -145,8 +147,9 @@ pub(crate) fn join_by_date(
     let joined = Joined { values, partners: Vec::new(), is_ready: true };
     let mut joins = vec![PartialJoin { joined, members: vec![Arguments::of_run(state, trigger)] }];
 
-    for name in &after.jobs {
+    for (position, name) in after.jobs.iter().enumerate() {
         let Some(upstream) = state.job_named(record.tenant, name) else { return Some(Vec::new()) };
+        let date = dates.get(position).copied().unwrap_or(trigger.logical_date);
         let tasks = after.tasks_of(name);
         let main = state.tables.outcomes().get(&(upstream, date));
         let has_defaults = main.is_none_or(|main| main.params_key == ParamsKey::DEFAULTS);
@@ -185,7 +188,7 @@ pub(crate) fn join_by_date(
             let wanted = Wanted { names: &names, given: Some(&join.joined.values), members: &join.members };
             let outcomes = matching_outcomes(state, upstream, date, &wanted, reads);
             for &outcome in &outcomes {
-                let mut extended = join.with_outcome(state, job, upstream, outcome);
+                let mut extended = join.with_outcome(state, job, (upstream, date), outcome);
                 extended.joined.is_ready &= is_ready(Some(outcome));
 
                 *reads += 1 + extended.joined.values.len() + value_reads(Some(&extended.joined.values));
@@ -223,7 +226,12 @@ fn distinct_runs(joins: Vec<PartialJoin<'_>>, reads: &mut usize) -> Vec<Joined> 
 
 impl State {
     /// Names a recent date and values for which `upstream` has succeeded, while another upstream job of `job` has not run.
-    pub fn describe_open_join(&self, job: JobHandle, upstream: JobHandle) -> Option<String> {
+    pub fn describe_open_join(
+        &self,
+        calendar: &mut dyn Calendar,
+        job: JobHandle,
+        upstream: JobHandle,
+    ) -> Option<String> {
         let record = self.job(job);
         let spec: &JobSpec = self.spec(record.spec);
         let after = spec.after.as_ref().filter(|after| after.joins_by_date())?;
@@ -245,11 +253,12 @@ impl State {
 
             let mut values = Values::new();
             inherit(self, job, member.given, &mut values);
-            if outcome_for(self, job, date, ParamsKey::of(spec, Some(&values))).is_some() {
+            let (own_date, dates) = hooks::matching_dates(self, calendar, job, (upstream, date));
+            if outcome_for(self, job, own_date, ParamsKey::of(spec, Some(&values))).is_some() {
                 continue;
             }
 
-            for name in &after.jobs {
+            for (name, date) in after.jobs.iter().zip(dates) {
                 let partner = self.job_named(record.tenant, name)?;
                 let shared = shared_params(self, spec, partner);
                 let wanted = Wanted { names: &shared, given: Some(&values), members: &[member] };
@@ -337,11 +346,7 @@ pub(in crate::runs) fn inherit(state: &State, job: JobHandle, given: Option<&Val
 }
 
 /// Returns the values that the run of an outcome was given.
-pub(in crate::runs) fn values_of<'a>(
-    state: &'a State,
-    job: JobHandle,
-    outcome: &'a Outcome,
-) -> Option<&'a Values> {
+pub(crate) fn values_of<'a>(state: &'a State, job: JobHandle, outcome: &'a Outcome) -> Option<&'a Values> {
     Arguments::of_outcome(state, job, outcome).given
 }
 
@@ -365,6 +370,12 @@ struct Wanted<'a> {
     members: &'a [Arguments<'a>],
 }
 
+/// Returns true if only its key tells an outcome's values, because no job followed it when its run finished.
+fn has_lost_values(state: &State, outcome: &Outcome) -> bool {
+    let is_compacted = matches!(outcome.kind, OutcomeKind::Run(id) if state.run_with_id(id).is_none());
+    is_compacted && outcome.params.is_none() && outcome.params_key != ParamsKey::DEFAULTS
+}
+
 /// Returns the outcomes of a date that agree with other runs, starting with the one that stands for the date.
 fn matching_outcomes<'a>(
     state: &'a State,
@@ -386,7 +397,7 @@ fn matching_outcomes<'a>(
     if is_determined {
         let key = ParamsKey::of(state.spec(state.job(job).spec), wanted.given);
         if let Some(outcome) = outcome_for(state, job, date, key)
-            && agrees(outcome)
+            && (agrees(outcome) || has_lost_values(state, outcome))
         {
             return vec![outcome];
         }

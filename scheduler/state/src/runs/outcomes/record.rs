@@ -19,10 +19,11 @@ use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
 use super::{
-    DateStatus, ancestors, is_ad_hoc, is_dated_variant, outcome_for, params_key, status_of, succeeded_tasks,
+    DateStatus, ancestors, closes_date, is_ad_hoc, is_dated_variant, jobs_waiting_for, open_dates,
+    outcome_for, params_key, status_of, succeeded_tasks,
 };
 use crate::runs::admission::admit::wake_successors;
-use crate::runs::control::lifecycle::wake_date_waiter;
+use crate::runs::control::awaited::wake_waiters;
 use crate::runs::run::params::{params_for_joins, value_reads};
 use crate::runs::tables;
 use crate::store::Change;
@@ -30,11 +31,13 @@ use crate::{hooks, store};
 
 /// Number of outcomes that a job retains even if its tenant has used up its share of memory.
 const OUTCOMES_MIN: usize = 2;
+/// Maximum number of open dates per job.
+const OPEN_DATES_MAX: usize = 1_000;
 
 /// Makes a run the outcome of its logical date.
 ///
 /// A variant or an ad hoc run (whose date is merely the time of its request) says nothing about a regular
-/// date. It is recorded only if an upstream job has triggered it, or if its job has downstream jobs.
+/// date. It is recorded only if an upstream job has triggered it, or if other jobs follow its job.
 pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool) {
     let run = cx.state.run(handle);
     let is_downstream = matches!(run.cause, RunCause::After(_));
@@ -47,11 +50,17 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
     let run = cx.state.run(handle);
     let variant = is_dated_variant(cx.state, run);
     let stands_for_date = !run.ad_hoc && !variant;
-    let is_needed = stands_for_date || is_downstream || cx.state.downstream_of(run.job).next().is_some();
+    let mut reads = 0;
+    let is_needed = stands_for_date
+        || is_downstream
+        || cx.state.downstream_of(run.job).next().is_some()
+        || (variant && !jobs_waiting_for(cx.state, run.job, &mut reads).is_empty());
+    cx.spend_on_reads(reads);
     if !is_needed {
         return;
     }
 
+    let run = cx.state.run(handle);
     let succeeded_tasks = match run.state {
         RunState::Ended { ref reason, .. } if !matches!(reason, EndReason::Skipped(_)) => {
             succeeded_tasks(cx.state, run, succeeded)
@@ -86,7 +95,7 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
         ..Outcome::new(OutcomeKind::Run(id))
     };
     record_outcome(cx, job, logical_date, outcome);
-    wake_date_waiter(cx, job, logical_date);
+    wake_waiters(cx, job, logical_date..=logical_date);
 }
 
 /// Records a run that has to wait, unless its logical date already has another run with the same parameters.
@@ -144,13 +153,44 @@ pub(crate) fn record_skipped_outcome(
     outcome: Outcome,
 ) {
     let kind = outcome.kind;
+    let was_refused = kind == OutcomeKind::Skipped(SkipReason::Full) && !outcome.ad_hoc;
     record_outcome(cx, job, logical_date, outcome);
+    if was_refused {
+        open_date(cx, job, logical_date);
+    }
     hooks::date_skipped(cx, job, logical_date, kind);
+}
+
+/// Records that a job is due for a date, unless it has had a run for it or has skipped it on purpose. The health check
+/// watches the date until then.
+pub(crate) fn open_date(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
+    if cx.state.tables.outcomes().get(&(job, date)).is_some_and(closes_date) {
+        return;
+    }
+
+    // At the limit, the oldest date makes way. It has long been reported, unlike the new one.
+    let count = open_dates(cx.state, job).count();
+    cx.spend_on_reads(count);
+    let limit =
+        if store::has_memory(cx.state, cx.state.job(job).tenant) { OPEN_DATES_MAX } else { OUTCOMES_MIN };
+    let oldest = open_dates(cx.state, job).next();
+    let is_new = tables::open_dates::insert(cx.state, (job, date), ()).is_none();
+    if let Some(oldest) = oldest.filter(|_| is_new && count >= limit) {
+        close_date(cx, job, oldest);
+    }
+}
+
+pub(crate) fn close_date(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
+    // Most jobs have no open dates, and a lookup copies nothing.
+    if cx.state.tables.open_dates().get(&(job, date)).is_some() {
+        tables::open_dates::remove(cx.state, &(job, date));
+    }
 }
 
 /// Stores an outcome, and evicts an older one if the job has too many.
 fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, outcome: Outcome) {
     wake_successors(cx, job, logical_date);
+    hooks::wake_gap_readers(cx, job, logical_date);
 
     let Outcome { kind, params_key: key, .. } = outcome;
     remove_other_outcome(cx, job, logical_date, key);
@@ -165,6 +205,10 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
     if outcome.variant || (key != ParamsKey::DEFAULTS && has_default_run()) {
         keep_other_outcome(cx, job, logical_date, outcome);
         return;
+    }
+
+    if closes_date(&outcome) {
+        close_date(cx, job, logical_date);
     }
 
     let may_hide_others = outcome.succeeded && key != ParamsKey::DEFAULTS;

@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec;
-use berth_types::job_spec::{Count, EVENTS_PARAM, UpstreamJobs, Values};
+use berth_types::job_spec::{Count, EVENTS_PARAM, Values};
 use berth_types::model::{DownstreamRequest, Run, Step};
 use berth_types::reason::{EndReason, REASON_TEXT_MAX};
 
 use crate::State;
 use crate::runs::outcomes::join::{inherit, values_of};
-use crate::runs::outcomes::outcome_for;
+use crate::runs::outcomes::{jobs_waiting_for, outcome_for};
 use crate::store::Change;
 
 /// Copying or parsing this many bytes of a value costs about as much as reading one record.
@@ -35,8 +35,8 @@ pub(crate) fn inherited_params(cx: &mut Change<'_>, request: &DownstreamRequest)
     let state = &*cx.state;
     let mut values = Values::new();
     inherit(state, request.job, upstream.and_then(|run| run.params.as_deref()), &mut values);
-    for &(partner, key) in &request.partners {
-        let outcome = outcome_for(state, partner, request.logical_date, key)?;
+    for &((partner, date), key) in &request.partners {
+        let outcome = outcome_for(state, partner, date, key)?;
         inherit(state, request.job, values_of(state, partner, outcome), &mut values);
     }
 
@@ -44,20 +44,18 @@ pub(crate) fn inherited_params(cx: &mut Change<'_>, request: &DownstreamRequest)
     Some(values)
 }
 
-/// Computes [`berth_types::model::Outcome::params`] for a finished run: the values that its downstream jobs
-/// may inherit later. Returns `None` if there are none.
+/// Computes [`berth_types::model::Outcome::params`] for a finished run: the values that the jobs which follow it
+/// may inherit or compare later. Returns `None` if there are none.
 pub(in crate::runs) fn params_for_joins(cx: &mut Change<'_>, handle: RunHandle) -> Option<Arc<Values>> {
     let state = &*cx.state;
     let mut reads = 0;
     let run = state.run(handle);
     let own = run.params.as_deref()?;
 
-    let joins = state.downstream_of(run.job).filter(|job| {
-        let spec = state.spec(state.job(*job).spec);
-        reads += spec.params.len();
-        spec.after.as_ref().is_some_and(UpstreamJobs::joins_by_date)
-    });
-    let values = to_values(joins.flat_map(|job| inheritable(state, own, job)));
+    let waiting = jobs_waiting_for(state, run.job, &mut reads);
+    let followers = state.downstream_of(run.job).chain(waiting);
+    let followers = followers.inspect(|job| reads += state.spec(state.job(*job).spec).params.len());
+    let values = to_values(followers.flat_map(|job| inheritable(state, own, job)));
 
     cx.spend_on_reads(reads + bytes_of(&values) / BYTES_PER_READ);
     (!values.is_empty()).then(|| Arc::new(values))

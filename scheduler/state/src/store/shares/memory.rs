@@ -6,8 +6,8 @@ use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
     AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, ImagePins, Interval, Job,
-    JobVersion, LatestJoin, Materialization, NodeFacts, Outcome, Secret, Semaphore, SpecRecord, Tenant,
-    TriggerEvent,
+    JobVersion, LatestJoin, Materialization, NodeFacts, Outcome, PendingJoin, Secret, Semaphore, SpecRecord,
+    Tenant, TriggerEvent,
 };
 use berth_types::time::business::BusinessCalendar;
 
@@ -20,6 +20,9 @@ pub(crate) const HEALTH_BYTES: u64 = 384;
 /// The size of a tenant's usage of one resource in one week.
 pub(crate) const USAGE_WEEK_BYTES: u64 = 208;
 
+/// The size of a date that is due and has no run.
+pub(crate) const OPEN_DATE_BYTES: u64 = 48;
+
 /// A record that counts toward a share by its size.
 pub(crate) trait Memory {
     /// Returns the estimated size in bytes.
@@ -29,9 +32,7 @@ pub(crate) trait Memory {
 /// Excludes the job's spec, which is charged once for all jobs and runs of a tenant that have it.
 impl Memory for Job {
     fn memory(&self) -> u64 {
-        let channels = self.misses.iter().flat_map(|misses| &misses.channels);
-        let channel_bytes: u64 = channels.map(|name| 32 + name.len() as u64).sum();
-        1024 + channel_bytes
+        1024 + self.stalls.as_ref().map_or(0, footprint)
             + footprint(&self.past_schedules)
             + footprint(&self.author)
             + footprint(&self.source)
@@ -47,6 +48,12 @@ impl Memory for Tenant {
 impl Memory for LatestJoin {
     fn memory(&self) -> u64 {
         256
+    }
+}
+
+impl Memory for PendingJoin {
+    fn memory(&self) -> u64 {
+        96
     }
 }
 
@@ -105,7 +112,8 @@ impl Memory for ControlAttempt {
                 message.len()
                     + decision.as_ref().map_or(0, |decision| decision.by.len() + decision.comment.len())
             }
-            ControlSubject::None | ControlSubject::Child { .. } | ControlSubject::Date { .. } => 0,
+            ControlSubject::Date { awaited, .. } => 8 * awaited.times.len(),
+            ControlSubject::None | ControlSubject::Child { .. } => 0,
         };
         384 + (subject + self.ended.as_ref().map_or(0, |(reason, _)| reason.text().len())) as u64
     }

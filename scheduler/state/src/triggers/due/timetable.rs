@@ -8,21 +8,23 @@
 //! runs daily at 02:00, the run must get March 3 at 02:00, or it would not count as that day's run.
 //!
 //! A timetable has one `Source` for each scheduled job that determines these times: the job itself, or the
-//! jobs upstream of it. Its times are those that all sources share. A source is a sequence of `Period`s, one
+//! jobs upstream of it. Its times are those that all sources share, by day if they are daily (`days.rs`). A source is a sequence of `Era`s, one
 //! for each schedule that its job has had. An outcome is the recorded run or skip of one logical date. A
 //! former time is a date under which a day has run, but which the timetable no longer produces after an edit.
 
+mod days;
+
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, Recurrence, ScheduleOwner};
 use berth_types::model::{Outcome, OutcomeKind, RootCause};
-use berth_types::time::date_math::DateExpression;
 use berth_types::time::{DayOrTime, Millis, RequestedDate, Timestamp};
 
-use crate::runs::{DateFormatter, Timezone};
+use crate::runs::Timezone;
 use crate::{State, runs};
 
 /// Maximum number of calendar evaluations for one run. A command takes no further runs of a tenant once they have
@@ -30,7 +32,7 @@ use crate::{State, runs};
 pub(super) const EVALUATIONS_MAX: u64 = 150_000;
 /// Maximum number of calendar evaluations for one request of a user.
 const REQUEST_EVALUATIONS_MAX: u64 = 1_000_000;
-/// Maximum number of earlier times that are tried in search of one that all schedules share.
+/// Schedules that share none of this many successive candidates are taken to have no time in common.
 const CANDIDATES_MAX: usize = 1_000;
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -83,15 +85,18 @@ pub struct Timetable<'a> {
 #[derive(Debug)]
 struct Source<'a> {
     job: JobHandle,
-    periods: Vec<Period<'a>>,
+    eras: Vec<Era<'a>>,
 }
 
-/// The time from the end of the previous period up to and including `until`.
+/// The time from the end of the previous era up to and including `until`.
 #[derive(Debug)]
-struct Period<'a> {
+struct Era<'a> {
     /// `None` if the schedule is no longer retained. The dates in the job's history then stand in for its times.
     schedule: Option<(Cow<'a, Recurrence>, ScheduleOwner<'a>)>,
     until: Timestamp,
+    /// When the schedule was applied.
+    since: Timestamp,
+    is_daily: OnceCell<bool>,
 }
 
 impl<'a> Timetable<'a> {
@@ -107,8 +112,8 @@ impl<'a> Timetable<'a> {
 
     /// Adds the times that only `not_before` excludes.
     pub(super) fn without_start(mut self) -> Timetable<'a> {
-        let periods = self.sources.iter_mut().flat_map(|source| &mut source.periods);
-        for (when, _) in periods.filter_map(|period| period.schedule.as_mut()) {
+        let eras = self.sources.iter_mut().flat_map(|source| &mut source.eras);
+        for (when, _) in eras.filter_map(|era| era.schedule.as_mut()) {
             if when.not_before.is_some() {
                 when.to_mut().not_before = None;
             }
@@ -137,21 +142,20 @@ impl<'a> Timetable<'a> {
         calendar: &mut dyn Calendar,
         date: RequestedDate,
         now: Timestamp,
-        format_date: DateFormatter,
     ) -> Result<RunDate, Error> {
-        let (start, end) = self.requested_span(date, now, format_date).into_inner();
+        let (start, end) = self.requested_span(calendar, date, now).into_inner();
         if start == end {
-            return Ok(self.exact_run_date(calendar, start, format_date));
+            return Ok(self.exact_run_date(calendar, start));
         }
 
         // A second time is enough to show that the day is ambiguous.
         match self.requested_times(calendar, start..=end, 2)?[..] {
             [] => Ok(RunDate::Midnight(start)),
-            [time] => match self.former_time(calendar, time, format_date)? {
+            [time] => match self.former_time(calendar, time)? {
                 // The current upstream jobs have no runs for the former time.
                 Some(former) if self.sources[0].job != self.job => Ok(RunDate::Moved { time, former }),
                 // In the current time zone, a run for the former time would be for another day.
-                Some(former) if !self.is_same_day(former, time, format_date) => {
+                Some(former) if !self.is_same_day(calendar, former, time) => {
                     Ok(RunDate::Moved { time, former })
                 }
                 former => Ok(RunDate::Scheduled(former.unwrap_or(time))),
@@ -161,12 +165,7 @@ impl<'a> Timetable<'a> {
     }
 
     /// Like [`Timetable::run_date`], for an exact time.
-    fn exact_run_date(
-        &self,
-        calendar: &mut dyn Calendar,
-        time: Timestamp,
-        format_date: DateFormatter,
-    ) -> RunDate {
+    fn exact_run_date(&self, calendar: &mut dyn Calendar, time: Timestamp) -> RunDate {
         // An exact time needs no schedule. The other time is only a hint, which is not worth a long search.
         let mut calendar = LimitedCalendar::for_run(calendar);
         let next = self.times(&mut calendar, time..=time + LONGEST_DAY, 1).pop();
@@ -175,7 +174,13 @@ impl<'a> Timetable<'a> {
         }
 
         let mut neighbors = self.last_before(&mut calendar, time).into_iter().chain(next);
-        let same_day = neighbors.find(|other| self.is_same_day(*other, time, format_date));
+        let same_day = neighbors.find(|other| self.is_same_day(&calendar, *other, time));
+
+        // Messages name the date of a day without a scheduled time by its exact midnight.
+        let begins_day = !self.is_same_day(&calendar, time - Millis(1), time);
+        if same_day.is_none() && begins_day && self.has_schedule() {
+            return RunDate::Midnight(time);
+        }
         RunDate::Unscheduled { time, same_day }
     }
 
@@ -216,7 +221,6 @@ impl<'a> Timetable<'a> {
         &self,
         calendar: &mut dyn Calendar,
         times: &BTreeSet<Timestamp>,
-        format_date: DateFormatter,
     ) -> Result<BTreeMap<Timestamp, Timestamp>, Error> {
         let mut moved = BTreeMap::new();
         let unused = self.unused_times(times.iter().copied());
@@ -247,10 +251,10 @@ impl<'a> Timetable<'a> {
                 continue;
             }
 
-            let day = self.day_of(time, format_date);
+            let day = self.day_of(&calendar, time);
             let neighbors = former.range(..time).next_back().into_iter().chain(former.range(time..).next());
             let mut cached_day_of =
-                |date: Timestamp| *former_days.entry(date).or_insert_with(|| self.day_of(date, format_date));
+                |date: Timestamp| *former_days.entry(date).or_insert_with(|| self.day_of(&calendar, date));
             let on_same_day = neighbors.filter(|&&date| cached_day_of(date) == day);
             let nearest = on_same_day.min_by_key(|date| date.0.abs_diff(time.0));
 
@@ -268,9 +272,8 @@ impl<'a> Timetable<'a> {
         &self,
         calendar: &mut dyn Calendar,
         time: Timestamp,
-        format_date: DateFormatter,
     ) -> Result<Option<Timestamp>, Error> {
-        Ok(self.former_times(calendar, &BTreeSet::from([time]), format_date)?.remove(&time))
+        Ok(self.former_times(calendar, &BTreeSet::from([time]))?.remove(&time))
     }
 
     /// Corrects the scheduled `times` in a range for edits of the job. Times that only follow from a later edit are
@@ -330,24 +333,20 @@ impl<'a> Timetable<'a> {
     /// An edit at noon from 09:00 to 15:00 gives that day two times, and the opposite edit gives it none.
     /// Returns `None` unless the job's last edit replaced its schedule, and both schedules have exactly one
     /// time on that day.
-    pub fn day_of_move(
-        &self,
-        calendar: &mut dyn Calendar,
-        format_date: DateFormatter,
-    ) -> Option<(Timestamp, usize)> {
+    pub fn day_of_move(&self, calendar: &mut dyn Calendar) -> Option<(Timestamp, usize)> {
         let source = self.sources.first().filter(|source| source.job == self.job)?;
-        let [.., old, new] = &source.periods[..] else { return None };
+        let [.., old, new] = &source.eras[..] else { return None };
         if old.until != self.state.job(self.job).updated {
             return None;
         }
 
-        let day = self.day_of(old.until, format_date);
-        let span = self.span(DayOrTime::Day(day), format_date);
+        let day = self.day_of(calendar, old.until);
+        let span = self.span(calendar, DayOrTime::Day(day));
         let mut calendar = LimitedCalendar::for_run(calendar);
 
         // Both the old and the new schedule must have exactly one time on that day.
-        for period in [old, new] {
-            let (when, owner) = period.schedule.as_ref()?;
+        for era in [old, new] {
+            let (when, owner) = era.schedule.as_ref()?;
             let mut next_after =
                 |time: Timestamp| calendar.next_after(when, *owner, time).filter(|next| span.contains(next));
             let first = next_after(*span.start() - Millis(1))?;
@@ -362,37 +361,35 @@ impl<'a> Timetable<'a> {
     /// Returns the instants that a date covers: a whole day in the job's time zone, or a single one.
     pub fn requested_span(
         &self,
+        calendar: &dyn Calendar,
         date: RequestedDate,
         now: Timestamp,
-        format_date: DateFormatter,
     ) -> RangeInclusive<Timestamp> {
         let date = match date {
             RequestedDate::Absolute(date) => date,
-            RequestedDate::LocalTime(local) => DayOrTime::Time(self.instant_of(local, format_date)),
+            RequestedDate::LocalTime(local) => DayOrTime::Time(self.instant_of(calendar, local)),
             RequestedDate::DaysAgo(days) => {
-                DayOrTime::Day(self.day_of(now, format_date) - Millis(u64::from(days) * DAY_MS))
+                DayOrTime::Day(self.day_of(calendar, now) - Millis(u64::from(days) * DAY_MS))
             }
         };
-        self.span(date, format_date)
+        self.span(calendar, date)
     }
 
     /// Like [`Timetable::requested_span`], for a date that does not depend on the present.
-    pub(crate) fn span(&self, date: DayOrTime, format_date: DateFormatter) -> RangeInclusive<Timestamp> {
+    pub(crate) fn span(&self, calendar: &dyn Calendar, date: DayOrTime) -> RangeInclusive<Timestamp> {
         match date {
             DayOrTime::Time(time) => time..=time,
             DayOrTime::Day(day) => {
-                let next_day = self.instant_of(day + Millis(DAY_MS), format_date);
-                self.instant_of(day, format_date)..=next_day - Millis(1)
+                let next_day = self.instant_of(calendar, day + Millis(DAY_MS));
+                self.instant_of(calendar, day)..=next_day - Millis(1)
             }
         }
     }
 
     /// Returns false if one of the schedules cannot be evaluated now.
     pub(crate) fn is_supported(&self, calendar: &mut LimitedCalendar<'_>) -> bool {
-        let periods = self.sources.iter().flat_map(|source| &source.periods);
-        periods
-            .filter_map(|period| period.schedule.as_ref())
-            .all(|(when, owner)| calendar.supports(when, *owner))
+        let eras = self.sources.iter().flat_map(|source| &source.eras);
+        eras.filter_map(|era| era.schedule.as_ref()).all(|(when, owner)| calendar.supports(when, *owner))
     }
 
     /// Returns the first `max` scheduled times in a range, or fewer if that exhausts the calendar.
@@ -405,19 +402,11 @@ impl<'a> Timetable<'a> {
         let (from, until) = range.into_inner();
         let mut after = from - Millis(1);
         let mut times = Vec::new();
-
-        // A shared time cannot precede the latest of the sources' next times, so each round skips ahead to that.
-        while times.len() < max {
-            let next = self.sources.iter().map(|source| source.next_after(self.state, calendar, after));
-            let next = next.collect::<Option<Vec<Timestamp>>>().unwrap_or_default();
-            let Some(&latest) = next.iter().max().filter(|latest| **latest <= until) else { break };
-
-            if next.iter().all(|time| *time == latest) {
-                times.push(latest);
-                after = latest;
-            } else {
-                after = latest - Millis(1);
-            }
+        while times.len() < max
+            && let Some(time) = self.next_time(calendar, after, until, usize::MAX)
+        {
+            times.push(time);
+            after = time;
         }
         times
     }
@@ -426,36 +415,54 @@ impl<'a> Timetable<'a> {
     pub(crate) fn last_before(
         &self,
         calendar: &mut LimitedCalendar<'_>,
-        mut until: Timestamp,
+        until: Timestamp,
     ) -> Option<Timestamp> {
-        for _ in 0..CANDIDATES_MAX {
-            let mut times = Vec::new();
-            for source in &self.sources {
-                times.push(previous_time(&mut |time| source.next_after(self.state, calendar, time), until)?);
-            }
-            if calendar.is_exhausted() {
-                return None;
+        let last = previous_time(&mut |time| self.next_time(calendar, time, until, usize::MAX), until);
+        last.filter(|_| !calendar.is_exhausted())
+    }
+
+    /// Returns true if all sources have further times, but none in common.
+    pub(crate) fn is_disjoint(&self, calendar: &mut LimitedCalendar<'_>, now: Timestamp) -> bool {
+        // A schedule that is about to end leaves no common time either, but that is what its spec asks for.
+        let later = now + Millis(366 * DAY_MS);
+        self.next_time(calendar, now, Timestamp::LATEST, CANDIDATES_MAX).is_none()
+            && self.sources.iter().all(|source| source.next_after(self.state, calendar, later).is_some())
+    }
+
+    /// Returns the first time in `(after, until]`, unless that takes more than `tries` candidates.
+    fn next_time(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        mut after: Timestamp,
+        until: Timestamp,
+        tries: usize,
+    ) -> Option<Timestamp> {
+        for _ in 0..tries {
+            let lead = self.lead(calendar, after + Millis(1)).or(self.sources.first())?;
+            let time = lead.next_after(self.state, calendar, after).filter(|time| *time <= until)?;
+            if lead.job == self.job {
+                return Some(time);
             }
 
-            // A shared time cannot be later than the earliest of the sources' previous times, so continue
-            // from there.
-            let earliest = *times.iter().min()?;
-            if times.iter().all(|time| *time == earliest) {
-                return Some(earliest);
+            let earliest = self.earliest_shared(calendar, time)?;
+            if earliest == time {
+                return Some(time);
             }
-            until = earliest + Millis(1);
+            if !calendar.try_read() {
+                return None;
+            }
+            after = earliest - Millis(1);
         }
         None
     }
 
-    fn is_same_day(&self, one: Timestamp, other: Timestamp, format_date: DateFormatter) -> bool {
-        self.day_of(one, format_date) == self.day_of(other, format_date)
+    fn is_same_day(&self, calendar: &dyn Calendar, one: Timestamp, other: Timestamp) -> bool {
+        self.day_of(calendar, one) == self.day_of(calendar, other)
     }
 
     /// Returns the job's day at `time`, as the start of that day in UTC.
-    fn day_of(&self, time: Timestamp, format_date: DateFormatter) -> Timestamp {
-        let local = wall_clock(&self.zone_at(time), time, format_date).unwrap_or(time);
-        Timestamp(local.0 / DAY_MS * DAY_MS)
+    fn day_of(&self, calendar: &dyn Calendar, time: Timestamp) -> Timestamp {
+        day_in(calendar, &self.zone_at(time), time)
     }
 
     /// Returns the time zone that a run for this time gets. It is empty for UTC.
@@ -469,37 +476,45 @@ impl<'a> Timetable<'a> {
     }
 
     /// Returns the first instant at which the job's wall clock shows `local` or a later time.
-    fn instant_of(&self, local: Timestamp, format_date: DateFormatter) -> Timestamp {
-        let periods = self.sources.iter().take(1).flat_map(|source| &source.periods);
+    fn instant_of(&self, calendar: &dyn Calendar, local: Timestamp) -> Timestamp {
+        let eras = self.sources.iter().take(1).flat_map(|source| &source.eras);
         let mut start = Timestamp(0);
 
-        // Each period may have another time zone. Use the first period that has not ended by the resulting
+        // Each era may have another time zone. Use the first era that has not ended by the resulting
         // instant.
-        for end in periods.map(|period| period.until).chain([Timestamp::MAX]) {
-            let instant = instant_in(&self.zone_at(end - Millis(1)), local, format_date);
+        for end in eras.map(|era| era.until).chain([Timestamp::MAX]) {
+            let instant = instant_in(calendar, &self.zone_at(end - Millis(1)), local);
             if instant <= end {
                 return instant.max(start).min(Timestamp::LATEST);
             }
             start = end + Millis(1);
         }
-        unreachable!("the last period has no end")
+        unreachable!("the last era has no end")
     }
 }
 
 impl<'a> Source<'a> {
     fn of(state: &'a State, handle: JobHandle) -> Source<'a> {
         let job = state.job(handle);
-        let period = |when: Option<&'a Recurrence>, until: Timestamp| Period {
+        let era = |when: Option<&'a Recurrence>, until: Timestamp| Era {
             schedule: when
                 .map(|when| (Cow::Borrowed(when), state.schedule_owner(job.tenant, &job.name, when))),
             until,
+            since: job
+                .past_schedules
+                .iter()
+                .map(|past| past.until)
+                .rfind(|end| *end < until)
+                .unwrap_or(job.created),
+            is_daily: OnceCell::new(),
         };
 
-        let past = job.past_schedules.iter().map(|past| period(past.when.as_ref(), past.until));
-        let current = state.spec(job.spec).schedule.as_ref().map(|schedule| {
-            period(Some(&schedule.when), end_of_count(state, handle).unwrap_or(Timestamp::MAX))
-        });
-        Source { job: handle, periods: past.chain(current).collect() }
+        let past = job.past_schedules.iter().map(|past| era(past.when.as_ref(), past.until));
+        let current =
+            state.spec(job.spec).schedule.as_ref().map(|schedule| {
+                era(Some(&schedule.when), end_of_count(state, handle).unwrap_or(Timestamp::MAX))
+            });
+        Source { job: handle, eras: past.chain(current).collect() }
     }
 
     fn next_after(
@@ -508,7 +523,7 @@ impl<'a> Source<'a> {
         calendar: &mut LimitedCalendar<'_>,
         mut after: Timestamp,
     ) -> Option<Timestamp> {
-        for Period { schedule, until } in &self.periods {
+        for Era { schedule, until, .. } in &self.eras {
             if *until <= after {
                 continue;
             }
@@ -559,16 +574,13 @@ fn is_scheduled_run(state: &State, outcome: &Outcome) -> bool {
     matches!(root, None | Some(RootCause::Schedule | RootCause::Backfill))
 }
 
-/// Returns what a wall clock in a zone shows at `time`, as if that were in UTC.
-fn wall_clock(zone: &str, time: Timestamp, format_date: DateFormatter) -> Option<Timestamp> {
-    let format = DateExpression::parse("run.date:%FT%TZ").and_then(Result::ok).expect("the format is valid");
-    let (DayOrTime::Day(local) | DayOrTime::Time(local)) =
-        DayOrTime::parse(&format_date(zone, time, &format)?)?;
-    Some(local + Millis(time.0 % 1000))
+/// Returns the day in a zone at `time`, as the start of that day in UTC.
+fn day_in(calendar: &dyn Calendar, zone: &str, time: Timestamp) -> Timestamp {
+    Timestamp(calendar.wall_clock(zone, time).0 / DAY_MS * DAY_MS)
 }
 
 /// Returns when a wall clock in a zone first shows `local`, or has just skipped it.
-fn instant_in(zone: &str, local: Timestamp, format_date: DateFormatter) -> Timestamp {
+fn instant_in(calendar: &dyn Calendar, zone: &str, local: Timestamp) -> Timestamp {
     if zone.is_empty() {
         return local;
     }
@@ -578,7 +590,7 @@ fn instant_in(zone: &str, local: Timestamp, format_date: DateFormatter) -> Times
 
     // Try every possible UTC offset, earliest instant first. A binary search would not work, because local
     // time goes backward when daylight saving time ends.
-    times.find(|time| wall_clock(zone, *time, format_date) >= Some(local)).unwrap_or(local)
+    times.find(|time| calendar.wall_clock(zone, *time) >= local).unwrap_or(local)
 }
 
 /// A calendar that finds no more times once it has reached a number of evaluations.
@@ -602,7 +614,7 @@ impl LimitedCalendar<'_> {
         self.evaluations() >= self.limit
     }
 
-    /// Charges for reading one outcome. Returns false if the calendar was already exhausted.
+    /// Charges for reading one outcome, or for trying one time. Returns false if the calendar was already exhausted.
     fn try_read(&mut self) -> bool {
         let is_allowed = !self.is_exhausted();
         self.reads += 1;
@@ -622,6 +634,10 @@ impl Calendar for LimitedCalendar<'_> {
         after: Timestamp,
     ) -> Option<Timestamp> {
         if self.is_exhausted() { None } else { self.calendar.next_after(when, owner, after) }
+    }
+
+    fn wall_clock(&self, zone: &str, time: Timestamp) -> Timestamp {
+        self.calendar.wall_clock(zone, time)
     }
 
     fn evaluations(&self) -> u64 {
@@ -681,8 +697,13 @@ mod tests {
             }));
         }
 
-        let periods = vec![Period { schedule: None, until: Timestamp(5000) }];
-        let timetable = Timetable { state: &cluster.state, job, sources: vec![Source { job, periods }] };
+        let eras = vec![Era {
+            schedule: None,
+            until: Timestamp(5000),
+            since: Timestamp(0),
+            is_daily: OnceCell::new(),
+        }];
+        let timetable = Timetable { state: &cluster.state, job, sources: vec![Source { job, eras }] };
         for (limit, expected) in [(3, (3, true)), (10, (5, false))] {
             let mut calendar = SimpleCalendar;
             let mut limited = LimitedCalendar::new(&mut calendar, limit);

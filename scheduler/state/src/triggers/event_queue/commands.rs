@@ -29,7 +29,7 @@ use super::{events_of, known_files, owner_of_poller, poller_of};
 use crate::runs::{RunRequest, run_id};
 use crate::store::{Change, SharedResource};
 use crate::triggers::tables;
-use crate::{notifications, runs, store};
+use crate::{runs, store};
 
 /// Limit on a tenant's pending events, as a multiple of the per-job limit, so that one stopped job cannot
 /// block the others.
@@ -190,7 +190,7 @@ pub(crate) fn start_event_run(cx: &mut Change<'_>, job: JobHandle) {
     cx.spend_on_reads(cx.state.event_queue(job).map_or(0, |_| runs::busy_cost(cx.state, job)));
     let Some(batch) = cx.state.next_batch(job) else { return };
     if cx.state.event_queue_blocker(job).is_some() {
-        return notifications::observe_backlog(cx, job);
+        return;
     }
 
     // After a restore, wait until the attempts reported by agents show which runs already exist.

@@ -175,7 +175,7 @@ fn window_join_expects_no_upstream_run_on_a_holiday() {
 
     // The report for the 9th covers the business days since the report for the 1st.
     let intervals = due::intervals(&office.cluster.state, &mut office.cache).into_iter();
-    let interval = intervals.max_by_key(|found| found.run).unwrap().interval;
+    let interval = intervals.max_by_key(|found| found.interval.from).unwrap().interval;
     assert_eq!((interval.from, interval.times.concat()), (morning(1), [4, 5, 7, 8].map(morning).into()));
 }
 

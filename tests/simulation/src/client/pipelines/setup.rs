@@ -8,7 +8,7 @@ use berth_types::command::{
     UpdateMask,
 };
 use berth_types::encoding::{Bytes, hash, level};
-use berth_types::fixtures::{every, test_job, test_task};
+use berth_types::fixtures::{every, test_job, test_task, timestamp};
 use berth_types::id::TokenHash;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
@@ -20,8 +20,8 @@ use berth_types::time::business::BusinessCalendar;
 use berth_types::time::{Millis, Timestamp};
 
 use super::{
-    ARCHIVE, BROKEN, CLEAN, EVENT, FIRST_DAY, GATE, LOAD, RAW, RELEASE, REPORT, ROLLUP, TICK, start, tenant,
-    windows,
+    ARCHIVE, BROKEN, CLEAN, EVENT, FIRST_DAY, GATE, LOAD, LOST, RAW, RELEASE, REPORT, ROLLUP, STRANDED, TICK,
+    start, tenant, windows,
 };
 use crate::client::workload::{CPU_MAX, FIRST_TASK, make_control_task};
 use crate::client::{limit, semaphore};
@@ -35,10 +35,14 @@ pub(super) fn stages(random: &mut Random) -> [Vec<Command>; 3] {
     second.extend(downstream_jobs(random).map(apply));
     second.push(Command::Accept(windows(RAW, FIRST_DAY)));
     third.extend([Command::Accept(windows(CLEAN, FIRST_DAY)), start(random, BROKEN)]);
+
+    if let Command::Submit(submit) = start(random, LOST) {
+        third.push(Command::Submit(Submit { as_of: Some(timestamp(FIRST_DAY)), ..submit }));
+    }
     [first, second, third]
 }
 
-fn upstream_jobs(random: &mut Random) -> [JobSpec; 6] {
+fn upstream_jobs(random: &mut Random) -> [JobSpec; 7] {
     let mut schedule = every(Millis(2_000), random.pick(&[Overlap::Skip, Overlap::AllowAll]));
     schedule.catch_up.missed = random.pick(&[Missed::All, Missed::Latest]);
     let tick = JobSpec { schedule: Some(schedule), ..job(random, TICK) };
@@ -71,12 +75,13 @@ fn upstream_jobs(random: &mut Random) -> [JobSpec; 6] {
         fake.runs_for = Millis(3_000);
         fake.exit_code = 3;
     }
+    let lost = test_job(LOST, vec![failing.clone()]);
     let broken = test_job(BROKEN, vec![failing, task(random, "next", &[0])]);
 
-    [tick, load, release, broken, job(random, ARCHIVE), dataset(random, RAW, &[])]
+    [tick, load, release, broken, lost, job(random, ARCHIVE), dataset(random, RAW, &[])]
 }
 
-fn downstream_jobs(random: &mut Random) -> [JobSpec; 3] {
+fn downstream_jobs(random: &mut Random) -> [JobSpec; 4] {
     let after = |job: &str| UpstreamJobs { jobs: vec![job.to_owned()], ..UpstreamJobs::default() };
     let report = JobSpec { after: Some(after(ARCHIVE)), ..job(random, REPORT) };
     let rollup = JobSpec {
@@ -85,7 +90,8 @@ fn downstream_jobs(random: &mut Random) -> [JobSpec; 3] {
         ..job(random, ROLLUP)
     };
     let input = format!("{}/{RAW}", tenant());
-    [report, rollup, dataset(random, CLEAN, &[(input.as_str(), HOURS)])]
+    let stranded = JobSpec { after: Some(after(LOST)), ..job(random, STRANDED) };
+    [report, rollup, stranded, dataset(random, CLEAN, &[(input.as_str(), HOURS)])]
 }
 
 /// Returns a task that succeeds eventually, even if faults end several of its attempts.

@@ -13,7 +13,7 @@
 //! - `drain(job)` lets the job's runs succeed until none is in progress, and returns their dates. `end_next`
 //!   ends only the one with the oldest date.
 
-use berth_calendar::{ScheduleCache, format_date};
+use berth_calendar::ScheduleCache;
 use berth_types::fixtures::timestamp;
 use berth_types::time::RequestedDate;
 
@@ -40,7 +40,7 @@ fn cron(expression: &str, zone: &str) -> String {
 /// Resolves a day or a time, as a user would type it, to a logical date of the job.
 fn run_date(cluster: &Cluster, job: JobHandle, text: &str) -> Result<RunDate, Error> {
     let date = RequestedDate::parse(text).unwrap();
-    Timetable::of(&cluster.state, job).run_date(&mut ScheduleCache::default(), date, cluster.now, format_date)
+    Timetable::of(&cluster.state, job).run_date(&mut ScheduleCache::default(), date, cluster.now)
 }
 
 /// Lets the job `load` succeed for a logical date.
@@ -159,7 +159,7 @@ fn former_times_do_not_search_the_upstream_jobs_for_each_time() {
     let times = (0..200u64).map(|minute| Timestamp(first.0 + minute * 60_000)).collect();
     let timetable = Timetable::of(&cluster.state, job);
     ACCESSES.set(0);
-    let moved = timetable.former_times(&mut ScheduleCache::default(), &times, format_date).unwrap();
+    let moved = timetable.former_times(&mut ScheduleCache::default(), &times).unwrap();
     assert_eq!(moved.len(), 200);
     assert!(ACCESSES.get() < 15 * 200, "{}", ACCESSES.get());
 }
@@ -274,8 +274,7 @@ fn moving_a_daily_time_across_the_present_is_noticed() {
         succeed_at(&mut cluster, if old == "2" { "2026-12-10T07" } else { "2026-12-10T08" });
         let job =
             apply_at(&mut cluster, "2026-12-20T07:30", "load", &cron(&format!("0 {new} * * *"), NEW_YORK));
-        let found =
-            Timetable::of(&cluster.state, job).day_of_move(&mut ScheduleCache::default(), format_date);
+        let found = Timetable::of(&cluster.state, job).day_of_move(&mut ScheduleCache::default());
         assert_eq!(found, expected.map(|times| (timestamp("2026-12-20"), times)), "{old} to {new}");
     }
 }

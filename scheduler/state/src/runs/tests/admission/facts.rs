@@ -240,11 +240,8 @@ fn only_a_complete_write_settles_a_date() {
 fn task_waits_for_the_last_scheduled_time_until_its_date() {
     let hourly = parsed("load", &["schedule: { every: 1h }", TASK]);
 
-    // The report is for minute 150, or 02:30. It awaits the load of 02:00, or of 01:00 with the offset. A
-    // whole day means its last load, at 23:00.
-    for (date, awaited) in
-        [("", 120), (", date: '${run.logical_date-1h}'", 60), (", date: '${run.date}'", 23 * 60)]
-    {
+    // The report is for minute 150, or 02:30. It awaits the load of 02:00, or of 01:00 with the offset.
+    for (date, awaited) in [("", 120), (", date: '${run.logical_date-1h}'", 60)] {
         let waiter = format!("tasks: [{{ name: w, count: 3, wait_for_run: {{ job: load{date} }} }}]");
         let mut jobs = Jobs::new([hourly.clone(), parsed("report", &[&waiter])]);
         let run = jobs.start("report", Some(150), false);

@@ -66,8 +66,8 @@ fn remedies_name_the_values_that_are_lacking() {
     jobs.succeed_for("a", "y");
     jobs.succeed_for("a", "x");
     jobs.succeed_for("b", "x");
-    assert!(jobs.cluster.state.describe_open_join(c, a).unwrap().contains(COMMAND));
-    assert_eq!(jobs.cluster.state.describe_open_join(c, b), None);
+    assert!(jobs.cluster.state.describe_open_join(&mut SimpleCalendar, c, a).unwrap().contains(COMMAND));
+    assert_eq!(jobs.cluster.state.describe_open_join(&mut SimpleCalendar, c, b), None);
     assert_eq!(jobs.cluster.state.command_for_failed_values(b, Timestamp(MINUTE)), None);
 
     jobs.start_for("c", "y", 1);
@@ -114,7 +114,11 @@ fn failed_date_is_named_until_its_own_run_is_retried() {
         let mut jobs =
             Jobs::new([scheduled("orders", 1, Overlap::Skip), scheduled("users", 1, Overlap::Skip), spec]);
         let failure = |jobs: &Jobs, upstream: &str| {
-            jobs.cluster.state.describe_upstream_failure(jobs.handle("report"), jobs.handle(upstream))
+            jobs.cluster.state.describe_upstream_failure(
+                &mut SimpleCalendar,
+                jobs.handle("report"),
+                jobs.handle(upstream),
+            )
         };
         jobs.minutes(1);
         jobs.drain("orders");
@@ -169,7 +173,11 @@ fn success_for_one_customer_does_not_hide_the_failure_for_another() {
 
         jobs.cluster.sleep(Millis(400 * 24 * 60 * MINUTE));
         jobs.cluster.advance_all();
-        let text = jobs.cluster.state.describe_upstream_failure(jobs.handle("c"), jobs.handle("a")).unwrap();
+        let text = jobs
+            .cluster
+            .state
+            .describe_upstream_failure(&mut SimpleCalendar, jobs.handle("c"), jobs.handle("a"))
+            .unwrap();
         assert!(text.ends_with("-p customer='x'`"), "{text}");
 
         // A date has succeeded once its failed customer has, in `a` and then in `c`.

@@ -1,22 +1,25 @@
 //! Tests of the ways in which a job can stop running, and of healthy jobs that resemble them.
 //!
-//! A job is stalled after three consecutive misses, which are times when it was due and made no progress.
-//! That sends a `late` notification, and `resolved` when it ends. A job is blocked if nothing triggers it
-//! because of an upstream job. Runs here never end unless a test finishes them, and `scheduled(name, 1, ..)`
-//! creates its first run after one minute.
+//! A stalled job sends a `late` notification, and `resolved` when that ends. Tasks here are placed at once, and never
+//! end unless a test finishes them. `scheduled(name, 1, ..)` creates its first run after one minute. `dates.rs` has the
+//! tests that need real calendars.
+
+mod dates;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Emit, PauseRequest};
-use berth_types::fixtures::{test_job, test_task};
+use berth_types::fixtures::{SimpleCalendar, test_job, test_node, test_task};
 use berth_types::id::{JobHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::{
-    Deadline, JobSpec, JoinPolicy, Missed, NotificationTrigger, Notify, Overlap, UpstreamJobs, UpstreamResult,
+    Calendar, Deadline, JobSpec, JoinPolicy, Missed, NotificationTrigger, Notify, Overlap, UpstreamJobs,
+    UpstreamResult,
 };
+use berth_types::model::StallKind;
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
-use crate::notifications::health::{Health, Stall};
-use crate::testing::{Cluster, every, parse_job, submit};
+use super::{Health, check};
+use crate::testing::{Cluster, every, parse_job, submit, tenant_limits};
 
 const MINUTE: u64 = 60_000;
 const NOTHING: [&str; 0] = [];
@@ -30,7 +33,11 @@ impl Jobs {
     fn new(specs: impl IntoIterator<Item = JobSpec>) -> Jobs {
         let mut cluster = Cluster::new();
         cluster.now = Timestamp(60 * MINUTE);
-        let node = cluster.node("n1");
+        let mut registration = test_node("n1");
+        registration.facts.capacity = tenant_limits();
+        let Reply::Registered { node, .. } = cluster.execute(Command::RegisterNode(registration)) else {
+            panic!()
+        };
 
         let mut jobs = Jobs { cluster, node };
         for spec in specs {
@@ -42,15 +49,27 @@ impl Jobs {
     fn apply(&mut self, spec: JobSpec) {
         let reply = self.cluster.execute(submit(spec, None));
         assert!(matches!(reply, Reply::Submitted { .. }), "{reply:?}");
-        self.cluster.fire_all();
+        self.settle();
     }
 
     fn minutes(&mut self, count: u64) {
         for _ in 0..count {
             self.cluster.sleep(Millis(MINUTE));
             self.cluster.advance_all();
-            self.cluster.fire_all();
+            self.settle();
         }
+    }
+
+    /// Does what the leader does: creates the due runs, places their tasks, and checks the health of each job.
+    fn settle(&mut self) {
+        self.cluster.fire_all();
+        for attempt in self.cluster.state.index().stopping().clone() {
+            self.cluster.end(attempt, EndReason::FailedExit(143));
+        }
+        for key in self.cluster.state.index().queue().clone() {
+            self.cluster.place(self.cluster.state.step(key.step).task(0), self.node).unwrap();
+        }
+        check_jobs(&mut self.cluster, &mut SimpleCalendar);
     }
 
     /// Lets time pass, while the runs of the named jobs succeed at once.
@@ -74,34 +93,50 @@ impl Jobs {
 
     fn finish(&mut self, name: &str, reason: &EndReason) {
         for run in self.running(name) {
-            let attempt = self.cluster.place(self.cluster.task(run, 0, 0), self.node).unwrap();
+            let attempt = self.cluster.state.task(self.cluster.task(run, 0, 0)).latest;
             self.cluster.end(attempt, reason.clone());
         }
+        self.settle();
     }
 
     fn cancel(&mut self, name: &str) {
         let run = self.cluster.state.run(self.running(name)[0]).id;
         self.cluster.execute(Command::CancelRun { run, skip_finally: false });
+        self.settle();
     }
 
     fn set_paused(&mut self, name: &str, is_paused: bool) {
         let pause = is_paused.then(|| PauseRequest { note: String::new(), until: None });
         self.cluster.execute(Command::PauseJob { tenant: "default".into(), job: name.into(), pause });
+        self.settle();
     }
 
     fn status(&self, name: &str) -> &'static str {
-        match self.cluster.state.job_health(self.handle(name), || false) {
+        match self.cluster.state.job_health(self.handle(name)) {
             None => "healthy",
             Some(Health::Stalled(_)) => "stalled",
-            Some(Health::Blocked(_) | Health::Disjoint) => "blocked",
+            Some(Health::Blocked(_)) => "blocked",
             Some(Health::Ended(_)) => "ended",
         }
+    }
+
+    fn cause(&self, name: &str) -> Option<StallKind> {
+        self.cluster.state.job(self.handle(name)).stalls().first().map(|stall| stall.cause.kind)
     }
 
     /// Returns the job and the trigger of each notification.
     fn sent(&self) -> Vec<String> {
         let notifications = self.cluster.state.tables().notifications().iter();
         notifications.map(|(_, sent)| format!("{} {}", sent.job, sent.event.as_str())).collect()
+    }
+}
+
+/// Checks each job in turn, in a cluster whose nodes can admit any task.
+fn check_jobs(cluster: &mut Cluster, calendar: &mut dyn Calendar) {
+    for job in Vec::from_iter(cluster.state.tables().jobs().iter().map(|(job, _)| job)) {
+        if let Some(report) = check(&cluster.state, calendar, |_, _, _| None, job, cluster.now).report {
+            cluster.execute(Command::RecordStalls(vec![report]));
+        }
     }
 }
 
@@ -127,9 +162,8 @@ fn first_run_is_reported_at_its_third_skip_until_it_is_cancelled() {
 
     jobs.minutes(1);
     let state = &jobs.cluster.state;
-    let text = state.job_health(jobs.handle("a"), || false).unwrap().describe(state);
+    let text = state.job_health(jobs.handle("a")).unwrap().describe(state);
     assert!(text.contains(&format!("berth run cancel {}", state.run(jobs.running("a")[0]).id)), "{text}");
-    assert!(text.contains("skipped at least 3 scheduled times"), "{text}");
 
     // Neither a new schedule nor a pause removes the run that is in the way.
     jobs.apply(scheduled("a", 2, Overlap::Skip));
@@ -170,6 +204,10 @@ fn every_overlap_policy_reports_runs_that_never_finish_once() {
             let mut spec = scheduled("a", 1, overlap);
             spec.schedule.as_mut().unwrap().jitter = jitter;
             let mut jobs = Jobs::new([spec]);
+            while jobs.running("a").is_empty() {
+                jobs.minutes(1);
+            }
+            jobs.finish("a", &EndReason::Succeeded);
 
             jobs.minutes(8);
             assert_eq!(jobs.status("a"), "stalled", "{overlap:?} {jitter}");
@@ -193,12 +231,7 @@ fn job_that_keeps_failing_slowly_is_not_reported_for_every_run() {
 #[test]
 fn first_runs_may_execute_side_by_side() {
     let mut jobs = Jobs::new([scheduled("a", 1, Overlap::AllowAll)]);
-    jobs.minutes(2);
-    for run in jobs.running("a") {
-        jobs.cluster.place(jobs.cluster.task(run, 0, 0), jobs.node).unwrap();
-    }
-
-    jobs.minutes(5);
+    jobs.minutes(7);
     assert_eq!(jobs.status("a"), "healthy");
 }
 
@@ -224,7 +257,7 @@ fn deadline_extends_the_limit_and_replaces_the_notification() {
 
     jobs.minutes(1);
     assert_eq!(jobs.status("a"), "stalled");
-    assert_eq!(jobs.sent(), ["a never_started"; 2]);
+    assert_eq!(jobs.sent(), ["a late", "a never_started"]);
 }
 
 #[test]
@@ -260,7 +293,7 @@ fn cancelled_date_stalls_a_job_that_depends_on_its_past() {
 /// hour.
 #[test]
 fn events_behind_a_hung_run_stall_a_job_but_a_burst_does_not() {
-    let fields = "events: { names: [go] }\nconcurrency: 1\ntasks: [{ name: t, exec: { command: [date] } }]";
+    let fields = "events: { names: [go] }\nconcurrency: 1\ntasks: [{ name: t, fake: {} }]";
     let mut jobs = Jobs::new([parse_job("a", fields)]);
     let emit = |jobs: &mut Jobs, id: u32| {
         let event =
@@ -279,28 +312,7 @@ fn events_behind_a_hung_run_stall_a_job_but_a_burst_does_not() {
     assert_eq!(jobs.status("a"), "stalled");
 }
 
-#[test]
-fn join_stalls_only_while_its_upstream_jobs_share_no_dates() {
-    let names = ["a", "b", "report"];
-    let mut jobs = Jobs::new([
-        scheduled("a", 1, Overlap::Skip),
-        scheduled("b", 5, Overlap::Skip),
-        dependent("report", &["a", "b"], JoinPolicy::SameRun),
-    ]);
-    jobs.succeed_for(15, &names);
-    assert_eq!(jobs.sent(), NOTHING);
-
-    // With an interval of 61 s, the times of `a` no longer coincide with those of `b`.
-    jobs.apply(JobSpec { schedule: every(Millis(61_000), Overlap::Skip), ..on_demand("a") });
-    jobs.succeed_for(20, &names);
-    assert_eq!(jobs.cluster.state.job_stall(jobs.handle("report")), Some(Stall::Unjoined));
-
-    jobs.apply(scheduled("a", 1, Overlap::Skip));
-    jobs.succeed_for(5, &names);
-    assert_eq!(jobs.sent(), ["report late", "report resolved"]);
-}
-
-/// The third failure stalls both downstream jobs. The channel of `b` already knows that `a` failed, so only
+/// The failure stalls both downstream jobs. The channel of `b` already knows that `a` failed, so only
 /// that of `c` is told.
 #[test]
 fn failing_upstream_job_is_reported_once_to_each_channel() {
@@ -311,15 +323,28 @@ fn failing_upstream_job_is_reported_once_to_each_channel() {
         JobSpec { notify, ..dependent("c", &["b"], JoinPolicy::SameRun) },
     ]);
 
-    for expected in ["healthy", "healthy", "stalled", "stalled"] {
+    for _ in 0..4 {
         jobs.minutes(1);
         jobs.finish("a", &EndReason::FailedExit(1));
-        assert_eq!([jobs.status("b"), jobs.status("c")], [expected; 2]);
+        assert_eq!([jobs.status("b"), jobs.status("c")], ["stalled"; 2]);
     }
     assert_eq!(jobs.sent(), ["a failed", "c late"]);
 
-    jobs.succeed_for(1, &["a"]);
-    assert!(jobs.sent().iter().any(|sent| sent == "c resolved"));
+    // The recovery does not run the failed dates, which is news to the first channel.
+    jobs.succeed_for(1, &["a", "b", "c"]);
+    assert_eq!(jobs.sent()[2..], ["a recovered", "b late"]);
+
+    let (from, until) = (Timestamp(0), Timestamp::MAX);
+    jobs.cluster.execute(Command::DismissDates {
+        tenant: "default".into(),
+        job: "b".into(),
+        from,
+        until,
+        stall: None,
+    });
+    jobs.settle();
+    assert_eq!([jobs.status("b"), jobs.status("c")], ["healthy"; 2]);
+    assert_eq!(jobs.sent()[4..], ["b resolved", "c resolved"]);
 }
 
 #[test]
@@ -330,7 +355,7 @@ fn idle_upstream_job_blocks_all_jobs_after_it() {
             jobs.cluster.execute(Command::StopJob { tenant: "default".into(), job: "a".into() });
         },
     ];
-    for change in changes {
+    for (change, is_reported) in changes.into_iter().zip([false, true]) {
         let mut jobs = Jobs::new([
             scheduled("a", 1, Overlap::Skip),
             scheduled("other", 1, Overlap::Skip),
@@ -342,12 +367,13 @@ fn idle_upstream_job_blocks_all_jobs_after_it() {
         change(&mut jobs);
         assert_eq!([jobs.status("b"), jobs.status("c")], ["blocked"; 2]);
 
+        // A pause is meant to end, so only a stop is reported.
         jobs.succeed_for(3, &["other"]);
-        assert_eq!(jobs.sent(), ["b late"]);
+        assert_eq!(jobs.sent(), if is_reported { vec!["b late"] } else { Vec::new() });
 
         jobs.set_paused("a", false);
         assert_eq!([jobs.status("b"), jobs.status("c")], ["healthy"; 2]);
-        assert_eq!(jobs.sent(), ["b late", "b resolved"]);
+        assert_eq!(jobs.sent().len(), if is_reported { 2 } else { 0 });
     }
 }
 
@@ -388,20 +414,7 @@ fn removed_schedule_stalls_the_next_job_at_once() {
 }
 
 #[test]
-fn join_on_a_task_stalls_only_if_the_schedules_diverge() {
-    for (interval, expected) in [(MINUTE, None), (61_000, Some(Stall::Unjoined))] {
-        let mut jobs = Jobs::new([
-            JobSpec { schedule: every(Millis(interval), Overlap::Skip), ..on_demand("a") },
-            scheduled("b", 2, Overlap::Skip),
-            JobSpec { after: Some(UpstreamJobs::from_entries(["a.t", "b"])), ..on_demand("report") },
-        ]);
-        jobs.succeed_for(12, &["a", "b", "report"]);
-        assert_eq!(jobs.cluster.state.job_stall(jobs.handle("report")), expected);
-    }
-}
-
-#[test]
-fn job_that_follows_any_result_is_blocked_by_a_hung_run_but_not_by_failures() {
+fn job_that_follows_any_result_is_stalled_by_a_hung_run_but_not_by_failures() {
     let after = UpstreamJobs { on: UpstreamResult::Ended, ..UpstreamJobs::from_entries(["a"]) };
     let mut jobs =
         Jobs::new([scheduled("a", 1, Overlap::Skip), JobSpec { after: Some(after), ..on_demand("b") }]);
@@ -413,5 +426,5 @@ fn job_that_follows_any_result_is_blocked_by_a_hung_run_but_not_by_failures() {
     assert_eq!(jobs.status("b"), "healthy");
 
     jobs.minutes(5);
-    assert_eq!(jobs.status("b"), "blocked");
+    assert_eq!(jobs.cause("b"), Some(StallKind::Hung));
 }

@@ -1,0 +1,275 @@
+//! Judges a history by what users can see: which tasks ran, and which notifications were sent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use crate::model::{DAY, Follows, HOUR, Model, instant};
+use crate::{CHECK_INTERVAL, Counts};
+
+/// A date that needs a person must be reported after this long. The documentation promises seconds, which is a few checks.
+const REPORTED_WITHIN: u64 = 2 * CHECK_INTERVAL;
+/// Maximum number of violations of one kind that are listed for a history.
+const LISTED_MAX: u64 = 3;
+
+/// A run, as its job, its logical date and its customer. The default customer is empty.
+pub(crate) type RunKey = (usize, u64, String);
+
+/// What a date that has not succeeded is waiting for, from harmless to serious.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Wait {
+    /// It will run without anybody's help.
+    Ordinary,
+    /// A person has to run this job.
+    Person(usize),
+}
+
+#[derive(Debug)]
+pub(crate) struct Checker {
+    pub(crate) model: Model,
+    pub(crate) counts: Counts,
+    pub(crate) violations: Vec<String>,
+    /// What has happened, for a person who replays a seed.
+    pub(crate) log: Vec<String>,
+    /// The outages, and the pauses of each job. Their scheduled times may be skipped.
+    pub(crate) outages: Vec<Range<u64>>,
+    pub(crate) pauses: Vec<(usize, Range<u64>)>,
+    /// The text of each report that has not been resolved, by its key.
+    pub(crate) reports: BTreeMap<u64, String>,
+    /// The jobs that have sent `failed`, and not yet `recovered`.
+    pub(crate) failing: BTreeSet<usize>,
+    /// Whether `apply` has warned that the order of two schedules changes.
+    pub(crate) expects_reports: bool,
+    start: u64,
+    /// The dates for which a job has had a run with the default customer, whether or not it has started.
+    requested: BTreeSet<(usize, u64)>,
+    succeeded: BTreeSet<RunKey>,
+    failed: BTreeSet<RunKey>,
+    /// The due dates that have not succeeded or been excused yet, up to `listed_until`.
+    open: BTreeSet<(usize, u64)>,
+    listed_until: u64,
+    /// Since when each open date has needed a person without a report.
+    unreported: BTreeMap<(usize, u64), u64>,
+}
+
+impl Checker {
+    pub(crate) fn new(model: Model, start: u64) -> Checker {
+        Checker {
+            model,
+            counts: Counts::new(),
+            violations: Vec::new(),
+            log: Vec::new(),
+            outages: Vec::new(),
+            pauses: Vec::new(),
+            reports: BTreeMap::new(),
+            failing: BTreeSet::new(),
+            expects_reports: false,
+            start,
+            requested: BTreeSet::new(),
+            succeeded: BTreeSet::new(),
+            failed: BTreeSet::new(),
+            open: BTreeSet::new(),
+            listed_until: start,
+            unreported: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn count(&mut self, event: &'static str) {
+        *self.counts.entry(event).or_default() += 1;
+    }
+
+    pub(crate) fn violate(&mut self, rule: &'static str, details: &str) {
+        self.count(rule);
+        if self.counts[rule] <= LISTED_MAX {
+            self.violations.push(format!("{rule}: {details}"));
+        }
+    }
+
+    fn describe(&self, job: usize, date: u64) -> String {
+        format!("j{job} ({:?}) for {}", self.model.jobs[job].follows, instant(date))
+    }
+
+    pub(crate) fn observe_request(&mut self, (job, date, customer): &RunKey) {
+        if customer.is_empty() {
+            self.requested.insert((*job, *date));
+        }
+    }
+
+    /// Checks that a run may do its work. One that a user has requested may build on the default customer's runs.
+    pub(crate) fn observe_start(&mut self, (job, date, customer): &RunKey, is_manual: bool) {
+        let record = &self.model.jobs[*job];
+        let passes_customer = record.has_customer;
+        match record.follows {
+            Follows::Nothing => {}
+            Follows::Day(_) | Follows::LastTime(_) => self.count("wait"),
+            Follows::After(_) | Follows::Latest(_) if record.rules.is_empty() => self.count("join"),
+            Follows::After(_) | Follows::Latest(_) => self.count("window"),
+        }
+
+        for (upstream, time) in self.model.needs(*job, *date) {
+            let is_shared = passes_customer && self.model.jobs[upstream].has_customer;
+            let has = |customer: &str| self.succeeded.contains(&(upstream, time, customer.to_owned()));
+            let is_met = if is_shared { has(customer) || (is_manual && has("")) } else { has("") };
+            if !is_met {
+                let run = self.describe(*job, *date);
+                let details =
+                    format!("{run} and customer `{customer}` lacks j{upstream} for {}", instant(time));
+                self.violate("started on incomplete input", &details);
+            }
+        }
+    }
+
+    pub(crate) fn observe_end(&mut self, run: RunKey, has_succeeded: bool) {
+        let (job, date, customer) = run.clone();
+        if !has_succeeded {
+            self.failed.insert(run);
+            return;
+        }
+
+        let is_join = !self.model.jobs[job].joined().is_empty();
+        let day = self.model.day_of(job, date);
+        let mut nearby =
+            self.succeeded.range((job, date - DAY, String::new())..(job, date + DAY, String::new()));
+        let is_repeated = nearby.any(|(_, other, theirs)| {
+            *theirs == customer && (*other == date || (is_join && self.model.day_of(job, *other) == day))
+        });
+        if is_repeated {
+            self.violate("succeeded twice", &self.describe(job, date));
+        }
+        self.succeeded.insert(run);
+    }
+
+    pub(crate) fn has_succeeded(&self, run: &RunKey) -> bool {
+        self.succeeded.contains(run)
+    }
+
+    fn is_done(&self, job: usize, date: u64) -> bool {
+        self.succeeded.contains(&(job, date, String::new()))
+    }
+
+    fn has_failed(&self, job: usize, date: u64) -> bool {
+        self.failed.contains(&(job, date, String::new()))
+    }
+
+    fn pauses_of(&self, job: usize) -> impl Iterator<Item = &Range<u64>> {
+        self.pauses.iter().filter(move |(paused, _)| *paused == job).map(|(_, pause)| pause)
+    }
+
+    /// Returns true if one of the schedules from which a job gets its dates has had a run for this one.
+    fn has_source_run(&self, job: usize, date: u64) -> bool {
+        if self.model.jobs[job].joined().is_empty() {
+            return self.requested.contains(&(job, date));
+        }
+        self.model.needs(job, date).into_iter().any(|(upstream, time)| self.has_source_run(upstream, time))
+    }
+
+    /// Returns true if a job's own policy or its own failure, which was sent, explains why a date has not succeeded.
+    fn is_excused(&self, job: usize, date: u64) -> bool {
+        if self.has_failed(job, date) {
+            return true;
+        }
+
+        let record = &self.model.jobs[job];
+        if record.joined().is_empty() {
+            let mut gaps = self.outages.iter().chain(self.pauses_of(job));
+            let is_skipped = !self.requested.contains(&(job, date)) && gaps.any(|gap| gap.contains(&date));
+            let has_empty_period =
+                record.follows != Follows::Nothing && self.model.needs(job, date).is_empty();
+            return is_skipped || has_empty_period;
+        }
+
+        // A job that is paused when its upstream jobs succeed skips the date, and so do the jobs that follow only it.
+        let was_paused = |job| self.pauses_of(job).any(|pause| pause.end > date);
+        let follows_skip = |(upstream, time): (usize, u64)| {
+            !self.model.jobs[upstream].joined().is_empty()
+                && !self.is_done(upstream, time)
+                && !self.has_failed(upstream, time)
+                && self.is_excused(upstream, time)
+        };
+        !self.requested.contains(&(job, date))
+            && (!self.has_source_run(job, date)
+                || was_paused(job)
+                || self.model.needs(job, date).into_iter().all(follows_skip))
+    }
+
+    /// Returns what a date that has not succeeded is waiting for. The result is never empty.
+    fn waits(&self, job: usize, date: u64, now: u64) -> BTreeSet<Wait> {
+        if date > now || self.pauses_of(job).any(|pause| pause.contains(&now)) {
+            return [Wait::Ordinary].into();
+        }
+
+        let record = &self.model.jobs[job];
+        let is_coming = self.requested.contains(&(job, date)) || !record.joined().is_empty();
+        if self.has_failed(job, date) || !is_coming {
+            return [Wait::Person(job)].into();
+        }
+
+        let mut needs = self.model.needs(job, date);
+        if record.depends_on_past {
+            let earlier = self.requested.range((job, 0)..(job, date));
+            needs.extend(earlier.rev().take_while(|(_, time)| !self.is_done(job, *time)));
+        }
+
+        let unmet = needs.into_iter().filter(|(upstream, time)| !self.is_done(*upstream, *time));
+        let waits: BTreeSet<Wait> =
+            unmet.flat_map(|(upstream, time)| self.waits(upstream, time, now)).collect();
+        if waits.is_empty() { [Wait::Person(job)].into() } else { waits }
+    }
+
+    fn is_reported(&self, culprit: usize) -> bool {
+        let name = format!("j{culprit}");
+        let names_culprit =
+            |text: &String| text.split(|c: char| !c.is_alphanumeric()).any(|word| word == name);
+        self.failing.contains(&culprit) || self.reports.values().any(names_culprit)
+    }
+
+    /// Checks that each due date has succeeded, is excused, waits in an ordinary way, or has been reported.
+    pub(crate) fn check_dates(&mut self, now: u64) {
+        if now >= self.listed_until + 6 * HOUR {
+            for job in 0..self.model.jobs.len() {
+                let from = self.start.max(self.listed_until - DAY);
+                let times = self.model.times(job, from, now);
+                self.open.extend(times.into_iter().map(|time| (job, time)));
+            }
+            self.listed_until = now;
+        }
+
+        for (job, date) in self.open.clone() {
+            let is_due = || self.model.times(job, date - 1, date) == [date];
+            if self.is_done(job, date) || !is_due() || self.is_excused(job, date) {
+                self.open.remove(&(job, date));
+                self.unreported.remove(&(job, date));
+                continue;
+            }
+
+            let is_silent =
+                |wait: &Wait| matches!(wait, Wait::Person(culprit) if !self.is_reported(*culprit));
+            let Some(wait) = self.waits(job, date, now).into_iter().find(is_silent) else {
+                self.unreported.remove(&(job, date));
+                continue;
+            };
+
+            let since = *self.unreported.entry((job, date)).or_insert(now);
+            if now > since + REPORTED_WITHIN {
+                let details = format!("{} waits for {wait:?} at {}", self.describe(job, date), instant(now));
+                self.violate("not reported", &details);
+                self.unreported.insert((job, date), now + 400 * DAY);
+            }
+        }
+    }
+
+    /// Checks a history in which every report has been acted on.
+    pub(crate) fn check_end(&mut self, now: u64, has_trouble: bool) {
+        for (job, date) in self.open.clone() {
+            if date + 2 * DAY < now {
+                self.violate("left open", &self.describe(job, date));
+            }
+        }
+
+        for text in self.reports.clone().values() {
+            self.violate("never resolved", text);
+        }
+        if !has_trouble && !self.expects_reports && self.counts.contains_key("report") {
+            self.violate("reported without trouble", &format!("{} reports", self.counts["report"]));
+        }
+    }
+}

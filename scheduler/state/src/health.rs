@@ -1,0 +1,255 @@
+//! A job's health: whether each of its due dates can proceed without a person (ADR 204).
+//!
+//! The leader calls [`check`] for every job in turn. It looks at the dates that are due and have not run, and follows
+//! what each waits for to the root (`trace.rs`). It also looks for what keeps the job from running at all
+//! (`stoppage.rs`). Each root cause that only a person can remove is a [`Stall`]. The leader proposes the result if it
+//! has changed, and the API, the metrics and the notifications all show that record.
+//!
+//! This module only reads the state. `notifications/stalls.rs` records its results.
+
+mod findings;
+mod stoppage;
+#[cfg(test)]
+mod tests;
+mod trace;
+mod warnings;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use berth_types::command::StallReport;
+use berth_types::encoding::hash;
+use berth_types::id::JobHandle;
+use berth_types::job_spec::{Calendar, UpstreamResult};
+use berth_types::model::{Stall, Step};
+use berth_types::time::Timestamp;
+
+use self::trace::Trace;
+use crate::triggers::LimitedCalendar;
+use crate::{State, notifications, store};
+
+pub use self::warnings::warnings;
+
+/// Maximum number of runs or dependencies that one search reads.
+const SEARCHED_MAX: usize = 100;
+/// Maximum number of stalls per job. The oldest make way for new ones.
+const STALLS_MAX: usize = 100;
+/// Maximum number of stalls that a job's health describes.
+const DESCRIBED_MAX: usize = 5;
+
+/// Explains why no node or limit can admit a step's ready tasks, with the remedy. Only the planner can tell.
+pub type Obstacle = fn(&State, &Step, Timestamp) -> Option<String>;
+
+/// The result of checking one job.
+#[derive(Debug, Default)]
+pub struct Checked {
+    /// `None` if there is nothing new to record.
+    pub report: Option<StallReport>,
+    /// The records read and the schedules evaluated.
+    pub work: usize,
+}
+
+/// Finds what keeps a job's due dates from proceeding at the time `now`.
+pub fn check(
+    state: &State,
+    calendar: &mut dyn Calendar,
+    obstacle: Obstacle,
+    job: JobHandle,
+    now: Timestamp,
+) -> Checked {
+    // A job that is paused or stopped keeps its stalls, because that neither runs nor dismisses their dates.
+    if stoppage::is_plainly_idle(state, job) || !is_watched(state, job) {
+        return Checked { report: None, work: 1 };
+    }
+
+    // Stuck runs take little work to find, so they come first, before anything can cut the check short.
+    let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
+    let mut stalls = stoppage::stuck_runs(&mut trace, obstacle);
+    let blocked = trace.blocked_dates();
+    stalls.extend(findings::stalls_of(&mut trace, blocked));
+    stoppage::add_stalls(&mut trace, &mut stalls);
+
+    for stall in &mut stalls {
+        identify(&mut trace, stall);
+    }
+    carry_over(&mut trace, &mut stalls);
+    let report = report_for(&mut trace, stalls);
+    Checked { report, work: trace.work() }
+}
+
+/// Gives a stall the identity of the recorded one with the same cause, or else a new one.
+fn identify(trace: &mut Trace<'_>, stall: &mut Stall) {
+    let Trace { state, job, now, .. } = *trace;
+    let is_same =
+        |old: &&Stall| notifications::is_same_cause(state, &old.cause, &stall.cause, &mut trace.reads);
+    let recorded = state.job(job).stalls().iter().filter(is_same);
+
+    match recorded.min_by_key(|old| (old.cause != stall.cause, old.is_remedied)) {
+        Some(old) => {
+            stall.id = old.id;
+            stall.channels.clone_from(&old.channels);
+            stall.is_dismissed = old.is_dismissed && stall.dates.is_empty();
+        }
+        None => stall.id = hash::checksum(&(stall.cause, (job, now))).below(1 << 48),
+    }
+
+    if stall.cause.kind.is_about_times() && !stall.dates.is_empty() {
+        let name = full_name(state, job);
+        stall.description += &format!(", or give up with `berth job dismiss {name} --stall {:x}`", stall.id);
+    }
+}
+
+/// Adds the recorded stalls that were not found again, but are not over: their dates have yet to run.
+fn carry_over(trace: &mut Trace<'_>, stalls: &mut Vec<Stall>) {
+    let found: BTreeSet<u64> = stalls.iter().map(|stall| stall.id).collect();
+    for old in trace.state.job(trace.job).stalls().iter().filter(|old| !found.contains(&old.id)) {
+        if trace.is_cut_short() || trace.has_met_cascade {
+            stalls.push(old.clone());
+        } else if old.dates.iter().any(|date| trace.is_unsettled(*date)) {
+            stalls.push(Stall { is_remedied: true, ..old.clone() });
+        }
+    }
+}
+
+/// Returns the report that makes these the job's stalls, or `None` if it would change nothing.
+fn report_for(trace: &mut Trace<'_>, mut stalls: Vec<Stall>) -> Option<StallReport> {
+    let Trace { state, job, .. } = *trace;
+    let recorded = state.job(job).stalls();
+
+    // Even a tenant without memory to spare learns of its newest stall.
+    let limit =
+        if store::has_memory(state, state.job(job).tenant) { STALLS_MAX } else { recorded.len().max(1) };
+    stalls.sort_by_key(|stall| (stall.dates.first().map(|date| date.date), stall.cause));
+    stalls.drain(..stalls.len().saturating_sub(limit));
+
+    let mut has_news =
+        |stall| !notifications::channels_to_tell(state, job, stall, &mut trace.reads).is_empty();
+    if stalls == recorded && !stalls.iter().any(&mut has_news) {
+        return None;
+    }
+
+    let is_over = |id: &u64| stalls.iter().all(|stall| stall.id != *id);
+    let resolved = recorded.iter().map(|old| old.id).filter(is_over).collect();
+    Some(StallReport { job, replaces: notifications::stalls_fingerprint(state, job), stalls, resolved })
+}
+
+/// The reason a job does not run, although nobody has paused or stopped it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Health {
+    /// This job has a date that cannot proceed without a person.
+    Stalled(JobHandle),
+    /// Nothing triggers the job, because somebody has paused or stopped this direct or indirect upstream job.
+    Blocked(JobHandle),
+    /// The schedule that drives the job, which belongs to the given job, has no times left.
+    Ended(JobHandle),
+}
+
+impl State {
+    /// Returns why a job does not run, or `None` if it is healthy, paused, stopped or a draft.
+    pub fn job_health(&self, job: JobHandle) -> Option<Health> {
+        if !is_watched(self, job) {
+            return None;
+        }
+        if self.is_stalled(job) {
+            return Some(Health::Stalled(job));
+        }
+        if has_schedule_ended(self, job) {
+            return Some(Health::Ended(job));
+        }
+        find_idle_ancestor(self, job)
+    }
+
+    /// Returns true if the job's health is [`Health::Stalled`].
+    pub fn is_stalled(&self, job: JobHandle) -> bool {
+        open_stalls(self, job).next().is_some()
+    }
+}
+
+impl Health {
+    /// Returns false if the job has stopped because a spec says so.
+    pub fn needs_attention(self) -> bool {
+        !matches!(self, Health::Ended(_))
+    }
+
+    /// Describes the causes and their remedies, starting with that of the oldest date.
+    pub fn describe(self, state: &State) -> String {
+        match self {
+            Health::Stalled(job) => {
+                let mut stalls = open_stalls(state, job).map(|stall| stall.description.as_str());
+                let text = Vec::from_iter(stalls.by_ref().take(DESCRIBED_MAX)).join(". Also, ");
+                match stalls.count() {
+                    0 => text,
+                    more => format!("{text}. Later dates have {more} more causes"),
+                }
+            }
+            Health::Blocked(job) => {
+                let record = state.job(job);
+                let problem = if record.enabled { "paused" } else { "stopped" };
+                format!(
+                    "upstream job {} is {problem}; run `berth job resume {}`",
+                    record.name,
+                    full_name(state, job)
+                )
+            }
+            Health::Ended(job) => format!("the schedule of job {} has no times left", state.job(job).name),
+        }
+    }
+}
+
+/// Returns the name by which a command finds a job, whatever the user's default tenant is.
+fn full_name(state: &State, job: JobHandle) -> String {
+    let job = state.job(job);
+    format!("{}/{}", state.tenant(job.tenant).name, job.name)
+}
+
+/// Returns true if a job is expected to run. Services have a health of their own.
+fn is_watched(state: &State, handle: JobHandle) -> bool {
+    let job = state.job(handle);
+    let spec = state.spec(job.spec);
+    job.enabled && job.pause.is_none() && !job.draft && spec.service.is_none() && !spec.is_template()
+}
+
+/// Returns the stalls of a job that need a person now.
+fn open_stalls(state: &State, job: JobHandle) -> impl Iterator<Item = &Stall> {
+    state.job(job).stalls().iter().filter(move |stall| stall.needs_person() && is_watched(state, job))
+}
+
+fn has_schedule_ended(state: &State, handle: JobHandle) -> bool {
+    let job = state.job(handle);
+    job.cursor.is_some_and(|cursor| cursor.next.is_none())
+        && state.spec(job.spec).events.is_none()
+        && state.index.active_runs_of(handle).next().is_none()
+}
+
+/// Returns the direct upstream jobs without whose results a job cannot run.
+fn required_upstream(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
+    let job = state.job(job);
+    let after = state.spec(job.spec).after.iter();
+    let required = after.filter(|after| match after.on {
+        UpstreamResult::Succeeded => !after.allow_gaps,
+        // Any one of several upstream jobs starts the job.
+        UpstreamResult::Ended => after.jobs.len() == 1,
+        UpstreamResult::Failed => false,
+    });
+    required.flat_map(|after| &after.jobs).filter_map(move |name| state.job_named(job.tenant, name))
+}
+
+/// Finds the nearest upstream job that is paused or stopped, or whose schedule has ended.
+fn find_idle_ancestor(state: &State, job: JobHandle) -> Option<Health> {
+    let mut pending: VecDeque<JobHandle> = required_upstream(state, job).collect();
+    let mut visited = BTreeSet::new();
+
+    for _ in 0..SEARCHED_MAX {
+        let upstream = pending.pop_front()?;
+        let record = state.job(upstream);
+        if !record.enabled || record.pause.is_some() {
+            return Some(Health::Blocked(upstream));
+        }
+        if has_schedule_ended(state, upstream) {
+            return Some(Health::Ended(upstream));
+        }
+        if pending.len() < SEARCHED_MAX && visited.insert(upstream) {
+            pending.extend(required_upstream(state, upstream));
+        }
+    }
+    None
+}

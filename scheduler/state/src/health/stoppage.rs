@@ -1,0 +1,472 @@
+//! Finds what keeps a job from running at all: a run that hangs or cannot be admitted, policies that discard every
+//! run, and upstream jobs that will never start it.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
+use berth_types::encoding::hash;
+use berth_types::id::{JobHandle, RunHandle};
+use berth_types::job_spec::{Control, JoinPolicy, Overlap, ProgramSpec, UpstreamResult};
+use berth_types::model::{
+    Outcome, OutcomeKind, RootCause, Run, RunState, RunWait, Stall, StallCause, StallKind, StalledDate, Step,
+    StepState, TaskState,
+};
+use berth_types::reason::{EndReason, SkipReason};
+use berth_types::time::{Millis, Timestamp};
+
+use super::findings::{DATES_MAX, new_stall};
+use super::trace::Trace;
+use super::{Obstacle, SEARCHED_MAX, full_name, has_schedule_ended, open_stalls, required_upstream};
+use crate::runs::DateStatus;
+use crate::runs::admission::{Admission, Hold};
+use crate::triggers::Timetable;
+use crate::{State, runs, store};
+
+/// This many skips or cancellations in a row are no longer a coincidence.
+const REPEATS_MIN: usize = 3;
+/// How long a run that nothing can admit waits for a node to join, unless it holds up later runs.
+const ADMISSION_GRACE: Millis = Millis::from_secs(300);
+/// How long any run may take, unless it holds up later ones.
+const DURATION_MIN: Millis = Millis::from_secs(3600);
+/// How long a run may take if no success shows how long it should.
+const FIRST_DURATION: Millis = Millis::from_secs(24 * 3600);
+/// Maximum number of skipped times that are read to see for how long a job has been skipping.
+const SKIPS_MAX: usize = 4_000;
+
+fn history(state: &State, job: JobHandle) -> impl Iterator<Item = (Timestamp, &Outcome)> {
+    let outcomes = state.tables.outcomes().range((job, Timestamp(0))..=(job, Timestamp::MAX));
+    outcomes.rev().map(|((_, date), outcome)| (*date, outcome))
+}
+
+/// Returns true if a job follows nothing, waits for nothing and has not lost its latest date. Most jobs are like that at
+/// most times, and this takes a few lookups.
+pub(super) fn is_plainly_idle(state: &State, job: JobHandle) -> bool {
+    let record = state.job(job);
+    let spec = state.spec(record.spec);
+    record.stalls.is_none()
+        && spec.after.is_none()
+        && spec.data.is_none()
+        && state.index.active_runs_of(job).next().is_none()
+        && runs::open_dates(state, job).next().is_none()
+        && history(state, job).next().is_none_or(|(_, outcome)| outcome.succeeded)
+}
+
+/// Adds to the stalls about particular times those that concern the job as a whole.
+pub(super) fn add_stalls(trace: &mut Trace<'_>, stalls: &mut Vec<Stall>) {
+    stalls.extend(discarded_dates(trace));
+    stalls.extend(unjoined(trace));
+
+    for upstream in required_upstream(trace.state, trace.job) {
+        for stall in idle_upstream(trace, upstream) {
+            let is_known = |other: &Stall| {
+                other.cause == stall.cause
+                    || (other.cause.job == stall.cause.job && other.cause.kind.is_about_times())
+            };
+            if !stalls.iter().any(is_known) {
+                stalls.push(stall);
+            }
+        }
+    }
+}
+
+fn cause(job: JobHandle, kind: StallKind) -> StallCause {
+    StallCause { job, kind, key: 0, first: Timestamp(0), last: Timestamp(0) }
+}
+
+/// Finds the runs that hang or that nothing can admit. The oldest run with each cause describes it.
+pub(super) fn stuck_runs(trace: &mut Trace<'_>, obstacle: Obstacle) -> Vec<Stall> {
+    let Trace { state, job, .. } = *trace;
+    let mut stalls: BTreeMap<StallCause, Stall> = BTreeMap::new();
+    let durations = Durations::default();
+
+    for handle in state.index.active_runs_of(job) {
+        if trace.is_cut_short() {
+            break;
+        }
+
+        let run = state.run(handle);
+        trace.reads += usize::from(run.steps);
+        let found = unadmittable(trace, obstacle, handle).or_else(|| hung(trace, &durations, handle));
+        let Some((cause, description)) = found else { continue };
+
+        let stall = stalls.entry(cause).or_insert_with(|| new_stall(cause, Vec::new(), description));
+        if stall.dates.len() < DATES_MAX {
+            stall.dates.push(StalledDate { date: run.logical_date, run: Some(run.id) });
+        }
+    }
+    stalls.into_values().collect()
+}
+
+/// Returns when a run was meant to start, or was last retried.
+fn requested_at(run: &Run) -> Timestamp {
+    run.retries.as_ref().map_or(run.queued_since(), |retries| retries.at)
+}
+
+/// What has come due behind a run since a given time.
+struct Backlog {
+    skips: usize,
+    runs: usize,
+}
+
+impl Backlog {
+    fn behind(trace: &mut Trace<'_>, handle: RunHandle, since: Timestamp) -> Backlog {
+        let Trace { state, job, .. } = *trace;
+        let recent = history(state, job).take(SEARCHED_MAX).take_while(|(date, _)| *date > since);
+        let skips = recent.filter(|(_, outcome)| outcome.kind == OutcomeKind::Skipped(SkipReason::Overlap));
+
+        let later =
+            state.index.active_runs().range((job, RunHandle(handle.0 + 1))..=(job, RunHandle(u64::MAX)));
+        let later = later.rev().take(SEARCHED_MAX).map(|(_, run)| state.run(*run));
+        let scheduled = later.filter(|run| run.created > since && run.cause.root() == RootCause::Schedule);
+
+        trace.reads += 2 * REPEATS_MIN;
+        Backlog { skips: skips.take(REPEATS_MIN).count(), runs: scheduled.take(REPEATS_MIN).count() }
+    }
+
+    fn is_long(&self) -> bool {
+        self.skips + self.runs >= REPEATS_MIN
+    }
+}
+
+fn unadmittable(
+    trace: &mut Trace<'_>,
+    obstacle: Obstacle,
+    handle: RunHandle,
+) -> Option<(StallCause, String)> {
+    let Trace { state, job, now, .. } = *trace;
+    let run = state.run(handle);
+    let tenant = state.job(job).tenant;
+    let is_overdue = |trace: &mut Trace<'_>, since: Timestamp| {
+        now.since(since) > ADMISSION_GRACE || Backlog::behind(trace, handle, since).is_long()
+    };
+    let stall = |subject: &str, problem: String| {
+        let id = run.id;
+        let name = &state.job(job).name;
+        let key = hash::fingerprint(&subject.to_owned());
+        let description =
+            format!("run {id} of job {name} cannot start{problem}; to give up, run `berth run cancel {id}`");
+        Some((StallCause { key, ..cause(job, StallKind::Unplaceable) }, description))
+    };
+
+    match run.state {
+        RunState::Waiting(RunWait::Queued) => {
+            let shortage = runs::lasting_shortage(state, tenant, &state.spec(run.spec).semaphores, 1)?;
+            if !is_overdue(trace, requested_at(run)) {
+                return None;
+            }
+            stall("", format!(": {shortage}"))
+        }
+        RunState::Waiting(RunWait::Interval)
+            if !store::has_memory(state, tenant) && is_overdue(trace, requested_at(run)) =>
+        {
+            stall(
+                "",
+                ": its tenant has no memory left for the list of its upstream times; see `berth tenant show`"
+                    .to_owned(),
+            )
+        }
+        RunState::Waiting(RunWait::Runs)
+            if run.interval.as_ref().is_some_and(|interval| interval.overflowed) =>
+        {
+            let is_held = state.admission(run) == Admission::Wait(Hold::IntervalOverflow);
+            stall("", format!(": {}", state.run_wait_reason(run).filter(|_| is_held)?))
+        }
+        RunState::Active | RunState::Cancelling { .. } => state.task_steps(run).find_map(|step| {
+            let spec = state.task_spec(step);
+            if let Some(Control::Await(awaited)) = spec.control()
+                && step.live > 0
+                && state.job_named(tenant, &awaited.job).is_none()
+            {
+                return stall(
+                    &spec.name,
+                    format!(" the tasks after {}: job {} was deleted", spec.name, awaited.job),
+                );
+            }
+
+            let is_ready =
+                step.state == StepState::Open && step.ready() > 0 && step.live == 0 && state.may_run(step);
+            if !is_ready
+                || spec.control().is_some()
+                || !is_overdue(trace, step.times.ready()?.max(requested_at(run)))
+            {
+                return None;
+            }
+
+            let shortage = runs::lasting_shortage(
+                state,
+                tenant,
+                &spec.placement.semaphores,
+                state.placed_together(step),
+            );
+            let problem =
+                shortage.map(|shortage| shortage.to_string()).or_else(|| obstacle(state, step, now))?;
+            trace.reads += state.tables.nodes().len();
+            stall(&spec.name, format!(" task {}: {problem}", spec.name))
+        }),
+        RunState::Waiting(_) | RunState::Ended { .. } => None,
+    }
+}
+
+/// How long a job's runs may take, which is looked up at most once.
+#[derive(Default)]
+struct Durations {
+    limit: OnceCell<Option<Millis>>,
+}
+
+impl Durations {
+    /// Returns twice the longest recent success, or the job's deadline if that is longer. Returns `None` if the job has
+    /// neither. Runs of batches wait behind all others, and are left out.
+    fn limit(&self, trace: &mut Trace<'_>) -> Option<Millis> {
+        let Trace { state, job, .. } = *trace;
+        *self.limit.get_or_init(|| {
+            let runs =
+                state.index.runs_of(job).rev().map(|run| state.run(run)).filter_map(|run| match &run.state {
+                    RunState::Ended { reason, at } => Some((reason, run.cause, at.since(requested_at(run)))),
+                    RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => None,
+                });
+            let summaries =
+                state.index.summaries_of(job).rev().filter_map(|id| state.tables.summaries().get(&id));
+            let summaries = summaries.map(|run| (&run.reason, run.cause, run.ended.since(run.created)));
+
+            trace.reads += SEARCHED_MAX;
+            let finished = runs.chain(summaries).take(SEARCHED_MAX);
+            let successes =
+                finished.filter(|(reason, cause, _)| reason.is_success() && !cause.root().is_batch());
+            let longest = successes.map(|(.., duration)| duration).max();
+            let deadline = state.spec(state.job(job).spec).deadline.map(|deadline| deadline.after);
+            longest.map(|longest| longest + longest).max(deadline)
+        })
+    }
+}
+
+/// Returns since when a step has been on nodes. While some of its tasks wait for room, only a single attempt counts.
+fn executing_since(state: &State, step: &Step) -> Option<Timestamp> {
+    if step.ready() == 0 {
+        return step.times.placed();
+    }
+
+    let tasks = state.index.open_tasks_of(step).take(SEARCHED_MAX).map(|task| state.task(task));
+    let attempts =
+        tasks.filter(|task| task.state == TaskState::Live).filter_map(|task| task.latest_attempt());
+    attempts.map(|attempt| state.attempt(attempt).placed).min()
+}
+
+/// Finds out whether a run has had a task on a node for too long. The time that it has waited does not count.
+fn hung(trace: &mut Trace<'_>, durations: &Durations, handle: RunHandle) -> Option<(StallCause, String)> {
+    let Trace { state, job, now, .. } = *trace;
+    let run = state.run(handle);
+
+    // A poller watches for another job's trigger events, and its run lasts until it finds one.
+    let spec = state.spec(run.spec);
+    let is_poller = spec.tasks.len() == 1 && spec.is_poller();
+    if matches!(run.state, RunState::Waiting(_)) || run.cause.root().is_batch() || is_poller {
+        return None;
+    }
+
+    let is_executing = |step: &&Step| {
+        let task = state.task_spec(step);
+        step.live + step.backoff > 0 && task.control().is_none() && task.service.is_none()
+    };
+    let executing = state.task_steps(run).filter(is_executing);
+    let (placed, step) =
+        executing.filter_map(|step| Some((executing_since(state, step)?, step))).min_by_key(|(at, _)| *at)?;
+    let since = placed.max(requested_at(run));
+    let elapsed = now.since(since);
+
+    // A run that holds up nothing is watched only if nobody has started it by hand, and unless its task is to wait.
+    let backlog = Backlog::behind(trace, handle, since);
+    let is_unattended = run.root_cause() != RootCause::Manual
+        && !matches!(state.task_spec(step).program, ProgramSpec::Wait(_));
+    let has_queue = state.event_queue(job).is_some_and(|queue| !queue.waiting().is_empty())
+        || (spec.data.is_some()
+            && state.dataset_of(job).is_some_and(|dataset| state.dataset(dataset).queued > 0));
+    let is_long = elapsed > DURATION_MIN && (is_unattended || has_queue);
+    if !is_long && backlog.skips == 0 && !backlog.is_long() {
+        return None;
+    }
+
+    let is_hung = match durations.limit(trace) {
+        Some(limit) => elapsed > limit,
+        // Runs that execute side by side may simply be long.
+        None if state.index.running_runs_of(job).nth(1).is_some() => elapsed > FIRST_DURATION,
+        None => backlog.is_long() || (is_long && has_queue) || elapsed > FIRST_DURATION,
+    };
+
+    let id = run.id;
+    let since = Timestamp(since.0 / 1000 * 1000).rfc3339();
+    let description = format!(
+        "run {id} of job {} has been running task {} since {since}; if it hangs, run `berth run cancel {id}`",
+        state.job(job).name,
+        state.task_spec(step).name
+    );
+    is_hung.then(|| (cause(job, StallKind::Hung), description))
+}
+
+/// Finds out whether the job's latest dates were all cancelled or skipped by its own policies.
+fn discarded_dates(trace: &mut Trace<'_>) -> Option<Stall> {
+    let Trace { state, job, .. } = *trace;
+    let record = state.job(job);
+    let spec = state.spec(record.spec);
+
+    let is_over = |(_, outcome): &(Timestamp, &Outcome)| {
+        !matches!(runs::status_of(state, Some(outcome)), DateStatus::Unfinished(_))
+    };
+    let latest = || history(state, job).take(SKIPS_MAX).filter(is_over);
+    let (newest, last) = latest().next()?;
+
+    let cancels_own_runs =
+        spec.schedule.as_ref().is_some_and(|schedule| schedule.overlap == Overlap::CancelOther)
+            || spec.deadline.is_some_and(|deadline| deadline.cancel);
+    let is_cancelled = |outcome: &Outcome| matches!(outcome.kind, OutcomeKind::Run(id) if matches!(state.run_result(id), Some(EndReason::Cancelled(_))));
+    let problem = match last.kind {
+        OutcomeKind::Run(_) if cancels_own_runs && is_cancelled(last) => {
+            "are cancelled before they finish; allow them more time, or change `overlap` or `deadline`"
+        }
+        OutcomeKind::Skipped(SkipReason::CatchUp) => {
+            "are skipped because the servers reach their times too late; set `catch_up: latest`"
+        }
+        // A regular date without room for its run is open, and reported as such.
+        OutcomeKind::Skipped(SkipReason::Full) if last.ad_hoc => {
+            "are skipped because the tenant has no room for more; see `berth tenant show`, and cancel runs that are \
+             not needed"
+        }
+        OutcomeKind::Run(_) | OutcomeKind::Skipped(_) => return None,
+    };
+
+    let is_alike = |(_, outcome): &(Timestamp, &Outcome)| {
+        outcome.kind == last.kind || (is_cancelled(last) && is_cancelled(outcome))
+    };
+    let dates: Vec<Timestamp> = latest().take_while(is_alike).map(|(date, _)| date).collect();
+    trace.reads += dates.len();
+
+    // A few leader elections in a row can each skip a time of a frequent job.
+    let is_burst = last.kind == OutcomeKind::Skipped(SkipReason::CatchUp)
+        && newest.since(*dates.last()?) <= DURATION_MIN;
+    if dates.len() < REPEATS_MIN || is_burst {
+        return None;
+    }
+
+    let dates = dates[..REPEATS_MIN].iter().rev().map(|&date| StalledDate { date, run: None }).collect();
+    Some(new_stall(
+        cause(job, StallKind::Discarded),
+        dates,
+        format!("the runs of job {} {problem}", record.name),
+    ))
+}
+
+/// Returns true if an upstream job has succeeded several times since the job last had a run or was edited.
+fn has_run_ahead(trace: &mut Trace<'_>, upstream: JobHandle) -> bool {
+    let Trace { state, job, .. } = *trace;
+    let record = state.job(job);
+    trace.reads += 2 * REPEATS_MIN;
+
+    let last_run = history(state, job).take(SEARCHED_MAX).find(|(_, outcome)| runs::closes_date(outcome));
+    let since = last_run
+        .map_or(Timestamp(0), |(date, _)| date)
+        .max(record.created)
+        .max(record.retimed.min(record.updated));
+    let recent = history(state, upstream).take(SEARCHED_MAX).take_while(|(date, _)| *date > since);
+    recent.filter(|(_, outcome)| outcome.succeeded).nth(REPEATS_MIN - 1).is_some()
+}
+
+/// Finds out whether the job waits for upstream jobs to succeed for the same period, which they never have.
+fn unjoined(trace: &mut Trace<'_>) -> Option<Stall> {
+    let Trace { state, job, now, .. } = *trace;
+    let record = state.job(job);
+    state.spec(record.spec).after.as_ref().filter(|after| after.joins_by_date() && after.jobs.len() > 1)?;
+
+    let is_unjoined = if runs::date_sources(state, job).is_empty() {
+        required_upstream(state, job).all(|upstream| has_run_ahead(trace, upstream))
+    } else {
+        // A run since the last edit shows that the schedules meet, and spares the search.
+        let last_run =
+            history(state, job).take(SEARCHED_MAX).find(|(_, outcome)| outcome.succeeded && !outcome.ad_hoc);
+        last_run.is_none_or(|(date, _)| date < record.retimed)
+            && Timetable::of(state, job).is_disjoint(&mut trace.calendar, now)
+            && !trace.is_cut_short()
+    };
+
+    let description = format!(
+        "the upstream jobs of {} never succeed for the same day or time; align their schedules, or set `join: latest`",
+        record.name
+    );
+    is_unjoined.then(|| new_stall(cause(job, StallKind::Unjoined), Vec::new(), description))
+}
+
+/// Returns the reasons why an upstream job provides no results at all.
+fn idle_upstream(trace: &mut Trace<'_>, upstream: JobHandle) -> Vec<Stall> {
+    let Trace { state, job, .. } = *trace;
+    let spec = state.spec(state.job(job).spec);
+    let record = state.job(upstream);
+    let name = &record.name;
+    trace.reads += 1 + record.stalls().len();
+
+    if let Some(problem) = lack_of_triggers(trace, upstream) {
+        let description = format!("upstream job {name} {problem}");
+        return vec![new_stall(cause(upstream, StallKind::Untriggered), Vec::new(), description)];
+    }
+
+    // A job with a schedule misses nothing until one of its runs waits.
+    if spec.schedule.is_some() && state.index.count_waiting(job) == 0 {
+        return Vec::new();
+    }
+
+    // With `on: ended`, runs that fail or are cancelled start the job too.
+    let needs_success = spec.after.as_ref().is_some_and(|after| after.on == UpstreamResult::Succeeded);
+    let inherited = open_stalls(state, upstream)
+        .filter(|stall| !stall.cause.kind.is_about_times() || stall.dates.is_empty())
+        .filter(|stall| needs_success || stall.cause.kind != StallKind::Discarded);
+    let mut stalls: Vec<Stall> =
+        inherited.map(|stall| new_stall(stall.cause, Vec::new(), stall.description.clone())).collect();
+
+    // Failed dates hold up nothing in particular if they are not matched. The tasks that a job depends on can succeed
+    // in a run that fails.
+    let is_unmatched = spec.after.as_ref().is_some_and(|after| after.join == JoinPolicy::Latest)
+        || !runs::has_timetable(state, upstream);
+    let needs_whole_runs = runs::required_tasks(state, upstream, job).is_empty();
+    if needs_success && is_unmatched && needs_whole_runs && state.keeps_failing(upstream) {
+        let cause = StallCause {
+            first: record.health_date,
+            last: record.health_date,
+            ..cause(upstream, StallKind::Failed)
+        };
+        let description =
+            format!("upstream job {name} keeps failing; see `berth job show {}`", full_name(state, upstream));
+        stalls.push(new_stall(cause, Vec::new(), description));
+    }
+    stalls
+}
+
+/// Explains why nothing starts an upstream job, unless that looks intended.
+fn lack_of_triggers(trace: &mut Trace<'_>, upstream: JobHandle) -> Option<String> {
+    let Trace { state, job, .. } = *trace;
+    let record = state.job(upstream);
+    if state.has_inactive_triggers(upstream) {
+        return Some("has inactive triggers; activate them with `berth job apply`".to_owned());
+    }
+
+    // Removing a schedule is a problem only if the job has not run since. `health_date` is the date of its
+    // latest result, and a later one than the schedule's end shows that something else starts the job.
+    let past = record.past_schedules.last();
+    let last_ran_on_schedule =
+        past.is_some_and(|past| past.when.is_some() && record.health_date <= past.until);
+    if last_ran_on_schedule && state.spec(record.spec).is_only_run_on_demand() {
+        return Some("no longer has a schedule; restore it, or change `after`".to_owned());
+    }
+
+    let problem = if !record.enabled {
+        format!("is stopped; run `berth job resume {}`", full_name(state, upstream))
+    } else if has_schedule_ended(state, upstream) {
+        "has no scheduled times left; extend its schedule, or change `after`".to_owned()
+    } else {
+        return None;
+    };
+
+    // That is somebody's decision, unless other triggers keep asking for the job.
+    let skips = history(state, job)
+        .take_while(|(_, outcome)| outcome.kind == OutcomeKind::Skipped(SkipReason::Upstream));
+    let is_scheduled = state.spec(state.job(job).spec).schedule.is_some();
+    let is_wanted = (is_scheduled && skips.take(REPEATS_MIN).count() == REPEATS_MIN)
+        || required_upstream(state, job).any(|other| other != upstream && has_run_ahead(trace, other));
+    is_wanted.then_some(problem)
+}

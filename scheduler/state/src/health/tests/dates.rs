@@ -1,0 +1,598 @@
+//! Tests of which upstream runs a run needs, and of what is reported if they do not come, with real calendars.
+//!
+//! All times are in UTC. `Site::until` lets time pass, and every task succeeds at once unless its job is `failing`.
+
+use std::collections::BTreeSet;
+
+use berth_calendar::{ScheduleCache, format_date};
+use berth_types::command::reply::Reply;
+use berth_types::command::{BackfillRequest, Command, PauseRequest, ResolvedData, RetryRun, Submit};
+use berth_types::fixtures::timestamp;
+use berth_types::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId};
+use berth_types::model::{NotificationEvent, RunState};
+use berth_types::reason::EndReason;
+use berth_types::time::{Millis, Timestamp};
+
+use super::{NOTHING, check_jobs};
+use crate::health::warnings;
+use crate::runs::{DateStatus, control};
+use crate::testing::{Cluster, parse_job, submit};
+use crate::triggers::due;
+
+const WORK: &str = "tasks: [{ name: t, fake: {} }]";
+const CUSTOMER: &str = "params: { customer: { default: all } }";
+
+struct Site {
+    cluster: Cluster,
+    node: NodeHandle,
+    calendar: ScheduleCache,
+    failing: BTreeSet<&'static str>,
+    /// The jobs whose tasks start and never end.
+    hanging: BTreeSet<&'static str>,
+}
+
+fn cron(expression: &str) -> String {
+    format!("schedule: {{ cron: '{expression}' }}")
+}
+
+fn cron_in(expression: &str, zone: &str) -> String {
+    format!("schedule: {{ cron: '{expression}', timezone: {zone} }}")
+}
+
+fn wait_for(job: &str, date: &str) -> String {
+    format!("tasks: [{{ name: w, wait_for_run: {{ job: {job}, date: '{date}' }} }}]")
+}
+
+impl Site {
+    fn new(now: &str) -> Site {
+        let mut cluster = Cluster::new();
+        cluster.now = timestamp(now);
+        let node = cluster.node("n1");
+        Site {
+            cluster,
+            node,
+            calendar: ScheduleCache::default(),
+            failing: BTreeSet::new(),
+            hanging: BTreeSet::new(),
+        }
+    }
+
+    /// Applies a job, and returns the warnings. It has one task, unless the fields list its own.
+    fn apply(&mut self, name: &str, fields: &[&str]) -> String {
+        let mut text = fields.join("\n") + "\nnotify: ops\n";
+        if !text.contains("tasks:") {
+            text += WORK;
+        }
+
+        let spec = parse_job(name, &text);
+        let facts = spec.data.as_ref().map(|_| ResolvedData::default());
+        let Command::Submit(request) = submit(spec, None) else { unreachable!() };
+        let reply = self.execute(Command::Submit(Submit { facts, ..request }));
+        let Reply::Submitted { job, .. } = reply else { panic!("{reply:?}") };
+        warnings(&self.cluster.state, &mut self.calendar, format_date, job, self.cluster.now).join("\n")
+    }
+
+    fn execute(&mut self, command: Command) -> Reply {
+        self.cluster.sleep(Millis(1));
+        let reply = self.cluster.execute(command);
+        self.settle();
+        reply
+    }
+
+    /// Does the work of the leader and the node.
+    fn settle(&mut self) {
+        loop {
+            self.cluster.advance_all();
+            let state = &self.cluster.state;
+            let fires = due::fires(state, &mut self.calendar, self.cluster.now, usize::MAX);
+            let intervals = due::intervals(state, &mut self.calendar);
+            let starts = control::starts(state, format_date, &mut self.calendar, |_| true).starts;
+
+            if !fires.is_empty() {
+                self.cluster.execute(Command::Fire(fires));
+            } else if !intervals.is_empty() {
+                self.cluster.execute(Command::SetIntervals(intervals));
+            } else if !starts.is_empty() {
+                self.cluster.execute(Command::StartControlTasks(starts));
+            } else if let Some(key) = state.index().queue().iter().next() {
+                let step = state.step(key.step);
+                let name = state.job(state.run(step.run).job).name.clone();
+                let attempt = self.cluster.place(step.task(0), self.node).unwrap();
+                if self.failing.contains(name.as_str()) {
+                    self.cluster.end(attempt, EndReason::FailedExit(1));
+                } else if !self.hanging.contains(name.as_str()) {
+                    self.cluster.end(attempt, EndReason::Succeeded);
+                }
+            } else {
+                return check_jobs(&mut self.cluster, &mut self.calendar);
+            }
+        }
+    }
+
+    /// Goes from one timer to the next.
+    fn until(&mut self, time: &str) {
+        let end = timestamp(time);
+        while self.cluster.now < end {
+            self.cluster.now = due::next_timer(&self.cluster.state).map_or(end, |next| next.min(end));
+            self.settle();
+        }
+    }
+
+    fn outage_until(&mut self, time: &str) {
+        self.cluster.now = timestamp(time);
+        self.settle();
+    }
+
+    fn job(&self, name: &str) -> JobHandle {
+        self.cluster.state.job_named(self.cluster.state.tenant_named("default").unwrap(), name).unwrap()
+    }
+
+    fn run(&mut self, job: &str, date: &str, customer: Option<&str>) -> RunHandle {
+        let reply = self.execute(Command::Submit(Submit {
+            tenant: "default".into(),
+            job: job.into(),
+            start: Some(RequestId(self.cluster.index.into())),
+            params: customer
+                .map(|customer| ("customer".to_owned(), customer.to_owned()))
+                .into_iter()
+                .collect(),
+            as_of: Some(timestamp(date)),
+            ..Submit::default()
+        }));
+        let Reply::Submitted { run: Some(id), .. } = reply else { panic!("{reply:?}") };
+        self.cluster.state.run_with_id(id).unwrap()
+    }
+
+    fn retry(&mut self, run: RunId) {
+        let retry = RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
+        assert_eq!(self.execute(Command::RetryRun(retry)), Reply::Done);
+    }
+
+    fn backfill(&mut self, job: &str, dates: &[&str]) {
+        self.execute(Command::Backfill(BackfillRequest {
+            tenant: "default".into(),
+            job: job.into(),
+            logical_dates: dates.iter().map(|date| timestamp(date)).collect(),
+            max_parallel: 1,
+            no_downstream: false,
+            rerun: false,
+        }));
+    }
+
+    fn pause(&mut self, job: &str, until: &str) {
+        let pause = Some(PauseRequest { note: String::new(), until: Some(timestamp(until)) });
+        self.execute(Command::PauseJob { tenant: "default".into(), job: job.into(), pause });
+    }
+
+    fn dismiss(&mut self, job: &str) -> Reply {
+        let (from, until) = (Timestamp(0), Timestamp::MAX);
+        self.execute(Command::DismissDates {
+            tenant: "default".into(),
+            job: job.into(),
+            from,
+            until,
+            stall: None,
+        })
+    }
+
+    fn status(&self, job: &str, date: &str) -> DateStatus {
+        self.cluster.state.date_status(self.job(job), timestamp(date))
+    }
+
+    /// Returns the dates for which a job has succeeded, without their year and seconds.
+    fn succeeded(&self, job: &str) -> Vec<String> {
+        let job = self.job(job);
+        let history =
+            self.cluster.state.tables().outcomes().range((job, Timestamp(0))..=(job, Timestamp::MAX));
+        history
+            .filter(|(_, outcome)| outcome.succeeded)
+            .map(|((_, date), _)| date.rfc3339()[5..16].to_owned())
+            .collect()
+    }
+
+    fn health(&self, job: &str) -> String {
+        let state = &self.cluster.state;
+        state.job_health(self.job(job)).map_or_else(String::new, |health| health.describe(state))
+    }
+
+    /// Returns the job and the trigger of each notification about a stall.
+    fn sent(&self) -> Vec<String> {
+        let all = self.cluster.state.tables().notifications().iter().map(|(_, sent)| sent);
+        all.filter(|sent| {
+            matches!(sent.event, NotificationEvent::Stalled { .. } | NotificationEvent::StallEnded { .. })
+        })
+        .map(|sent| format!("{} {}", sent.job, sent.event.as_str()))
+        .collect()
+    }
+}
+
+#[track_caller]
+fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "`{part}` is not in: {text}");
+}
+
+/// `ingest` runs every six hours, and has run since before the periods of `report` and `invoice` began.
+fn ingest_with_report_and_invoice() -> Site {
+    let mut site = Site::new("2027-03-01T00:10");
+    site.apply("ingest", &[&cron("0 */6 * * *")]);
+    assert_eq!(site.apply("report", &[&cron("5 0 * * *"), "after: [ingest]"]), "");
+    assert_eq!(site.apply("invoice", &[&cron("5 0 1,4 * *"), "after: [ingest]"]), "");
+    site
+}
+
+#[test]
+fn time_that_an_outage_has_skipped_is_reported_once_until_it_has_run() {
+    let mut site = ingest_with_report_and_invoice();
+    site.until("2027-03-02T05");
+    site.outage_until("2027-03-02T17");
+    site.until("2027-03-03T00");
+    assert_eq!(site.sent(), NOTHING);
+
+    site.until("2027-03-04T01");
+    assert_eq!(site.sent(), ["report late"]);
+    for job in ["report", "invoice"] {
+        assert_contains(&site.health(job), "`berth job run default/ingest --as-of 2027-03-02T06:00:00Z`");
+    }
+    assert_eq!(site.succeeded("report"), ["03-02T00:05", "03-04T00:05"]);
+
+    site.run("ingest", "2027-03-02T06", None);
+    assert_eq!(site.sent(), ["report late", "report resolved"]);
+    assert_eq!(site.succeeded("invoice"), ["03-04T00:05"]);
+}
+
+#[test]
+fn pause_is_quiet_until_it_ends_and_an_old_cause_hides_no_new_one() {
+    let mut site = ingest_with_report_and_invoice();
+    site.until("2027-03-01T13");
+    site.pause("ingest", "2027-03-02T07");
+    site.until("2027-03-02T06:30");
+    assert_eq!(site.sent(), NOTHING);
+
+    // The remedy includes the time that only tomorrow's run needs.
+    site.until("2027-03-02T08");
+    assert_contains(&site.health("report"), "--from 2027-03-01T18:00:00Z --until 2027-03-02T06:00:00Z");
+
+    site.until("2027-03-03T05");
+    site.outage_until("2027-03-03T17");
+    site.until("2027-03-04T01");
+    assert_eq!(site.sent(), ["report late"; 2]);
+
+    // The invoice still needs both, and says so once the report no longer does.
+    assert_eq!(site.dismiss("report"), Reply::Done);
+    assert_eq!(site.health("report"), "");
+    assert_eq!(site.sent()[2..], ["report resolved", "report resolved", "invoice late", "invoice late"]);
+    assert!(matches!(site.dismiss("report"), Reply::Rejected(_)));
+}
+
+#[test]
+fn times_from_before_the_upstream_job_are_announced_and_reported() {
+    let mut site = Site::new("2027-03-01T13");
+    site.apply("ingest", &[&cron("0 */6 * * *")]);
+    let remedy = "berth job backfill default/ingest --from 2027-03-01T06:00:00Z --until 2027-03-01T12:00:00Z";
+    assert_contains(&site.apply("report", &[&cron("5 0 * * *"), "after: [ingest]"]), remedy);
+
+    site.until("2027-03-02T01");
+    assert_contains(&site.health("report"), remedy);
+
+    // The stall is resolved when the date has run, and not when its remedy begins.
+    site.hanging.insert("report");
+    site.backfill("ingest", &["2027-03-01T06", "2027-03-01T12"]);
+    assert_eq!((site.health("report"), site.sent()), (String::new(), vec!["report late".to_owned()]));
+}
+
+#[test]
+fn monthly_run_that_hangs_is_reported_after_an_hour() {
+    let mut site = Site::new("2027-02-28T00");
+    site.apply("invoice", &[&cron("0 0 1 * *")]);
+    site.until("2027-03-02T00");
+    site.hanging.insert("invoice");
+    site.until("2027-04-01T00:59");
+    assert_eq!(site.sent(), NOTHING);
+
+    site.until("2027-04-01T01:01");
+    assert_contains(&site.health("invoice"), "if it hangs, run `berth run cancel");
+}
+
+#[test]
+fn approvals_and_delays_stay_quiet() {
+    for task in ["approval: { message: ok }", "delay: 30d"] {
+        let mut site = Site::new("2027-03-01T00:10");
+        site.apply("gate", &[&cron("0 2 * * *"), &format!("tasks: [{{ name: t, {task} }}]")]);
+        site.apply("next", &["after: [gate]"]);
+        site.until("2027-03-08T00");
+        assert_eq!(site.sent(), NOTHING, "{task}");
+    }
+}
+
+#[test]
+fn missing_window_is_named_for_a_job_that_has_no_run() {
+    let mut site = Site::new("2027-02-01T01");
+    let uri = |name: &str| format!("'s3://lake/{name}/${{window:%Y-%m-%d}}/'");
+    site.apply("raw", &[&cron("0 0 * * *"), &format!("outputs: [{}]", uri("raw"))]);
+    site.apply("clean", &[&format!("inputs: [{}]\noutputs: [{}]", uri("raw"), uri("clean"))]);
+    site.apply("month", &[&format!("inputs: [{}]\nwindow: month", uri("clean"))]);
+
+    site.until("2027-02-10T12");
+    site.failing.insert("raw");
+    site.until("2027-02-11T12");
+    site.failing.clear();
+    site.until("2027-02-28T12");
+    assert_eq!(site.health("month"), "");
+
+    site.until("2027-03-01T12");
+    assert_contains(&site.health("month"), "`berth repair default/raw --window 2027-02-10`");
+    assert_eq!(site.sent(), ["clean late"]);
+
+    // A date without a run can be dismissed too.
+    assert_eq!(site.dismiss("month"), Reply::Done);
+    assert_eq!(site.health("month"), "");
+
+    site.run("raw", "2027-02-11T00", None);
+    assert_eq!(site.sent(), ["clean late", "clean resolved"]);
+}
+
+#[test]
+fn failed_date_that_later_runs_wait_for_is_resolved_only_when_they_can_start() {
+    for dismisses in [false, true] {
+        let mut site = Site::new("2027-03-01T00");
+        site.apply("ledger", &[&cron("0 2 * * *"), "depends_on_past: true"]);
+        site.failing.insert("ledger");
+        site.until("2027-03-01T12");
+        site.failing.clear();
+        assert_eq!(site.health("ledger"), "");
+
+        site.until("2027-03-02T12");
+        let DateStatus::Failed(failed) = site.status("ledger", "2027-03-01T02") else { panic!() };
+        assert_contains(&site.health("ledger"), &format!("run `berth run retry {failed}`"));
+
+        let DateStatus::Unfinished(run) = site.status("ledger", "2027-03-02T02") else { panic!() };
+        site.execute(Command::CancelRun { run, skip_finally: false });
+        site.until("2027-03-03T12");
+        assert_eq!(site.sent(), ["ledger late"]);
+        assert_contains(
+            &site.health("ledger"),
+            "then `berth job run default/ledger --as-of 2027-03-02T02:00:00Z`",
+        );
+
+        if dismisses {
+            site.dismiss("ledger");
+        } else {
+            site.retry(failed);
+            assert_eq!(site.sent(), ["ledger late"]);
+            site.run("ledger", "2027-03-02T02", None);
+        }
+        assert_eq!(site.status("ledger", "2027-03-03T02"), DateStatus::Succeeded);
+        assert_eq!(site.sent(), ["ledger late", "ledger resolved"]);
+    }
+}
+
+#[test]
+fn task_waits_for_the_run_with_its_own_parameters() {
+    for schedule in [String::new(), cron("0 0 * * *")] {
+        let mut site = Site::new("2027-03-11T12");
+        site.apply("load", &[CUSTOMER, &schedule]);
+        site.apply("report", &[CUSTOMER, "tasks: [{ name: w, wait_for_run: load }]"]);
+
+        site.run("load", "2027-03-10T00", Some("x"));
+        let [for_y, for_z, for_x] =
+            ["y", "z", "x"].map(|customer| site.run("report", "2027-03-10T00", Some(customer)));
+        assert_eq!([for_y, for_x].map(|run| site.cluster.result_of(run)), [None, Some(EndReason::Succeeded)]);
+
+        site.run("load", "2027-03-10T00", Some("z"));
+        assert_eq!([for_y, for_z].map(|run| site.cluster.result_of(run)), [None, Some(EndReason::Succeeded)]);
+
+        site.until("2027-03-12T13");
+        assert_contains(&site.health("report"), "--as-of 2027-03-10T00:00:00Z -p customer='y'");
+    }
+}
+
+#[test]
+fn daily_jobs_are_joined_by_day_whatever_runs_for_other_days() {
+    for after in ["after: [a, b]", "after: { jobs: [a, b], join: latest }"] {
+        let mut site = Site::new("2027-03-01T00");
+        site.apply("a", &[&cron("0 2 * * *")]);
+        site.apply("b", &[&cron("0 3 * * *")]);
+        assert_eq!(site.apply("both", &[after]), "");
+        site.until("2027-03-01T12");
+        site.run("b", "2027-02-20T03", None);
+
+        site.until("2027-03-02T02:30");
+        assert_eq!(site.succeeded("both"), ["03-01T02:00"], "{after}");
+        site.until("2027-03-02T03:30");
+        assert_eq!(site.succeeded("both"), ["03-01T02:00", "03-02T02:00"], "{after}");
+
+        assert_eq!(site.sent(), NOTHING);
+    }
+}
+
+#[test]
+fn latest_ignores_older_dates_where_there_is_no_common_period() {
+    let mut site = Site::new("2027-03-01T00:10");
+    site.apply("a", &[&cron("0 */6 * * *")]);
+    site.apply("b", &[&cron("30 7 * * *")]);
+    site.apply("both", &["after: { jobs: [a, b], join: latest }"]);
+    site.until("2027-03-01T08");
+    site.run("b", "2027-02-20T07:30", None);
+    site.until("2027-03-02T08");
+    assert_eq!(site.succeeded("both"), ["03-01T07:30", "03-02T07:30"]);
+}
+
+#[test]
+fn join_without_a_common_period_is_reported_until_it_has_one() {
+    let mut site = Site::new("2027-03-01T00:10");
+    site.apply("a", &[&cron("0 2 * * MON")]);
+    site.apply("b", &[&cron("0 2 * * TUE")]);
+    site.apply("both", &["after: [a, b]"]);
+    assert_contains(&site.health("both"), "join: latest");
+
+    // The stall has no dates, and stays dismissed.
+    site.apply("other", &["after: [a, b]"]);
+    assert_eq!((site.dismiss("other"), site.health("other")), (Reply::Done, String::new()));
+
+    site.apply("b", &[&cron("0 3 1 * *")]);
+    assert_eq!(site.sent(), ["both late", "other late", "other resolved", "both resolved"]);
+}
+
+#[test]
+fn change_of_order_is_announced_and_its_day_is_reported() {
+    let mut site = Site::new("2027-03-26T00");
+    site.apply("fx", &[&cron("30 4 * * *")]);
+    assert_eq!(site.apply("later", &[&cron_in("0 7 * * *", "Europe/Berlin"), "after: [fx]"]), "");
+    let warning = site.apply("report", &[&cron_in("0 6 * * *", "Europe/Berlin"), "after: [fx]"]);
+    assert_contains(&warning, "from 2027-03-28T04:00:00Z, default/report is due before job fx");
+
+    site.until("2027-03-29T12");
+    assert_contains(&site.health("report"), "berth job run default/report --as-of 2027-03-28T04:00:00Z");
+}
+
+#[test]
+fn daily_jobs_in_two_zones_are_joined_on_every_day() {
+    let mut site = Site::new("2027-03-12T00");
+    site.apply("us", &[&cron_in("30 2 * * *", "America/New_York")]);
+    site.apply("eu", &[&cron_in("30 8 * * *", "Europe/Berlin")]);
+    site.apply("both", &["after: [us, eu]"]);
+    site.until("2027-03-30T00");
+
+    assert_eq!(site.succeeded("both"), site.succeeded("us"));
+    assert_eq!((site.succeeded("both").len(), site.sent()), (18, Vec::new()));
+}
+
+#[test]
+fn edits_repeat_no_day_of_a_downstream_job() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("a", &[&cron("0 2 * * *")]);
+    site.apply("b", &[&cron("0 15 * * *")]);
+    site.apply("next", &["after: [a]"]);
+
+    site.until("2027-03-01T12");
+    site.apply("a", &[&cron("0 14 * * *")]);
+    site.until("2027-03-02T14:30");
+    site.apply("next", &["after: [b]"]);
+    site.until("2027-03-03T16");
+
+    assert_eq!(site.succeeded("next"), ["03-01T02:00", "03-02T14:00", "03-03T15:00"]);
+    let first = site.cluster.state.tables().outcomes().get(&(site.job("next"), timestamp("2027-03-01T02")));
+    assert!(!first.unwrap().stale);
+    assert!(site.cluster.state.tables().outcomes().iter().all(|(_, outcome)| !outcome.stale));
+}
+
+#[test]
+fn day_that_an_edit_has_moved_while_it_was_half_joined_runs_once() {
+    let mut site = Site::new("2027-02-28T00");
+    site.apply("a", &[&cron("0 15 * * *")]);
+    site.apply("b", &[&cron("0 2 * * *")]);
+    site.apply("both", &["after: [a, b]"]);
+    site.until("2027-03-01T12");
+    site.apply("a", &[&cron("0 13 * * *")]);
+    site.until("2027-03-02T00");
+    assert_eq!(site.succeeded("both"), ["02-28T15:00", "03-01T13:00"]);
+    assert_eq!(site.sent(), NOTHING);
+}
+
+#[test]
+fn warning_covers_what_the_missing_run_needs_in_turn() {
+    let mut site = Site::new("2027-03-01T12");
+    site.apply("load", &[&cron("0 2 * * *")]);
+    site.apply("clean", &[&cron("0 8 * * *"), "after: [load]"]);
+    let warning = site.apply("report", &[&cron("0 20 * * *"), "after: [clean]"]);
+    assert_contains(&warning, "berth job run default/clean --as-of 2027-03-01T08:00:00Z");
+    assert_contains(&warning, "berth job run default/load --as-of 2027-03-01T02:00:00Z");
+}
+
+#[test]
+fn reordering_the_upstream_jobs_leaves_no_date_open() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("a", &[&cron("0 2 * * *")]);
+    site.apply("b", &[&cron("0 15 * * *")]);
+    site.apply("both", &["after: [a, b]"]);
+    site.until("2027-03-01T12");
+    site.apply("both", &["after: [b, a]"]);
+    site.until("2027-03-02T00");
+    assert_eq!((site.succeeded("both"), site.sent()), (vec!["03-01T15:00".to_owned()], Vec::new()));
+}
+
+#[test]
+fn day_means_all_of_its_times_and_a_timestamp_only_one() {
+    let mut site = Site::new("2027-03-09T23");
+    site.apply("load", &[&cron("0 */6 * * *")]);
+    site.apply("day", &[&wait_for("load", "2027-03-10")]);
+    site.apply("time", &[&wait_for("load", "2027-03-10T19:00:00Z")]);
+    site.failing.insert("load");
+    site.until("2027-03-10T13");
+    site.failing.clear();
+    site.until("2027-03-10T20");
+
+    let [day, time] = ["day", "time"].map(|job| site.run(job, "2027-03-10T00", None));
+    assert_eq!([day, time].map(|run| site.cluster.result_of(run)), [None, Some(EndReason::Succeeded)]);
+
+    site.backfill("load", &["2027-03-10T12", "2027-03-10T00", "2027-03-10T06"]);
+    assert_eq!(site.cluster.result_of(day), Some(EndReason::Succeeded));
+}
+
+#[test]
+fn waiting_task_follows_an_edit_of_the_schedule_that_its_job_has_or_inherits() {
+    for awaited in ["load", "next"] {
+        let mut site = Site::new("2027-03-09T00");
+        site.apply("load", &[&cron("0 20 * * *")]);
+        site.apply("next", &["after: [load]"]);
+        site.apply("report", &[&wait_for(awaited, "2027-03-10")]);
+        site.until("2027-03-10T08");
+        let run = site.run("report", "2027-03-10T00", None);
+
+        site.apply("load", &[&cron("0 10 * * *")]);
+        assert_eq!(site.cluster.result_of(run), None);
+        site.until("2027-03-10T11");
+        assert_eq!(site.cluster.result_of(run), Some(EndReason::Succeeded), "{awaited}");
+    }
+}
+
+#[test]
+fn day_that_an_edit_has_left_without_a_time_is_not_replaced_by_the_day_before() {
+    let mut site = Site::new("2027-03-09T00");
+    site.apply("load", &[&cron("0 20 * * *")]);
+    site.apply("report", &[&wait_for("load", "2027-03-10")]);
+    site.until("2027-03-10T08");
+    let run = site.run("report", "2027-03-10T00", None);
+
+    site.apply("load", &[&cron("0 2 * * *")]);
+    assert_contains(&site.health("report"), "berth job run default/load --as-of 2027-03-10T00:00:00Z");
+    site.run("load", "2027-03-10T00", None);
+    assert_eq!(site.cluster.result_of(run), Some(EndReason::Succeeded));
+}
+
+#[test]
+fn weekly_job_needs_the_times_that_its_upstream_job_inherits() {
+    let mut site = Site::new("2027-03-01T12");
+    site.apply("extract", &[&cron("0 2 * * *")]);
+    site.apply("transform", &["after: [extract]"]);
+    site.apply("weekly", &[&cron("0 6 * * MON"), "after: [transform]"]);
+    site.apply("lenient", &[&cron("0 2 * * MON"), "after: { jobs: [transform], allow_gaps: true }"]);
+
+    site.until("2027-03-03T12");
+    site.pause("extract", "2027-03-04T12");
+    site.until("2027-03-08T12");
+    assert_eq!(site.succeeded("lenient"), ["03-08T02:00"]);
+    assert_contains(&site.health("weekly"), "berth job run default/extract --as-of 2027-03-04T02:00:00Z");
+
+    site.run("extract", "2027-03-04T02", None);
+    assert_eq!(site.succeeded("weekly"), ["03-08T06:00"]);
+}
+
+#[test]
+fn failed_run_stays_failed_when_its_input_is_replaced() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("load", &[&cron("0 2 * * *")]);
+    site.apply("report", &["after: [load]"]);
+    site.failing.insert("report");
+    site.until("2027-03-01T03");
+    site.run("load", "2027-03-01T02", None);
+
+    let DateStatus::Failed(id) = site.status("report", "2027-03-01T02") else { panic!() };
+    let state = &site.cluster.state;
+    let run = state.run(state.run_with_id(id).unwrap());
+    assert!(matches!(run.state, RunState::Ended { .. }) && !run.is_stale());
+
+    let notes =
+        state.describe_downstream_failures(&mut ScheduleCache::default(), site.job("load"), run.logical_date);
+    assert_contains(&notes.concat(), &format!("berth run retry {id}"));
+}

@@ -1,0 +1,573 @@
+//! Follows what a due date waits for, through waiting runs and upstream jobs, to the times that only a person can supply.
+//!
+//! A date is due if it has an unfinished run, if it is open (some upstream job has had a run for it, or there was no
+//! room for its own), or if it ends a time window whose inputs have begun to arrive. Whatever will happen by itself
+//! yields no gap: a time that is still ahead, a run in progress, a backfill, or a pause that has not ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_types::id::{JobHandle, RunHandle};
+use berth_types::job_spec::{Calendar, Control, JoinPolicy, UpstreamResult};
+use berth_types::model::{
+    Cursor, DateState, OutcomeKind, Run, RunState, RunWait, StallKind, StalledDate, Window,
+};
+use berth_types::reason::SkipReason;
+use berth_types::time::{Millis, Timestamp};
+
+use super::SEARCHED_MAX;
+use crate::runs::admission::{Admission, Hold};
+use crate::runs::{ALL_DATES, DAY_MARGIN, DateStatus, Need};
+use crate::triggers::{LimitedCalendar, Timetable};
+use crate::{State, lineage, runs, store, triggers};
+
+/// Maximum number of records that the check of one job reads.
+const READS_MAX: usize = 200_000;
+/// Maximum number of jobs through which a date is followed.
+const DEPTH_MAX: usize = 32;
+/// The number of a job's latest time windows that are checked, besides those that are stalled already.
+const WINDOWS_MAX: u32 = 400;
+/// How long a job that no schedule drives may take to start a run that something waits for.
+const UNSCHEDULED_GRACE: Millis = Millis::from_secs(24 * 3600);
+
+/// A time of a job that will not succeed unless a person acts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Gap {
+    pub(super) need: Need,
+    /// Set if what is needed is the data of a time window.
+    pub(super) window: Option<Window>,
+}
+
+/// The check of one job.
+pub(super) struct Trace<'a> {
+    pub(super) state: &'a State,
+    pub(super) job: JobHandle,
+    pub(super) now: Timestamp,
+    pub(super) calendar: LimitedCalendar<'a>,
+    pub(super) reads: usize,
+    /// Set if a gap was left out only because a cascade under way may yet create its run.
+    pub(super) has_met_cascade: bool,
+    evaluations_before: u64,
+    depth: usize,
+    of_runs: BTreeMap<RunHandle, Vec<Gap>>,
+    of_dates: BTreeMap<(JobHandle, Timestamp), Vec<Gap>>,
+    of_windows: BTreeMap<Window, Vec<Gap>>,
+    /// The dates that unfinished backfills have yet to request.
+    backfilled: BTreeMap<JobHandle, BTreeSet<Timestamp>>,
+    /// The job's due dates that have no run.
+    owed: BTreeSet<Timestamp>,
+}
+
+impl<'a> Trace<'a> {
+    pub(super) fn new(
+        state: &'a State,
+        calendar: LimitedCalendar<'a>,
+        job: JobHandle,
+        now: Timestamp,
+    ) -> Trace<'a> {
+        Trace {
+            state,
+            job,
+            now,
+            evaluations_before: calendar.evaluations(),
+            calendar,
+            reads: 1,
+            has_met_cascade: false,
+            depth: 0,
+            of_runs: BTreeMap::new(),
+            of_dates: BTreeMap::new(),
+            of_windows: BTreeMap::new(),
+            backfilled: BTreeMap::new(),
+            owed: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn work(&self) -> usize {
+        let evaluations = self.calendar.evaluations() - self.evaluations_before;
+        self.reads.saturating_add(usize::try_from(evaluations).unwrap_or(usize::MAX))
+    }
+
+    /// Returns true if the check has run out of work, and may have missed something.
+    pub(super) fn is_cut_short(&self) -> bool {
+        self.reads > READS_MAX || self.calendar.is_exhausted()
+    }
+
+    /// Returns each gap with the date of the job that it holds up. Each kind of date is visited newest first, so that old
+    /// dates cannot use up the work that would find a new cause.
+    pub(super) fn blocked_dates(&mut self) -> Vec<(StalledDate, Gap)> {
+        let Trace { state, job, .. } = *self;
+        let mut blocked = Vec::new();
+        let mut add = |trace: &Trace<'_>, date: StalledDate, since: Timestamp, gaps: Vec<Gap>| {
+            blocked
+                .extend(gaps.into_iter().filter(|gap| trace.is_overdue(gap, since)).map(|gap| (date, gap)));
+        };
+
+        self.owed = self.open_dates();
+        for date in self.owed.clone().into_iter().rev() {
+            let gaps = self.gaps_of_need(&Need::of_date(state, job, date));
+            add(self, StalledDate { date, run: None }, date, gaps);
+        }
+
+        for (date, gaps) in self.missing_windows() {
+            self.owed.insert(date);
+            add(self, StalledDate { date, run: None }, date, gaps);
+        }
+
+        let mut first_behind_past = None;
+        let unfinished = state.index.active_runs().range((job, RunHandle(0))..=(job, RunHandle(u64::MAX)));
+        for &(_, handle) in unfinished.rev() {
+            if self.is_cut_short() {
+                break;
+            }
+
+            let run = state.run(handle);
+            if let Some(past) = self.awaited_past(run)
+                && first_behind_past.is_none_or(|(first, _)| past <= first)
+            {
+                first_behind_past = Some((past, handle));
+            }
+            let gaps = self.gaps_of_inputs(handle);
+            add(self, StalledDate { date: run.logical_date, run: Some(run.id) }, run.created, gaps);
+        }
+
+        // With `depends_on_past`, it is the earlier date that has to run or be dismissed, and not those behind it.
+        for need in self.unmet_past(first_behind_past) {
+            let gaps = self.gaps_of_need(&need);
+            add(self, StalledDate { date: need.time, run: None }, Timestamp(0), gaps);
+        }
+        blocked
+    }
+
+    /// Returns false while a job that no schedule drives may still get its run from elsewhere.
+    fn is_overdue(&self, gap: &Gap, since: Timestamp) -> bool {
+        let may_still_come = gap.need.status == DateStatus::Missing
+            && gap.need.job != self.job
+            && gap.window.is_none()
+            && !runs::has_timetable(self.state, gap.need.job);
+        !may_still_come || self.now > since + UNSCHEDULED_GRACE
+    }
+
+    /// Returns true if a stalled date has neither run nor been dismissed.
+    pub(super) fn is_unsettled(&mut self, StalledDate { date, run }: StalledDate) -> bool {
+        let Trace { state, job, .. } = *self;
+        match run {
+            Some(run) => state.run_with_id(run).is_some() && state.run_result(run).is_none(),
+            None => {
+                self.owed.contains(&date)
+                    || matches!(state.date_status(job, date), DateStatus::Unfinished(_))
+                    || self.is_backfilled(job, date)
+            }
+        }
+    }
+
+    /// Returns the job's open dates, and those that it inherits from a chain of single upstream jobs.
+    fn open_dates(&mut self) -> BTreeSet<Timestamp> {
+        let Trace { state, job, .. } = *self;
+        let record = state.job(job);
+        let mut dates = BTreeSet::from_iter(runs::open_dates(state, job));
+
+        let mut current = job;
+        for _ in 0..DEPTH_MAX {
+            let spec = state.spec(state.job(current).spec);
+            let after = spec.after.as_ref().filter(|after| after.joins_by_date() && after.jobs.len() == 1);
+            let Some(upstream) = after.and_then(|after| state.job_named(record.tenant, &after.jobs[0]))
+            else {
+                break;
+            };
+
+            let is_owed = |date: &Timestamp| {
+                *date >= record.created
+                    && !state.tables.outcomes().get(&(job, *date)).is_some_and(runs::closes_date)
+            };
+            dates.extend(runs::open_dates(state, upstream).inspect(|_| self.reads += 1).filter(is_owed));
+            current = upstream;
+        }
+
+        // An edit can have given the day another date, which then stands for it.
+        if dates.first().is_some_and(|date| *date < record.retimed + DAY_MARGIN)
+            && state.spec(record.spec).schedule.is_none()
+        {
+            let timetable = Timetable::of(state, job);
+            dates.retain(|date| {
+                let day = timetable.daily_day(&mut self.calendar, *date);
+                let current = day.and_then(|day| timetable.dates_on(&mut self.calendar, day).pop());
+                current.is_none_or(|current| {
+                    current == *date || state.date_status(job, current) == DateStatus::Missing
+                })
+            });
+        }
+        dates
+    }
+
+    /// Returns the ends of the time windows that have ended without a run although they are due, with their gaps.
+    fn missing_windows(&mut self) -> Vec<(Timestamp, Vec<Gap>)> {
+        let Trace { state, job, now, .. } = *self;
+        let spec = state.spec(state.job(job).spec);
+        let has_inputs = spec.is_input_triggered() && !spec.is_only_run_on_demand();
+        let Some(dataset) = has_inputs.then(|| state.dataset_of(job)).flatten() else { return Vec::new() };
+
+        let grid = state.grid(dataset);
+        let last = grid.before(now);
+        let first =
+            grid.at(state.dataset(dataset).since).saturating_sub(1).max(last.saturating_sub(WINDOWS_MAX));
+        let stalled =
+            state.job(job).stalls().iter().flat_map(|stall| &stall.dates).filter(|date| date.run.is_none());
+        let numbers: BTreeSet<u32> =
+            (first..=last).chain(stalled.map(|date| grid.before(date.date))).collect();
+
+        let mut missing = Vec::new();
+        for window in numbers
+            .into_iter()
+            .rev()
+            .filter(|number| grid.has(*number))
+            .map(|number| Window { dataset, number })
+        {
+            self.reads += 1;
+            let end = grid.range(window.number).end;
+            let has_outcome = || state.tables.outcomes().get(&(job, end)).is_some_and(runs::closes_date);
+            if self.is_cut_short() || lineage::is_materialized(state, window) || has_outcome() {
+                continue;
+            }
+
+            // A window is not due if no schedule has asked for any of its inputs, as on a weekend.
+            let gaps = self.gaps_of_window(window);
+            let has_failed = |gap: &Gap| {
+                gap.need.time >= state.dataset(dataset).since
+                    && matches!(gap.need.status, DateStatus::Failed(_))
+            };
+            if gaps.iter().any(has_failed) || lineage::has_new_input(state, window) || self.was_stalled(end) {
+                missing.push((end, gaps));
+            }
+        }
+        missing
+    }
+
+    fn was_stalled(&self, date: Timestamp) -> bool {
+        let mut dates = self.state.job(self.job).stalls().iter().flat_map(|stall| &stall.dates);
+        dates.any(|stalled| stalled.date == date)
+    }
+
+    /// Returns the earlier date for which `depends_on_past` holds a run.
+    fn awaited_past(&mut self, run: &Run) -> Option<Timestamp> {
+        if run.state != RunState::Waiting(RunWait::Runs) || !runs::depends_on_past(self.state, run.job) {
+            return None;
+        }
+
+        self.reads += SEARCHED_MAX;
+        match self.state.admission(run) {
+            Admission::Wait(Hold::Past(date)) => Some(date),
+            Admission::Wait(_) | Admission::Start | Admission::Skip(_) => None,
+        }
+    }
+
+    /// Returns the job's own dates that have to succeed before a run that waits for a date can start.
+    fn unmet_past(&mut self, waiting: Option<(Timestamp, RunHandle)>) -> Vec<Need> {
+        let Trace { state, job, now, .. } = *self;
+
+        // Cancelling the runs that wait changes nothing, because the next one will wait again.
+        let was_stalled = state.job(job).stalls().iter().any(|stall| {
+            stall.cause.job == job && stall.cause.kind == StallKind::Failed && stall.cause.key == 0
+        });
+        let mut needs = match waiting {
+            Some((date, run)) => runs::unmet_past(state, job, Some(state.run(run)), date),
+            None if was_stalled && runs::depends_on_past(state, job) => {
+                runs::unmet_past(state, job, None, now)
+            }
+            None => Vec::new(),
+        };
+
+        self.reads += needs.len();
+        needs.retain(|need| !matches!(need.status, DateStatus::Unfinished(_)));
+        needs
+    }
+
+    /// Follows one step of a trace, unless it has gone too far.
+    fn descend(&mut self, follow: impl FnOnce(&mut Self) -> Vec<Gap>) -> Vec<Gap> {
+        if self.depth >= DEPTH_MAX || self.is_cut_short() {
+            return Vec::new();
+        }
+
+        self.depth += 1;
+        let mut gaps = follow(self);
+        self.depth -= 1;
+
+        // Several paths can lead to the same gap.
+        gaps.sort_by_key(|gap| (gap.need.job, gap.need.time));
+        gaps.dedup();
+        self.reads += 1 + gaps.len();
+        gaps
+    }
+
+    pub(super) fn gaps_of_needs(&mut self, needs: &[Need]) -> Vec<Gap> {
+        needs.iter().flat_map(|need| self.gaps_of_need(need)).collect()
+    }
+
+    /// Returns the gaps that keep an unfinished run from proceeding.
+    fn gaps_of_run(&mut self, handle: RunHandle) -> Vec<Gap> {
+        let state = self.state;
+        let run = state.run(handle);
+        let mut gaps = self.gaps_of_inputs(handle);
+
+        // The runs that wait for each other form a chain, whose first link has the cause.
+        if self.awaited_past(run).is_some() {
+            let mut waiting = state.index.waiting_runs_of(run.job, ALL_DATES).take(SEARCHED_MAX);
+            let first = waiting.find_map(|other| Some((other, self.awaited_past(state.run(other))?)));
+            if let Some((other, date)) = first {
+                let mut needs = runs::unmet_past(state, run.job, Some(state.run(other)), date);
+                needs.retain(|need| need.time < run.logical_date);
+                gaps.extend(self.descend(|trace| trace.gaps_of_needs(&needs)));
+            }
+        }
+        gaps
+    }
+
+    /// Returns the gaps in what a run needs from other runs: by `after`, by `inputs` and by `wait_for_run`.
+    fn gaps_of_inputs(&mut self, handle: RunHandle) -> Vec<Gap> {
+        let state = self.state;
+        let run = state.run(handle);
+        if let Some(gaps) = self.of_runs.get(&handle) {
+            self.reads += gaps.len();
+            return gaps.clone();
+        }
+
+        let gaps = self.descend(|trace| match run.state {
+            RunState::Waiting(RunWait::Runs | RunWait::Inputs) => {
+                trace.reads += run.interval.as_ref().map_or(0, |interval| interval.count());
+                let mut gaps = trace.gaps_of_needs(&runs::unmet_needs(state, run));
+                if let Some(target) = &run.target {
+                    let inputs =
+                        lineage::blocked_inputs(state, target.window, target.revision, &mut trace.reads);
+                    gaps.extend(inputs.into_iter().flat_map(|input| trace.gaps_of_window(input)));
+                }
+                gaps
+            }
+            RunState::Active => {
+                trace.reads += usize::from(run.steps);
+                let waits = state.task_steps(run).filter(|step| {
+                    step.live > 0 && matches!(state.task_spec(step).control(), Some(Control::Await(_)))
+                });
+                let mut gaps = Vec::new();
+                for task in waits.flat_map(|step| state.index.open_tasks_of(step)).take(SEARCHED_MAX) {
+                    gaps.extend(trace.gaps_of_needs(&runs::awaited_needs(state, task)));
+                }
+                gaps
+            }
+            RunState::Waiting(_) | RunState::Cancelling { .. } | RunState::Ended { .. } => Vec::new(),
+        });
+
+        if !gaps.is_empty() || run.state != RunState::Active {
+            self.of_runs.insert(handle, gaps.clone());
+        }
+        gaps
+    }
+
+    /// Returns the gaps that keep a job from succeeding for a time. That can be the time itself.
+    pub(super) fn gaps_of_need(&mut self, need: &Need) -> Vec<Gap> {
+        let state = self.state;
+        let Need { job, time, .. } = *need;
+        self.reads += 1;
+
+        if let DateStatus::Unfinished(run) = need.status {
+            return state.run_with_id(run).map_or_else(Vec::new, |run| self.gaps_of_run(run));
+        }
+        if let Some(run) = self.waiting_replacement(need) {
+            return self.gaps_of_run(run);
+        }
+        if need.values.is_none() && self.is_backfilled(job, time) {
+            return Vec::new();
+        }
+
+        let itself = vec![Gap { need: need.clone(), window: None }];
+        match need.status {
+            DateStatus::Failed(_) | DateStatus::Unfinished(_) => itself,
+            DateStatus::Succeeded => {
+                let window = runs::window_of(state, job, time);
+                match window.filter(|window| lineage::window_blocker(state, *window).is_some()) {
+                    Some(window) => self.gaps_of_window(window),
+                    None => itself,
+                }
+            }
+            DateStatus::Missing => {
+                let record = state.job(job);
+                let spec = state.spec(record.spec);
+                let inherits_times = spec.schedule.is_none() && spec.after.is_some();
+                let is_paused =
+                    record.pause.as_ref().is_some_and(|pause| inherits_times || time >= pause.since);
+                if is_paused {
+                    Vec::new()
+                } else if inherits_times {
+                    self.gaps_of_join(need)
+                } else if time <= self.now && self.has_passed(job, time) {
+                    itself
+                } else {
+                    Vec::new()
+                }
+            }
+        }
+    }
+
+    /// Returns true if a job's schedule has nothing more to decide up to a time.
+    fn has_passed(&self, job: JobHandle, time: Timestamp) -> bool {
+        let record = self.state.job(job);
+        let is_behind = |cursor: Cursor| cursor.last >= time || cursor.next.is_none_or(|next| next > time);
+        record.superseded.is_empty() && record.cursor.is_none_or(is_behind)
+    }
+
+    /// Returns a run that waits to repeat a time. It becomes the time's outcome only when it starts.
+    fn waiting_replacement(&self, need: &Need) -> Option<RunHandle> {
+        let mut waiting =
+            self.state.index.waiting_runs_of(need.job, need.time..=need.time).take(SEARCHED_MAX);
+        waiting.find(|run| self.state.run(*run).params.as_deref() == need.values.as_ref())
+    }
+
+    /// Like `gaps_of_need`, for a time without a run of a job that its upstream jobs start.
+    fn gaps_of_join(&mut self, need: &Need) -> Vec<Gap> {
+        let Need { job, time, .. } = *need;
+        if let Some(gaps) = self.of_dates.get(&(job, time)).filter(|_| need.values.is_none()) {
+            self.reads += gaps.len();
+            return gaps.clone();
+        }
+
+        let gaps = self.descend(|trace| {
+            let Some(mut needs) = trace.needs_of_date(job, time) else { return Vec::new() };
+            if need.values.is_some() {
+                // A run that a user starts with these values can build on the ordinary upstream runs.
+                needs.retain(|need| need.values.is_none());
+            }
+            if !needs.is_empty() {
+                return trace.gaps_of_needs(&needs);
+            }
+
+            // All inputs are there. Unless the run is just being created, nothing will ask for it again.
+            if time > trace.now || trace.has_queued_work(job) {
+                Vec::new()
+            } else {
+                vec![Gap { need: need.clone(), window: None }]
+            }
+        });
+
+        if need.values.is_none() {
+            self.of_dates.insert((job, time), gaps.clone());
+        }
+        gaps
+    }
+
+    /// Returns the upstream times that a run of `job` for `date` would wait for, or `None` if that cannot be told.
+    pub(super) fn needs_of_date(&mut self, job: JobHandle, date: Timestamp) -> Option<Vec<Need>> {
+        let state = self.state;
+        let record = state.job(job);
+        let after =
+            state.spec(record.spec).after.as_ref().filter(|after| after.on == UpstreamResult::Succeeded);
+        let Some(after) = after else { return Some(Vec::new()) };
+
+        let mut times = vec![vec![date]; after.jobs.len()];
+        if after.join == JoinPolicy::Window || runs::joins_by_timetable(state, job, after, date) {
+            times = triggers::needs_of(state, &mut self.calendar, job, after, date)?.times;
+        }
+
+        let mut needs = Vec::new();
+        for (name, times) in after.jobs.iter().zip(times) {
+            let upstream = state.job_named(record.tenant, name)?;
+            self.reads += times.len();
+            let unmet = times.into_iter().filter(|time| !runs::provides(state, upstream, *time, after));
+            needs.extend(unmet.map(|time| Need::of_date(state, upstream, time)));
+        }
+
+        needs.retain(|need| !after.allow_gaps || need.status != DateStatus::Missing);
+        (!self.calendar.is_exhausted()).then_some(needs)
+    }
+
+    /// Returns the gaps that keep a time window from being fresh.
+    fn gaps_of_window(&mut self, window: Window) -> Vec<Gap> {
+        if let Some(gaps) = self.of_windows.get(&window) {
+            self.reads += gaps.len();
+            return gaps.clone();
+        }
+
+        let gaps = self.descend(|trace| trace.find_gaps_of_window(window));
+        self.of_windows.insert(window, gaps.clone());
+        gaps
+    }
+
+    fn find_gaps_of_window(&mut self, window: Window) -> Vec<Gap> {
+        let state = self.state;
+        let dataset = state.dataset(window.dataset);
+        let dates = state.grid(window.dataset).range(window.number + 1);
+        if dates.start > self.now || lineage::is_about_to_be_built(state, window) {
+            return Vec::new();
+        }
+
+        // What holds up another tenant's job is that tenant's business, and is reported there.
+        let is_own = dataset.tenant == state.job(self.job).tenant;
+        if let Some(run) = lineage::runs_for(state, window).next() {
+            return if is_own { self.gaps_of_run(run) } else { Vec::new() };
+        }
+        let inputs = lineage::blocked_inputs(state, window, dataset.revision, &mut self.reads);
+        if is_own && !inputs.is_empty() {
+            return inputs.into_iter().flat_map(|input| self.gaps_of_window(input)).collect();
+        }
+
+        let gap = |job, time, status| {
+            vec![Gap { need: Need { job, time, status, values: None }, window: Some(window) }]
+        };
+        let Some(producer) = dataset.job else { return gap(self.job, dates.start, DateStatus::Missing) };
+
+        // A run writes the last window that has ended by its logical date.
+        let mut outcomes = state.tables.outcomes().range((producer, dates.start)..(producer, dates.end));
+        let last_run = outcomes.rfind(|(_, outcome)| matches!(outcome.kind, OutcomeKind::Run(_)));
+        let time = last_run.map_or(dates.start, |((_, time), _)| *time);
+        let status = state.date_status(producer, time);
+
+        let record = state.job(producer);
+        let spec = state.spec(record.spec);
+        let will_not_come = if last_run.is_some() || state.is_stale(window) {
+            !self.has_queued_work(producer)
+        } else if record.pause.as_ref().is_some_and(|pause| pause.since < dates.end) {
+            false
+        } else if spec.schedule.is_some() {
+            self.has_passed(producer, dates.end - Millis(1))
+        } else if spec.is_input_triggered() && inputs.is_empty() && lineage::has_new_input(state, window) {
+            !self.has_queued_work(producer)
+        } else {
+            // Nothing tells when the job runs, so wait until it has passed the window over or is long overdue.
+            let newest = state.materializations_in(window.dataset).next_back();
+            newest.is_some_and(|(newest, _)| newest > window) || self.now > dates.end + UNSCHEDULED_GRACE
+        };
+
+        let is_backfilled = self.backfilled_dates(producer).range(dates).next().is_some();
+        if will_not_come && !is_backfilled { gap(producer, time, status) } else { Vec::new() }
+    }
+
+    /// Returns true if the job's tenant has a cascade under way, which may yet create a run.
+    fn has_queued_work(&mut self, job: JobHandle) -> bool {
+        let is_under_way = store::next_work_item(self.state, self.state.job(job).tenant).is_some()
+            || triggers::pending_joins_of(self.state, job).next().is_some();
+        self.has_met_cascade |= is_under_way;
+        is_under_way
+    }
+
+    fn is_backfilled(&mut self, job: JobHandle, time: Timestamp) -> bool {
+        self.backfilled_dates(job).contains(&time)
+    }
+
+    fn backfilled_dates(&mut self, job: JobHandle) -> &BTreeSet<Timestamp> {
+        let state = self.state;
+        let tenant = state.job(job).tenant;
+        let reads = &mut self.reads;
+
+        self.backfilled.entry(job).or_insert_with(|| {
+            let ids = state.index.batches_by_tenant().range((tenant, 0)..=(tenant, u64::MAX));
+            let batches = ids.filter_map(|(_, id)| state.tables.batches().get(id)).inspect(|_| *reads += 1);
+            let backfills =
+                batches.filter(|batch| batch.ended.is_none()).filter_map(|batch| batch.backfill());
+            let dates =
+                backfills.filter(|backfill| backfill.job == job).flat_map(|backfill| backfill.dates.iter());
+            dates.filter(|(_, progress)| *progress == DateState::Pending).map(|(date, _)| *date).collect()
+        })
+    }
+
+    /// Returns true if somebody has given up on a time of a job.
+    pub(super) fn is_dismissed(&self, job: JobHandle, time: Timestamp) -> bool {
+        let outcome = self.state.tables.outcomes().get(&(job, time));
+        outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Skipped(SkipReason::Dismissed))
+    }
+}

@@ -1,0 +1,218 @@
+//! Says what applying a job will strand, by tracing the dates that are about to be due as the health check would.
+
+use std::collections::BTreeSet;
+
+use berth_types::id::JobHandle;
+use berth_types::job_spec::template::Variable;
+use berth_types::job_spec::{AwaitedRun, Calendar, Control, JoinPolicy};
+use berth_types::model::StalledDate;
+use berth_types::time::date_math::DateExpression;
+use berth_types::time::{DayOrTime, Millis, Timestamp};
+
+use super::trace::Trace;
+use super::{findings, full_name, is_watched};
+use crate::runs::{ALL_DATES, DAY_MARGIN, DateFormatter, DateStatus, Need, Timezone};
+use crate::triggers::{LimitedCalendar, Timetable};
+use crate::{State, notifications, runs, triggers};
+
+/// Maximum number of jobs, and of dates and of tasks per job, that are examined.
+const EXAMINED_MAX: usize = 20;
+const YEAR: Millis = Millis::from_secs(366 * 24 * 3600);
+/// Changes of daylight saving time move two schedules by at most this much against each other.
+const SHIFT_MAX: Millis = Millis::from_secs(2 * 3600);
+
+/// Returns a warning for each cause that will strand a run of a job that has just been applied, or of a job that follows
+/// it. Causes that have been reported already are left out.
+pub fn warnings(
+    state: &State,
+    calendar: &mut dyn Calendar,
+    format_date: DateFormatter,
+    job: JobHandle,
+    now: Timestamp,
+) -> Vec<String> {
+    let mut jobs = vec![job];
+    if state.job(job).retimed >= state.job(job).updated {
+        let followers =
+            runs::descendants(state, job).into_iter().chain(runs::jobs_waiting_for(state, job, &mut 0));
+        jobs.extend(
+            BTreeSet::from_iter(followers).into_iter().filter(|other| *other != job).take(EXAMINED_MAX),
+        );
+    }
+
+    let mut warnings = Vec::new();
+    for job in jobs.into_iter().filter(|job| is_watched(state, *job)) {
+        let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
+        warnings.extend(stranded_dates(&mut trace, format_date));
+        warnings.extend(changes_of_order(&mut trace));
+    }
+    warnings
+}
+
+fn awaited_runs(state: &State, job: JobHandle) -> impl Iterator<Item = (JobHandle, &AwaitedRun)> {
+    let record = state.job(job);
+    let awaited = state.spec(record.spec).tasks.iter().filter_map(move |task| match task.control()? {
+        Control::Await(awaited) => Some((state.job_named(record.tenant, &awaited.job)?, awaited)),
+        Control::Job(_) | Control::Approval(_) | Control::Delay(_) | Control::Group(_) => None,
+    });
+    awaited.filter(move |(other, _)| runs::has_timetable(state, *other)).take(EXAMINED_MAX)
+}
+
+fn stranded_dates(trace: &mut Trace<'_>, format_date: DateFormatter) -> Vec<String> {
+    let Trace { state, job, now, .. } = *trace;
+    let timetable = Timetable::of(state, job);
+
+    let waiting = state.index.waiting_runs_of(job, ALL_DATES).take(EXAMINED_MAX).map(|run| state.run(run));
+    let mut dates = BTreeSet::from_iter(waiting.filter(|run| !run.ad_hoc).map(|run| run.logical_date));
+    dates.extend(timetable.times(&mut trace.calendar, now + Millis(1)..=now + YEAR, 1));
+
+    // A date that has begun is still due if one of the upstream jobs has yet to run for it.
+    if state.spec(state.job(job).spec).schedule.is_none()
+        && timetable.daily_day(&mut trace.calendar, now).is_some()
+    {
+        for date in timetable.times(&mut trace.calendar, now - DAY_MARGIN..=now, EXAMINED_MAX) {
+            let needs = trace.needs_of_date(job, date).unwrap_or_default();
+            if needs.iter().any(|need| has_time_ahead(trace, need, 0)) {
+                dates.insert(date);
+            }
+        }
+    }
+
+    let mut blocked = Vec::new();
+    for date in dates {
+        // The run that fills a gap can have gaps of its own.
+        let mut pending = vec![(job, date)];
+        let mut seen = BTreeSet::new();
+        while let Some((waiting, time)) = pending.pop()
+            && !trace.is_cut_short()
+        {
+            let needs = all_needs(trace, waiting, time, format_date);
+            for gap in trace.gaps_of_needs(&needs) {
+                let Need { job, time, status, .. } = gap.need;
+                if runs::has_timetable(state, job) && seen.insert((job, time)) {
+                    pending.extend((status == DateStatus::Missing).then_some((job, time)));
+                    blocked.push((StalledDate { date, run: None }, gap));
+                }
+            }
+        }
+    }
+
+    let recorded = state.job(job).stalls();
+    let mut findings = findings::findings_of(trace, blocked);
+    findings.retain(|new| {
+        !recorded.iter().any(|old| notifications::is_same_cause(state, &old.cause, &new.cause, &mut 0))
+    });
+
+    let name = full_name(state, job);
+    let describe = |new: &findings::Finding| {
+        format!("{name} will wait: {}; {}", new.describe(state, job), new.remedy(state))
+    };
+    findings.iter().take(EXAMINED_MAX).map(describe).collect()
+}
+
+/// Returns what a run of `job` for `date` would wait for, by `after` and by `wait_for_run`.
+fn all_needs(
+    trace: &mut Trace<'_>,
+    job: JobHandle,
+    date: Timestamp,
+    format_date: DateFormatter,
+) -> Vec<Need> {
+    let state = trace.state;
+    trace.reads += state.spec(state.job(job).spec).tasks.len();
+
+    let mut needs = trace.needs_of_date(job, date).unwrap_or_default();
+    for (other, awaited) in awaited_runs(state, job) {
+        let Some(given) = awaited_date(state, job, awaited, date, format_date) else { continue };
+        let times = triggers::awaited_times(state, &mut trace.calendar, other, given).unwrap_or_default();
+        let unmet = times.into_iter().map(|time| Need::of_date(state, other, time));
+        needs.extend(unmet.filter(|need| need.status != DateStatus::Succeeded));
+    }
+    needs
+}
+
+/// Returns true if a need is for a scheduled time that is still ahead, or goes back to one.
+fn has_time_ahead(trace: &mut Trace<'_>, need: &Need, depth: usize) -> bool {
+    if need.time > trace.now {
+        return true;
+    }
+
+    let is_scheduled = trace.state.spec(trace.state.job(need.job).spec).schedule.is_some();
+    if is_scheduled || depth >= EXAMINED_MAX || trace.is_cut_short() {
+        return false;
+    }
+    let needs = trace.needs_of_date(need.job, need.time).unwrap_or_default();
+    needs.iter().any(|need| has_time_ahead(trace, need, depth + 1))
+}
+
+/// Returns the `date` of a `wait_for_run` task in the run for `date`, unless it depends on more than that.
+fn awaited_date(
+    state: &State,
+    job: JobHandle,
+    awaited: &AwaitedRun,
+    date: Timestamp,
+    format_date: DateFormatter,
+) -> Option<DayOrTime> {
+    let Some(template) = &awaited.date else { return Some(DayOrTime::Time(date)) };
+    let zone = runs::timezone_of(state, job, date, Timezone::OfSource, &mut 0);
+    let format = |expression: &DateExpression| {
+        format_date(zone.as_deref().map_or("", String::as_str), date, expression)
+    };
+
+    let text = template.render(|variable| {
+        let value = match variable {
+            Variable::RunLogicalDate => Some(date.rfc3339()),
+            Variable::RunDate => {
+                DateExpression::parse("run.date:%F").and_then(Result::ok).and_then(|day| format(&day))
+            }
+            Variable::Date(expression) => format(expression),
+            _ => None,
+        };
+        value.ok_or(())
+    });
+    DayOrTime::parse(&text.ok()?)
+}
+
+/// Warns of each daily job that the job's schedule is after on some days of the coming year, and before on others.
+fn changes_of_order(trace: &mut Trace<'_>) -> Vec<String> {
+    let Trace { state, job, now, .. } = *trace;
+    let record = state.job(job);
+    let spec = state.spec(record.spec);
+    let own = Timetable::of(state, job);
+    if spec.schedule.is_none() || own.daily_day(&mut trace.calendar, now).is_none() {
+        return Vec::new();
+    }
+
+    // A task that names a day waits for that day's run, whichever comes first.
+    let after =
+        spec.after.iter().filter(|after| after.join == JoinPolicy::Window).flat_map(|after| &after.jobs);
+    let mut others = BTreeSet::from_iter(after.filter_map(|name| state.job_named(record.tenant, name)));
+    others.extend(
+        awaited_runs(state, job).filter(|(_, awaited)| awaited.date.is_none()).map(|(other, _)| other),
+    );
+
+    let times = own.times(&mut trace.calendar, now + Millis(1)..=now + YEAR, usize::MAX);
+    let mut warnings = Vec::new();
+    for other in others.into_iter().filter(|other| *other != job).take(EXAMINED_MAX) {
+        let timetable = Timetable::of(state, other);
+        if timetable.daily_day(&mut trace.calendar, now + SHIFT_MAX).is_none() {
+            continue;
+        }
+
+        let mut orders = times.iter().filter_map(|&time| {
+            let nearby =
+                timetable.times(&mut trace.calendar, time - SHIFT_MAX..=time + SHIFT_MAX, 1).pop()?;
+            Some((time, nearby <= time))
+        });
+        let Some((_, first)) = orders.next() else { continue };
+        let Some((time, is_after)) = orders.find(|(_, is_after)| *is_after != first) else { continue };
+
+        warnings.push(format!(
+            "the order of two schedules changes: from {}, {} is due {} job {}, so a run is left without that day's \
+             result or gets two; give both the same time zone, or move them further apart",
+            time.rfc3339(),
+            full_name(state, job),
+            if is_after { "after" } else { "before" },
+            state.job(other).name
+        ));
+    }
+    warnings
+}

@@ -1,0 +1,268 @@
+//! Says which upstream runs a run needs: those for the upstream times of its period (`docs/adr/0203`).
+//!
+//! [`upstream_times`] is that rule, for `after`, `wait_for_run`, backfills and the health check. The ways to follow a
+//! job differ only in their [`Period`]. Which run of an upstream time has the right parameters is decided in
+//! `runs/outcomes/join.rs`.
+//!
+//! All of this needs a calendar, so only the leader and the API call it. A result is incomplete if it has exhausted the
+//! calendar, and `None` if a schedule cannot be evaluated now.
+
+use berth_types::id::JobHandle;
+use berth_types::job_spec::{Calendar, JoinPolicy, UpstreamJobs};
+use berth_types::model::Interval;
+use berth_types::time::{DayOrTime, Millis, Timestamp};
+
+use super::timetable::{LimitedCalendar, Timetable};
+use crate::{State, runs};
+
+const DAY: Millis = Millis::from_secs(24 * 3600);
+/// The longest time between two runs of a job that runs every day, with a change of daylight saving time.
+const DAILY_GAP_MAX: Millis = Millis::from_secs(26 * 3600);
+
+/// The part of an upstream job's timetable that a run stands for.
+#[derive(Debug, Clone, Copy)]
+enum Period {
+    /// The times after `from`, up to and including `until`. A run with a schedule has this period.
+    Span { from: Timestamp, until: Timestamp },
+    /// The times of a calendar day in the upstream job's own zone. The day is given as its start in UTC.
+    Day(Timestamp),
+    /// The last time up to and including this one.
+    Until(Timestamp),
+}
+
+/// Returns an upstream job's logical dates in a period, up to one more than an interval can hold.
+fn upstream_times(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    upstream: JobHandle,
+    period: Period,
+) -> Option<Vec<Timestamp>> {
+    let timetable = Timetable::of(state, upstream);
+    if !timetable.is_supported(calendar) {
+        return None;
+    }
+
+    let range = match period {
+        Period::Span { from, until } => from + Millis(1)..=until,
+        Period::Day(day) => {
+            let range = timetable.span(calendar, DayOrTime::Day(day));
+            if timetable.daily_day(calendar, *range.end()).is_some() {
+                return Some(timetable.dates_on(calendar, day));
+            }
+            range
+        }
+        Period::Until(until) => {
+            let Some(time) = timetable.last_before(calendar, until + Millis(1)) else {
+                return Some(Vec::new());
+            };
+            let former = timetable.former_time(calendar, time).ok().flatten();
+            return Some(vec![former.unwrap_or(time)]);
+        }
+    };
+
+    let mut times = timetable.times(calendar, range.clone(), Interval::TIMES_MAX + 1);
+
+    // A schedule with a `count` has no times beyond it.
+    if let Some(cursor) = state.job(upstream).cursor
+        && let Some(remaining) = cursor.remaining
+    {
+        let fired = times.partition_point(|time| *time <= cursor.last);
+        times.truncate(fired + remaining as usize);
+    }
+
+    // If the upstream job was edited, wait for the dates that it really ran for, and not for past times that only its
+    // new triggers produce.
+    if times.len() <= Interval::TIMES_MAX {
+        times = timetable.with_former_times(range, times);
+    }
+    Some(times)
+}
+
+/// Returns the times of the jobs in `after` that the run of `job` for `date` needs.
+pub(crate) fn needs_of(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    after: &UpstreamJobs,
+    date: Timestamp,
+) -> Option<Interval> {
+    let mut interval = match after.join {
+        JoinPolicy::Window => needs_of_window(state, calendar, job, after, date)?,
+        JoinPolicy::Latest if !have_same_days(state, calendar, job, after)? => Interval::default(),
+        JoinPolicy::SameRun | JoinPolicy::Latest => needs_of_join(state, calendar, job, after, date)?,
+    };
+
+    interval.overflowed = interval.count() > Interval::TIMES_MAX || calendar.is_exhausted();
+    if interval.overflowed {
+        interval.times.clear();
+    }
+    Some(interval)
+}
+
+fn upstream_jobs<'a>(
+    state: &'a State,
+    job: JobHandle,
+    after: &'a UpstreamJobs,
+) -> impl Iterator<Item = Option<JobHandle>> + 'a {
+    after.jobs.iter().map(move |name| state.job_named(state.job(job).tenant, name))
+}
+
+fn needs_of_window(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    after: &UpstreamJobs,
+    until: Timestamp,
+) -> Option<Interval> {
+    // The first period is as long as any other, so ignore when the schedule begins.
+    let own = Timetable::of_own_schedules(state, job).without_start();
+    if !own.is_supported(calendar) {
+        return None;
+    }
+
+    // Round the date down to a scheduled time, and go back one more. For a daily schedule at midnight, a run
+    // for Tuesday 10:00 thus covers everything after Monday 00:00.
+    let end = own.last_before(calendar, until + Millis(1)).unwrap_or(until);
+    let from = own.last_before(calendar, end).unwrap_or_else(|| {
+        // Without an earlier time, assume that the period is as long as the next one.
+        let next = own.times(calendar, end + Millis(1)..=Timestamp::MAX, 1).pop();
+        next.map_or(state.job(job).created.min(until), |next| end - next.since(end))
+    });
+
+    let mut interval = Interval { from, ..Interval::default() };
+    for upstream in upstream_jobs(state, job, after) {
+        let times = match upstream.filter(|_| interval.count() <= Interval::TIMES_MAX) {
+            Some(upstream) => upstream_times(state, calendar, upstream, Period::Span { from, until })?,
+            None => Vec::new(),
+        };
+        interval.times.push(times);
+    }
+
+    // An empty period is normal on a day that the upstream jobs leave out, but not if they run every day.
+    if interval.count() == 0 && own.daily_day(calendar, from) != own.daily_day(calendar, until) {
+        interval.has_overtaken = upstream_jobs(state, job, after).flatten().any(|upstream| {
+            let timetable = Timetable::of(state, upstream);
+            let last = timetable.last_before(calendar, until);
+            last.is_some_and(|last| !timetable.times(calendar, until..=last + DAILY_GAP_MAX, 1).is_empty())
+        });
+    }
+    Some(interval)
+}
+
+/// A job without a schedule needs the day of each daily upstream job, and its own date of any other.
+fn needs_of_join(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    after: &UpstreamJobs,
+    date: Timestamp,
+) -> Option<Interval> {
+    let own = Timetable::of(state, job);
+    if !own.is_supported(calendar) {
+        return None;
+    }
+    let day = own.daily_day(calendar, date);
+
+    let mut interval = Interval::default();
+    for upstream in upstream_jobs(state, job, after) {
+        let mut times = Vec::new();
+        if let (Some(day), Some(upstream)) = (day, upstream)
+            && Timetable::of(state, upstream).daily_day(calendar, date).is_some()
+        {
+            times = upstream_times(state, calendar, upstream, Period::Day(day))?;
+        }
+        interval.times.push(if times.is_empty() { vec![date] } else { times });
+    }
+    Some(interval)
+}
+
+/// Returns true if all upstream jobs are daily and run on the same days, so that `join: latest` has a common period.
+fn have_same_days(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    after: &UpstreamJobs,
+) -> Option<bool> {
+    if !Timetable::of(state, job).is_supported(calendar) {
+        return None;
+    }
+
+    // Always compare the same days, so that only an edit can change the answer. Those around the edit are irregular.
+    let record = state.job(job);
+    let first = Timestamp(record.created.max(record.retimed).0 / DAY.0 * DAY.0) + DAY + DAY;
+
+    let mut days = upstream_jobs(state, job, after)
+        .map(|upstream| Timetable::of(state, upstream?).next_days(calendar, first));
+    let Some(Some(expected)) = days.next() else { return Some(false) };
+    Some(days.all(|days| days.as_ref() == Some(&expected)))
+}
+
+/// Returns the date of a job without a schedule whose period contains a time of one of its upstream jobs, with all that
+/// this date needs. The inner `None` means that the job has no such date.
+pub(crate) fn date_for(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    (upstream, time): (JobHandle, Timestamp),
+) -> Option<Option<(Timestamp, Interval)>> {
+    let Some(after) = &state.spec(state.job(job).spec).after else { return Some(None) };
+    let own = Timetable::of(state, job);
+    if !own.is_supported(calendar) {
+        return None;
+    }
+
+    let date = match Timetable::of(state, upstream).daily_day(calendar, time) {
+        Some(day) => own.dates_on(calendar, day).pop(),
+        None => own.times(calendar, time..=time, 1).pop(),
+    };
+    let Some(date) = date else { return Some(None) };
+
+    let needs = needs_of(state, calendar, job, after, date)?;
+    let position = after.jobs.iter().position(|name| *name == state.job(upstream).name);
+    let is_needed =
+        position.and_then(|position| needs.times.get(position)).is_some_and(|times| times.contains(&time));
+    Some(is_needed.then_some((date, needs)))
+}
+
+/// Like [`date_for`], for any job without a schedule, with one time for each upstream job. Dates that no timetable
+/// matches stay as they are.
+pub(crate) fn matching_dates(
+    state: &State,
+    calendar: &mut dyn Calendar,
+    job: JobHandle,
+    (upstream, time): (JobHandle, Timestamp),
+) -> (Timestamp, Vec<Timestamp>) {
+    let Some(after) = &state.spec(state.job(job).spec).after else { return (time, Vec::new()) };
+    if runs::joins_by_timetable(state, job, after, time)
+        && let Some(Some((date, needs))) =
+            date_for(state, &mut LimitedCalendar::for_run(calendar), job, (upstream, time))
+    {
+        return (date, needs.times.iter().filter_map(|times| times.first().copied()).collect());
+    }
+    (time, vec![time; after.jobs.len()])
+}
+
+/// Returns the times of a job that a `wait_for_run` task needs. It is empty if the job has no time that early.
+pub(crate) fn awaited_times(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    given: DayOrTime,
+) -> Option<Vec<Timestamp>> {
+    let timetable = Timetable::of(state, job);
+    let span = timetable.span(calendar, given);
+
+    let of_day = match given {
+        DayOrTime::Day(day) => upstream_times(state, calendar, job, Period::Day(day))?,
+        DayOrTime::Time(_) => Vec::new(),
+    };
+
+    // No schedule determines the job's dates, so there is none to round to.
+    if runs::date_sources(state, job).is_empty() {
+        return Some(vec![of_day.first().copied().unwrap_or(*span.start())]);
+    }
+    if of_day.is_empty() {
+        return upstream_times(state, calendar, job, Period::Until(*span.end()));
+    }
+    Some(of_day)
+}

@@ -1,0 +1,230 @@
+//! Matches daily schedules by calendar day, each in its own time zone (`docs/adr/0203`).
+//!
+//! A schedule is "daily" if it has at most one time a day, so weekly and monthly ones are too. The first daily source
+//! of a timetable is its "lead". A job that follows daily sources runs on the days that all of them have, and its
+//! logical date is the lead's first time on that day. Any other source must have that very time.
+//!
+//! A day is given as its start in UTC, whatever the zone.
+
+use std::ops::RangeInclusive;
+
+use berth_types::job_spec::Calendar;
+use berth_types::model::{Outcome, OutcomeKind};
+use berth_types::time::{DayOrTime, Millis, Timestamp};
+
+use super::{
+    DAY_MS, Era, LimitedCalendar, OFFSET_AHEAD_MAX_MS, OFFSET_BEHIND_MAX_MS, Source, Timetable, day_in,
+};
+use crate::State;
+
+/// The number of a schedule's first times that show whether it is daily, and on which days it runs.
+const SAMPLED_TIMES: usize = 8;
+
+/// Returns the instants that belong to a day in some time zone.
+fn around(day: Timestamp) -> RangeInclusive<Timestamp> {
+    day - Millis(OFFSET_AHEAD_MAX_MS)..=day + Millis(DAY_MS + OFFSET_BEHIND_MAX_MS)
+}
+
+impl<'a> Timetable<'a> {
+    pub(super) fn lead(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> Option<&Source<'a>> {
+        self.sources.iter().find(|source| source.is_daily(calendar, time))
+    }
+
+    /// Returns the day to which a time belongs, or `None` if the job can have several times a day.
+    pub(crate) fn daily_day(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> Option<Timestamp> {
+        Some(self.lead(calendar, time)?.day_of(calendar, time))
+    }
+
+    /// Returns `time` if the sources share it. Otherwise, returns a later time before which they share none, or `None`
+    /// if one of them has ended.
+    pub(super) fn earliest_shared(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        time: Timestamp,
+    ) -> Option<Timestamp> {
+        let lead = self.lead(calendar, time).map(|lead| (lead.job, lead.day_of(calendar, time)));
+
+        let mut earliest = time;
+        for source in &self.sources {
+            let Some((lead, day)) = lead.filter(|_| source.is_daily(calendar, time)) else {
+                earliest = earliest.max(source.next_after(self.state, calendar, time - Millis(1))?);
+                continue;
+            };
+
+            match source.times_on(self.state, calendar, day).first() {
+                Some(first) if source.job != lead || *first == time => {}
+                Some(_) => earliest = earliest.max(time + Millis(1)),
+                None => {
+                    let next = source.next_after(self.state, calendar, time)?;
+                    earliest = earliest.max(time + Millis(1)).max(next - Millis(3 * DAY_MS));
+                }
+            }
+        }
+        Some(earliest)
+    }
+
+    /// Returns the logical dates of a daily job on one of its days. An edit can give it two.
+    pub(crate) fn dates_on(&self, calendar: &mut LimitedCalendar<'_>, day: Timestamp) -> Vec<Timestamp> {
+        let Some(lead) = self.lead(calendar, *around(day).end()).or_else(|| self.lead(calendar, day)) else {
+            return Vec::new();
+        };
+        let recorded = self.recorded_on(calendar, lead, day);
+
+        if lead.job != self.job {
+            // A day that has had a run keeps its date, whatever has been edited since.
+            if let [_] = recorded[..] {
+                return recorded;
+            }
+            return Vec::from_iter(self.inherited_date_on(calendar, lead, day));
+        }
+
+        let times = lead.times_on(self.state, calendar, day);
+        let has_former_time = self.unused_times(times.iter().copied()).len() == times.len();
+        if has_former_time && recorded.len() == 1 {
+            return recorded;
+        }
+
+        // The run that makes up for a day without a time is for its midnight.
+        if times.is_empty() && lead.has_lost(calendar, day) {
+            return vec![*self.span(calendar, DayOrTime::Day(day)).start()];
+        }
+        times
+    }
+
+    fn inherited_date_on(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        lead: &Source<'_>,
+        day: Timestamp,
+    ) -> Option<Timestamp> {
+        let first_on = |calendar: &mut LimitedCalendar<'_>, source: &Source<'_>| {
+            Timetable::of_own_schedules(self.state, source.job).dates_on(calendar, day).first().copied()
+        };
+
+        let date = first_on(calendar, lead)?;
+        let mut others = self.sources.iter().filter(|source| source.job != lead.job);
+        let is_shared = others.all(|source| {
+            if source.is_daily(calendar, date) {
+                first_on(calendar, source).is_some()
+            } else {
+                source.next_after(self.state, calendar, date - Millis(1)) == Some(date)
+            }
+        });
+        is_shared.then_some(date)
+    }
+
+    /// Returns the first dates on a day for which the job has had a run. Two are enough to show that there are several.
+    fn recorded_on(
+        &self,
+        calendar: &LimitedCalendar<'_>,
+        lead: &Source<'_>,
+        day: Timestamp,
+    ) -> Vec<Timestamp> {
+        let day_of_run = |date: Timestamp, outcome: &Outcome| {
+            let OutcomeKind::Run(id) = outcome.kind else { return None };
+
+            // An edit of `after` can have given the job another zone than the run had.
+            let run = self.state.run_with_id(id).map(|run| self.state.run(run));
+            Some(
+                match run.filter(|run| run.target.is_none() && run.created < self.state.job(self.job).updated)
+                {
+                    Some(run) if lead.job != self.job => {
+                        day_in(calendar, run.timezone.as_deref().map_or("", String::as_str), date)
+                    }
+                    Some(_) | None => lead.day_of(calendar, date),
+                },
+            )
+        };
+
+        let (from, until) = around(day).into_inner();
+        let history = self.state.tables().outcomes().range((self.job, from)..=(self.job, until));
+        let runs =
+            history.filter(|((_, date), outcome)| !outcome.ad_hoc && day_of_run(*date, outcome) == Some(day));
+        runs.map(|((_, date), _)| *date).take(2).collect()
+    }
+
+    /// Returns the first few days from `day` on that have a time, or `None` if the job is not daily.
+    pub(crate) fn next_days(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        day: Timestamp,
+    ) -> Option<Vec<Timestamp>> {
+        let times = self.times(calendar, *around(day).start()..=Timestamp::LATEST, SAMPLED_TIMES + 2);
+        let days: Option<Vec<Timestamp>> =
+            times.into_iter().map(|time| self.daily_day(calendar, time)).collect();
+        Some(days?.into_iter().filter(|other| *other >= day).take(SAMPLED_TIMES).collect())
+    }
+}
+
+impl<'a> Source<'a> {
+    /// Returns the era that includes `time`, or the nearest one whose schedule is known.
+    fn era_at(&self, time: Timestamp) -> Option<&Era<'a>> {
+        let mut known = self.eras.iter().filter(|era| era.schedule.is_some());
+        known.clone().find(|era| era.until >= time).or_else(|| known.next_back())
+    }
+
+    fn is_daily(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> bool {
+        self.era_at(time).is_some_and(|era| *era.is_daily.get_or_init(|| era.has_distinct_days(calendar)))
+    }
+
+    fn day_of(&self, calendar: &LimitedCalendar<'_>, time: Timestamp) -> Timestamp {
+        let schedule = self.era_at(time).and_then(|era| era.schedule.as_ref());
+        day_in(calendar, schedule.map_or("", |(when, _)| &when.timezone), time)
+    }
+
+    /// Returns the times that daily schedules have on a day.
+    fn times_on(&self, state: &State, calendar: &mut LimitedCalendar<'_>, day: Timestamp) -> Vec<Timestamp> {
+        let (mut after, until) = around(day).into_inner();
+        after = after - Millis(1);
+
+        let mut times = Vec::new();
+        while let Some(time) = self.next_after(state, calendar, after).filter(|time| *time <= until) {
+            if self.day_of(calendar, time) == day && self.is_daily(calendar, time) {
+                times.push(time);
+            }
+            after = time;
+        }
+        times
+    }
+
+    /// Returns true if an edit on this day has replaced one schedule with another, and both have a time on it.
+    fn has_lost(&self, calendar: &mut LimitedCalendar<'_>, day: Timestamp) -> bool {
+        self.eras.windows(2).any(|pair| {
+            around(day).contains(&pair[0].until) && pair.iter().all(|era| era.has_time_on(calendar, day))
+        })
+    }
+}
+
+impl Era<'_> {
+    /// Samples the schedule from where it was applied, so that the answer never changes.
+    fn has_distinct_days(&self, calendar: &mut LimitedCalendar<'_>) -> bool {
+        let Some((when, owner)) = &self.schedule else { return false };
+
+        let mut after = self.since;
+        let mut previous_day = None;
+        for _ in 0..SAMPLED_TIMES {
+            let Some(time) = calendar.next_after(when, *owner, after) else { break };
+            let day = Some(day_in(calendar, &when.timezone, time));
+            if day == previous_day {
+                return false;
+            }
+            previous_day = day;
+            after = time;
+        }
+        true
+    }
+
+    /// Returns true if the schedule has a time on a day, even outside of the era.
+    fn has_time_on(&self, calendar: &mut LimitedCalendar<'_>, day: Timestamp) -> bool {
+        let Some((when, owner)) = &self.schedule else { return false };
+
+        let (mut after, until) = around(day).into_inner();
+        while let Some(time) = calendar.next_after(when, *owner, after).filter(|time| *time <= until) {
+            if day_in(calendar, &when.timezone, time) == day {
+                return true;
+            }
+            after = time;
+        }
+        false
+    }
+}
