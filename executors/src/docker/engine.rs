@@ -32,7 +32,7 @@ use futures_util::{Stream, StreamExt};
 use nix::unistd::Uid;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::socket_path;
 use crate::cgroups::containers;
@@ -55,6 +55,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The default Docker network for containers.
 pub(super) const NETWORK: &str = "berth";
+const NETWORK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Enough of a tar archive for the headers of its first entries.
 const HEADER_BYTES_MAX: u64 = 16 << 10;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -87,7 +88,7 @@ impl Error {
     ///
     /// Two variants are used for their effects: `MissingProgram` lets another node try, and `AgentRestart`
     /// blames neither the task nor the node.
-    pub(super) fn failure_source(&self) -> FailureSource {
+    pub(super) fn suspect(&self) -> FailureSource {
         match self {
             _ if self.is_permanent() => FailureSource::Task,
             // Either the engine or this container is at fault. Retry on another node to find out which.
@@ -251,7 +252,7 @@ impl Connection {
     /// Returns a client, a description of the engine for the health report, and the engine's cgroup driver.
     async fn connect(&self) -> Result<(Docker, String, Option<CgroupDriver>), ConnectError> {
         let socket = self.socket.clone().map_err(ConnectError::InvalidHost)?;
-        if !socket.exists() {
+        if matches!(berth_durable::exists(&socket), Ok(false)) {
             return Err(ConnectError::NotFound { socket });
         }
         let path = socket.to_str().ok_or_else(|| ConnectError::NotUtf8 { socket: socket.clone() })?;
@@ -426,12 +427,8 @@ impl Engine {
     /// Creates the container network if it does not exist. The inner error is a rejection by the engine; the
     /// outer error means that the request itself failed.
     pub(super) async fn ensure_network(&self) -> Result<Result<(), Error>, Error> {
-        let options = None::<InspectNetworkOptions>;
-        let inspect = async |client: Docker| client.inspect_network(NETWORK, options).await;
-        match self.call("inspect the task network", READ_TIMEOUT, inspect).await {
-            Err(error) if error.is_not_found() => {}
-            Err(error) => return Err(error),
-            Ok(_) => return Ok(Ok(())),
+        if self.has_network().await? {
+            return Ok(Ok(()));
         }
 
         // Disabling inter-container communication (ICC) keeps tasks from reaching each other.
@@ -446,12 +443,32 @@ impl Engine {
         };
 
         let send = async |client: Docker| client.create_network(request).await;
-        match self.call("create the task network", WRITE_TIMEOUT, send).await {
-            // Another attempt created the network first.
-            Err(Error::Refused { status: 409, .. }) => Ok(Ok(())),
-            Err(rejected @ Error::Refused { .. }) => Ok(Err(rejected)),
+        let conflict = match self.call("create the task network", WRITE_TIMEOUT, send).await {
+            // Before version 25, the engine notices only that the bridge's name is taken, and answers with 403.
+            Err(conflict @ Error::Refused { status: 403 | 409, .. }) => conflict,
+            Err(rejected @ Error::Refused { .. }) => return Ok(Err(rejected)),
+            Err(error) => return Err(error),
+            Ok(_) => return Ok(Ok(())),
+        };
+
+        // Another attempt or agent is probably creating the network, which is listed only once that has finished.
+        let deadline = Instant::now() + READ_TIMEOUT;
+        while Instant::now() < deadline {
+            if self.has_network().await? {
+                return Ok(Ok(()));
+            }
+            sleep(NETWORK_POLL_INTERVAL).await;
+        }
+        Ok(Err(conflict))
+    }
+
+    async fn has_network(&self) -> Result<bool, Error> {
+        let options = None::<InspectNetworkOptions>;
+        let inspect = async |client: Docker| client.inspect_network(NETWORK, options).await;
+        match self.call("inspect the task network", READ_TIMEOUT, inspect).await {
+            Err(error) if error.is_not_found() => Ok(false),
             Err(error) => Err(error),
-            Ok(_) => Ok(Ok(())),
+            Ok(_) => Ok(true),
         }
     }
 

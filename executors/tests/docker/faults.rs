@@ -13,6 +13,8 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::Duration;
@@ -830,15 +832,31 @@ fn exec_and_usage_work_in_container() {
 /// Forwards connections to the engine, but never answers a request to start a container. Sends a message for
 /// each such request.
 fn hang_starts(socket: &Path, engine: PathBuf) -> Receiver<()> {
-    let listener = UnixListener::bind(socket).unwrap();
     let (hung, starts) = sync_channel(1);
+    intercept(socket, engine, move |request, client| {
+        if !request.contains("/start") {
+            return false;
+        }
+        let _ = hung.send(());
+        let _ = io::copy(client, &mut io::sink());
+        true
+    });
+    starts
+}
+
+/// Forwards connections to the engine, except those whose first request `handle` has dealt with.
+fn intercept(
+    socket: &Path,
+    engine: PathBuf,
+    handle: impl Fn(&str, &mut UnixStream) -> bool + Clone + Send + 'static,
+) {
+    let listener = UnixListener::bind(socket).unwrap();
 
     let forward = move |mut client: UnixStream| -> io::Result<u64> {
         let mut head = [0; 1024];
         let length = client.read(&mut head)?;
-        if String::from_utf8_lossy(&head[..length]).contains("/start") {
-            let _ = hung.send(());
-            return io::copy(&mut client, &mut io::sink());
+        if handle(&String::from_utf8_lossy(&head[..length]), &mut client) {
+            return Ok(0);
         }
 
         let mut server = UnixStream::connect(&engine)?;
@@ -855,7 +873,27 @@ fn hang_starts(socket: &Path, engine: PathBuf) -> Receiver<()> {
             thread::spawn(move || forward(client));
         }
     });
-    starts
+}
+
+#[test]
+fn container_starts_although_another_agent_creates_the_network_at_the_same_time() {
+    let fixture = fixture!();
+    assert_eq!(fixture.start().run_to_completion(&fixture.script("true")).reason, EndReason::Succeeded);
+
+    // The network exists now, so the real engine refuses to create it. It stays unlisted for the first two lookups.
+    let socket = fixture.path().join("docker.sock");
+    let lookups = Arc::new(AtomicU32::new(0));
+    let counted = Arc::clone(&lookups);
+    intercept(&socket, fixture.host.trim_start_matches("unix://").into(), move |request, client| {
+        let is_hidden = request.contains("/networks/berth") && counted.fetch_add(1, Ordering::Relaxed) < 2;
+        is_hidden && client.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").is_ok()
+    });
+
+    let mut agent = Agent::new(Config { host: Some(socket.display().to_string()), ..fixture.config() });
+    let mut launch = fixture.script("true");
+    launch.params.runtime.network = Some(Network::Outbound);
+    assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
+    assert_eq!(lookups.load(Ordering::Relaxed), 3);
 }
 
 #[test]
