@@ -159,7 +159,7 @@ fn describe_untried(cx: &Change<'_>, step: StepHandle) -> String {
 }
 
 /// Returns the nodes that are not known to lack the step's binary or image, and that would have room for
-/// its tasks if they were idle.
+/// its tasks if they were idle. The instances of a service never finish, so `distinct` rules out their nodes.
 fn candidate_nodes<'a>(
     cx: &'a Change<'_>,
     handle: StepHandle,
@@ -167,9 +167,12 @@ fn candidate_nodes<'a>(
     let step = cx.state.step(handle);
     let class = cx.state.class(cx.state.step_class(step));
     let affinities = cx.state.affinities(step);
+    let is_service = cx.state.task_spec(step).service.is_some();
 
     cx.state.tables.nodes().iter().filter(move |(handle, node)| {
-        !step.is_missing_on(*handle)
+        let is_taken = is_service && cx.state.violates_distinct(step, *handle);
+        !is_taken
+            && !step.is_missing_on(*handle)
             && node.facts.executors.contains_key(&class.executor)
             && class.unmet_by(node).is_none()
             && affinities.iter().all(|affinity| affinity.is_accessible_from(*handle, node))

@@ -12,6 +12,7 @@
 //! - Waits of 90 seconds outlast both the grace period of a lost node (40) and the time after which an
 //!   unready instance is replaced (60).
 
+use berth_types::reason::FailureSource;
 use berth_types::resources::CPU;
 
 use super::leader::with_leader;
@@ -237,4 +238,16 @@ fn an_oversized_version_does_not_lose_the_place_on_a_cordoned_node() {
     assert_eq!(world.rollout(), RolloutState::Paused);
     world.deploy(with_volume(web("v1", 1)));
     assert_eq!(world.phases(), [Phase::Ready]);
+}
+
+#[test]
+fn instance_tries_its_node_again_if_all_others_are_taken() {
+    let mut world = World::new(3, distinct("v1"));
+    let reason = EndReason::StartFailed("cannot pull the image".into());
+    world.cluster.end_with_source(world.attempts()[0], reason, FailureSource::MissingProgram);
+
+    // It must not wait for one of the other nodes, which never become free.
+    assert_eq!(world.status().instances[0].crashes, 1);
+    world.run_for(60);
+    assert_eq!(world.phases(), [Phase::Ready; 3]);
 }
