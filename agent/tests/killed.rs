@@ -141,9 +141,6 @@ fn orphans_are_killed_after_a_minute() {
     let orphans = agent.executor().orphans();
     if lacks_cgroups(&**agent.executor()) {
         Capability::Cgroups.skip();
-        (1..=2).for_each(|number| {
-            std::fs::write(marker_dir(home.path()).join(format!("go{number}")), "").unwrap()
-        });
         return;
     }
     assert_eq!(orphans, ["a1", "a2"]);
@@ -253,9 +250,10 @@ fn marker_dir(data_dir: &Path) -> PathBuf {
 }
 
 /// A task that records its start, waits to be released, and exits with a code derived from its number.
+/// It also exits once the test has removed its directory.
 fn assignment(attempt: u64, dir: &Path) -> Assignment {
     let script = format!(
-        "printf x >> {0}/lives{attempt}; until [ -e {0}/go{attempt} ]; do sleep 0.05; done; exit {1}",
+        "printf x >> {0}/lives{attempt}; until [ -e {0}/go{attempt} ] || [ ! -d {0} ]; do sleep 0.05; done; exit {1}",
         marker_dir(dir).display(),
         attempt % 7
     );
