@@ -68,7 +68,7 @@ pub use service::{
     AttemptHealth, Crashes, HealthStatus, Leadership, ProcessExit, Release, ReplaceCause, Rollout,
     RolloutFailure, RolloutState, Service, ServiceInstance, TaskCrashes,
 };
-pub use stall::{Stall, StallCause, StallKind, StalledDate};
+pub use stall::{OpenDate, Stall, StallCause, StallKind, StalledDate};
 pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
 pub use task::{
     Attempt, AttemptState, BlockedOn, DoneTask, Previous, Progress, PublishedPort, RemoteJobState, Task,
@@ -80,7 +80,7 @@ pub use tenant::{
 };
 pub use timer::Timer;
 pub use version::{Author, JobSource, JobVersion};
-pub use work::{CancelCause, DownstreamRequest, PostponedWork, WorkItem};
+pub use work::{CancelCause, DownstreamRequest, OutcomeRef, PostponedWork, WorkItem};
 
 #[cfg(test)]
 mod tests {

@@ -216,8 +216,9 @@ impl Jobs for Api {
         let stall = stall.map_err(|_| invalid("stall", "must be an ID as `berth why` prints it"))?;
 
         let command = Command::DismissDates { tenant: request.tenant, job: request.job, from, until, stall };
-        let (index, _) = admitted.write(key, command).await?;
-        Ok(Response::new(v1::DismissDatesReply { index }))
+        let (index, reply) = admitted.write(key, command).await?;
+        let Reply::Dismissed { dates, remaining } = reply else { return Err(unexpected(&reply)) };
+        Ok(Response::new(v1::DismissDatesReply { index, dates, remaining }))
     }
 
     async fn pause(

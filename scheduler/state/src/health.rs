@@ -20,7 +20,7 @@ use berth_types::command::StallReport;
 use berth_types::encoding::hash;
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, UpstreamResult};
-use berth_types::model::{Stall, Step};
+use berth_types::model::{Stall, StallKind, Step};
 use berth_types::time::Timestamp;
 
 use self::trace::Trace;
@@ -61,7 +61,6 @@ pub fn check(
         return Checked { report: None, work: 1 };
     }
 
-    // Stuck runs take little work to find, so they come first, before anything can cut the check short.
     let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
     let mut stalls = stoppage::stuck_runs(&mut trace, obstacle);
     let blocked = trace.blocked_dates();
@@ -102,9 +101,13 @@ fn identify(trace: &mut Trace<'_>, stall: &mut Stall) {
 fn carry_over(trace: &mut Trace<'_>, stalls: &mut Vec<Stall>) {
     let found: BTreeSet<u64> = stalls.iter().map(|stall| stall.id).collect();
     for old in trace.state.job(trace.job).stalls().iter().filter(|old| !found.contains(&old.id)) {
-        if trace.is_cut_short() || trace.has_met_cascade {
+        let is_unsettled = old.dates.iter().any(|date| trace.is_unsettled(*date));
+
+        // The dates that `depends_on_past` waits for are known only through the runs behind them.
+        let is_about_past = old.cause.job == trace.job && old.cause.kind == StallKind::Failed;
+        if trace.may_have_missed_stalls() && (is_unsettled || is_about_past || old.dates.is_empty()) {
             stalls.push(old.clone());
-        } else if old.dates.iter().any(|date| trace.is_unsettled(*date)) {
+        } else if is_unsettled {
             stalls.push(Stall { is_remedied: true, ..old.clone() });
         }
     }

@@ -45,7 +45,7 @@ pub(crate) use self::admission::admit::{
 pub(crate) use self::admission::explain::{Need, command_for, unmet_needs};
 pub(crate) use self::admission::past::{depends_on_past, unmet_past};
 pub(crate) use self::admission::{
-    WAITING_MAX, busy_cost, has_too_many_waiting, is_busy, provides, upstream_by_timetable,
+    WAITING_MAX, busy_cost, has_too_many_waiting, is_busy, upstream_by_timetable,
 };
 pub(crate) use self::affinity::volume_owners;
 pub(crate) use self::assignment::DateFormatter;
@@ -68,8 +68,12 @@ pub(crate) use self::job::control::{
     delete_job, end_pause, pause_job, purge_deleted_job, remove_job, resolve_job,
 };
 pub(crate) use self::job::{continue_stopping, disable_job, register_and_start, stop_job, submit};
-pub(crate) use self::outcomes::join::{Joined, join_by_date, latest_join_key};
-pub(crate) use self::outcomes::record::{open_date, record_skip, record_skipped_outcome};
+pub(crate) use self::outcomes::join::{
+    Joined, inherited_from, join_by_date, latest_join_key, unmet_input, values_of,
+};
+pub(crate) use self::outcomes::record::{
+    close_date, open_date, open_date_with, record_skip, record_skipped_outcome,
+};
 pub(crate) use self::outcomes::{
     DAY_MARGIN, DateStatus, Timezone, ancestors, are_tasks_done, closes_date, date_sources, deciding_step,
     descendants, has_task_succeeded, has_timetable, is_ad_hoc, is_dated_variant, is_variant,

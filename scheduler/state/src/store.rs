@@ -32,8 +32,8 @@ pub(crate) use self::schema::{NextRecord, tables};
 pub(crate) use self::shares::cache::{EVICTIONS_PER_INSERT, FairCache};
 pub(crate) use self::shares::ledger::Ledger;
 pub(crate) use self::shares::memory::{
-    HEALTH_BYTES, INSTANCE_BYTES, Memory, OPEN_DATE_BYTES, SERVICE_BYTES, USAGE_WEEK_BYTES,
-    checkpoint_memory, store_memory, unknown_volumes_memory,
+    HEALTH_BYTES, INSTANCE_BYTES, Memory, SERVICE_BYTES, USAGE_WEEK_BYTES, checkpoint_memory, store_memory,
+    unknown_volumes_memory,
 };
 pub(crate) use self::shares::tally::{CHILD_FACTOR, Holder};
 pub(crate) use self::shares::{

@@ -179,6 +179,9 @@ def test_manages_a_job(client: berth.Client) -> None:
     client.resume_job("managed")
     assert not client.job("managed").paused
 
+    with pytest.raises(berth.Invalid, match="none of them is stalled"):
+        client.dismiss_dates("managed", start="2027-03-10")
+
     client.stop_job("managed")
     assert [listed.enabled for listed in client.jobs() if listed.name == "managed"] == [False]
     client.delete_job("managed")

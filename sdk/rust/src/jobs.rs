@@ -210,6 +210,7 @@ impl Client {
 
     /// Gives up on a job's stalled dates from `from` through `until`: cancels their runs, and records them as skipped.
     /// Each end is a day or a time as in a backfill, or `None` for no limit. `stall` selects one cause by its ID.
+    /// Returns the number of dates.
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if no date in the range is stalled.
@@ -220,17 +221,25 @@ impl Client {
         from: Option<&str>,
         until: Option<&str>,
         stall: Option<&str>,
-    ) -> Result<(), Error> {
-        let key = WriteKey::or_random(None);
-        let request = DismissDatesRequest {
-            tenant: tenant.to_owned(),
-            job: job.to_owned(),
-            from: from.unwrap_or_default().to_owned(),
-            until: until.unwrap_or_default().to_owned(),
-            stall: stall.unwrap_or_default().to_owned(),
-            idempotency_key: key.wire(),
-        };
-        self.write(key, call!(JobsClient::dismiss, request)).await.map(drop)
+    ) -> Result<u32, Error> {
+        let mut dates = 0;
+        loop {
+            let key = WriteKey::or_random(None);
+            let request = DismissDatesRequest {
+                tenant: tenant.to_owned(),
+                job: job.to_owned(),
+                from: from.unwrap_or_default().to_owned(),
+                until: until.unwrap_or_default().to_owned(),
+                stall: stall.unwrap_or_default().to_owned(),
+                idempotency_key: key.wire(),
+            };
+
+            let reply = self.write(key, call!(JobsClient::dismiss, request)).await?;
+            dates = reply.dates.saturating_add(dates);
+            if reply.remaining == 0 {
+                return Ok(dates);
+            }
+        }
     }
 
     /// Pauses a job's schedule until `until_ms`, or until it is resumed if that is `None`. Active runs

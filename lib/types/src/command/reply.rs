@@ -50,6 +50,8 @@ pub enum Reply {
     Kv(KvOutcome),
     /// The digest that the attempt must run.
     ImagePinned(ImageDigest),
+    /// This many stalled dates were dismissed, and `remaining` more have exceeded the entry's budget.
+    Dismissed { dates: u32, remaining: u32 },
 }
 
 canonical!(enum Reply {
@@ -66,6 +68,7 @@ canonical!(enum Reply {
     11: Joined { 1: serial },
     12: ImagePinned(digest),
     13: Kv(outcome),
+    14: Dismissed { 1: dates, 2: remaining },
 });
 
 /// The reason a command was rejected. Each one maps to an error code that clients can act on.

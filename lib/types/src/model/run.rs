@@ -138,11 +138,9 @@ pub struct Interval {
     pub previous: Option<Timestamp>,
     /// The job's [`crate::model::Job::retimed`] when this was computed. Another value makes it outdated.
     pub retimed: Timestamp,
-    /// Set if the period is empty only because this daily job has moved ahead of a daily upstream job.
-    pub has_overtaken: bool,
 }
 
-canonical!(Interval { 1: from, 2: times, 3: overflowed, 4: previous, 5: retimed, 6: has_overtaken });
+canonical!(Interval { 1: from, 2: times, 3: overflowed, 4: previous, 5: retimed });
 
 impl Interval {
     /// The maximum number of scheduled times in an interval, summed over all upstream jobs.

@@ -1,7 +1,11 @@
 //! What the health check has found: the reasons why dates of a job cannot proceed without a person (ADR 204).
 
+use std::sync::Arc;
+
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, RunId};
+use crate::job_spec::Values;
+use crate::model::ParamsKey;
 use crate::time::Timestamp;
 
 /// One cause, and the dates of one job that it holds up.
@@ -29,9 +33,33 @@ pub struct StalledDate {
     pub date: Timestamp,
     /// The unfinished run that is held up, if there is one.
     pub run: Option<RunId>,
+    /// For a date without a run, the key of the values that its run would inherit. Otherwise that of the defaults.
+    pub key: ParamsKey,
 }
 
-canonical!(StalledDate { 1: date, 2: run });
+canonical!(StalledDate { 1: date, 2: run, 3: key });
+
+impl StalledDate {
+    /// Returns a date that has no run, and that would run with the default values.
+    pub fn without_run(date: Timestamp) -> StalledDate {
+        StalledDate { date, run: None, key: ParamsKey::DEFAULTS }
+    }
+
+    pub fn of_run(date: Timestamp, run: RunId) -> StalledDate {
+        StalledDate { date, run: Some(run), key: ParamsKey::DEFAULTS }
+    }
+}
+
+/// A date for which a job is due with one set of values, but has no run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenDate {
+    /// When the date became due.
+    pub since: Timestamp,
+    /// The values that its run would inherit, or `None` for the defaults.
+    pub values: Option<Arc<Values>>,
+}
+
+canonical!(OpenDate { 1: since, 2: values });
 
 /// The root of a stall, which all jobs that it holds up have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

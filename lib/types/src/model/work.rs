@@ -177,8 +177,8 @@ pub struct DownstreamRequest {
     pub inherits_timezone: bool,
     /// True if the upstream run has values for the job's parameters. They are too large to copy into each request.
     pub inherits_params: bool,
-    /// The outcomes of the job's other upstream jobs that supply further values, by job and date.
-    pub partners: Vec<((JobHandle, Timestamp), ParamsKey)>,
+    /// The outcomes of the job's other upstream jobs that supply further values.
+    pub partners: Vec<OutcomeRef>,
     /// Whether `logical_date` is ad hoc.
     pub ad_hoc: bool,
 }
@@ -195,3 +195,13 @@ canonical!(DownstreamRequest {
     9: partners,
     10: ad_hoc
 });
+
+/// Names the outcome of a job for one date and one set of values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OutcomeRef {
+    pub job: JobHandle,
+    pub date: Timestamp,
+    pub key: ParamsKey,
+}
+
+canonical!(OutcomeRef { 1: job, 2: date, 3: key });

@@ -6,13 +6,23 @@ use std::ops::Range;
 use crate::model::{DAY, Follows, HOUR, Model, instant};
 use crate::{CHECK_INTERVAL, Counts};
 
-/// A date that needs a person must be reported after this long. The documentation promises seconds, which is a few checks.
-const REPORTED_WITHIN: u64 = 2 * CHECK_INTERVAL;
+/// A date that needs a person must be reported after this long. The documentation promises seconds, which is the next check.
+const REPORTED_WITHIN: u64 = CHECK_INTERVAL;
 /// Maximum number of violations of one kind that are listed for a history.
 const LISTED_MAX: u64 = 3;
 
 /// A run, as its job, its logical date and its customer. The default customer is empty.
 pub(crate) type RunKey = (usize, u64, String);
+
+/// How a run has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Succeeded,
+    Failed,
+    Cancelled,
+    /// It was skipped, because its period has no upstream run.
+    WithoutInput,
+}
 
 /// What a date that has not succeeded is waiting for, from harmless to serious.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,13 +47,20 @@ pub(crate) struct Checker {
     pub(crate) reports: BTreeMap<u64, String>,
     /// The jobs that have sent `failed`, and not yet `recovered`.
     pub(crate) failing: BTreeSet<usize>,
-    /// Whether `apply` has warned that the order of two schedules changes.
-    pub(crate) expects_reports: bool,
+    /// Set while the runs that are cancelled are those of dismissed dates.
+    pub(crate) is_dismissing: bool,
     start: u64,
     /// The dates for which a job has had a run with the default customer, whether or not it has started.
     requested: BTreeSet<(usize, u64)>,
     succeeded: BTreeSet<RunKey>,
+    /// The runs that have ended in any other way.
     failed: BTreeSet<RunKey>,
+    /// The dates that a user has given up on, or that have had no input. `depends_on_past` passes over them.
+    given_up: BTreeSet<(usize, u64)>,
+    /// The dates whose latest run was cancelled or skipped, which `allow_gaps` may take for gaps.
+    abandoned: BTreeSet<(usize, u64)>,
+    /// For each job with `on: failed` or `on: ended` and each date, the number of results that it has yet to run for.
+    unhandled: BTreeMap<(usize, u64), i64>,
     /// The due dates that have not succeeded or been excused yet, up to `listed_until`.
     open: BTreeSet<(usize, u64)>,
     listed_until: u64,
@@ -62,15 +79,23 @@ impl Checker {
             pauses: Vec::new(),
             reports: BTreeMap::new(),
             failing: BTreeSet::new(),
-            expects_reports: false,
+            is_dismissing: false,
             start,
             requested: BTreeSet::new(),
             succeeded: BTreeSet::new(),
             failed: BTreeSet::new(),
+            given_up: BTreeSet::new(),
+            abandoned: BTreeSet::new(),
+            unhandled: BTreeMap::new(),
             open: BTreeSet::new(),
             listed_until: start,
             unreported: BTreeMap::new(),
         }
+    }
+
+    /// Forgets the results from before all jobs existed, to which some could not react.
+    pub(crate) fn begin(&mut self) {
+        self.unhandled.clear();
     }
 
     pub(crate) fn count(&mut self, event: &'static str) {
@@ -79,6 +104,7 @@ impl Checker {
 
     pub(crate) fn violate(&mut self, rule: &'static str, details: &str) {
         self.count(rule);
+        self.log.push(format!("violation: {rule}: {details}"));
         if self.counts[rule] <= LISTED_MAX {
             self.violations.push(format!("{rule}: {details}"));
         }
@@ -89,27 +115,54 @@ impl Checker {
     }
 
     pub(crate) fn observe_request(&mut self, (job, date, customer): &RunKey) {
-        if customer.is_empty() {
-            self.requested.insert((*job, *date));
+        if !customer.is_empty() {
+            return;
+        }
+
+        self.requested.insert((*job, *date));
+        self.failed.remove(&(*job, *date, String::new()));
+        self.abandoned.remove(&(*job, *date));
+        if !self.model.jobs[*job].joined().is_empty() {
+            self.model.fix_date(*job, *date);
         }
     }
 
+    pub(crate) fn observe_dismissal(&mut self, job: usize, date: u64) {
+        if self.is_done(job, date) {
+            self.violate("dismissed after its success", &self.describe(job, date));
+        }
+        self.given_up.insert((job, date));
+    }
+
+    /// Returns true if no run has done or attempted the work for a time, and none is going to.
+    fn is_gap(&self, job: usize, time: u64) -> bool {
+        let date = (job, time);
+        !self.requested.contains(&date) || self.abandoned.contains(&date) || self.given_up.contains(&date)
+    }
+
     /// Checks that a run may do its work. One that a user has requested may build on the default customer's runs.
-    pub(crate) fn observe_start(&mut self, (job, date, customer): &RunKey, is_manual: bool) {
+    pub(crate) fn observe_start(&mut self, (job, date, customer): &RunKey, is_manual: bool, now: u64) {
         let record = &self.model.jobs[*job];
         let passes_customer = record.has_customer;
+        let allows_gaps = matches!(record.follows, Follows::Gaps(_));
         match record.follows {
             Follows::Nothing => {}
+            Follows::Failure(_) | Follows::End(_) => {
+                *self.unhandled.entry((*job, *date)).or_default() -= 1;
+                self.count("reaction");
+            }
             Follows::Day(_) | Follows::LastTime(_) => self.count("wait"),
             Follows::After(_) | Follows::Latest(_) if record.rules.is_empty() => self.count("join"),
-            Follows::After(_) | Follows::Latest(_) => self.count("window"),
+            Follows::After(_) | Follows::Latest(_) | Follows::Gaps(_) => self.count("window"),
         }
 
         for (upstream, time) in self.model.needs(*job, *date) {
             let is_shared = passes_customer && self.model.jobs[upstream].has_customer;
             let has = |customer: &str| self.succeeded.contains(&(upstream, time, customer.to_owned()));
             let is_met = if is_shared { has(customer) || (is_manual && has("")) } else { has("") };
-            if !is_met {
+            if !is_met && allows_gaps && time <= now && self.is_gap(upstream, time) {
+                self.count("allowed gap");
+            } else if !is_met {
                 let run = self.describe(*job, *date);
                 let details =
                     format!("{run} and customer `{customer}` lacks j{upstream} for {}", instant(time));
@@ -118,17 +171,44 @@ impl Checker {
         }
     }
 
-    pub(crate) fn observe_end(&mut self, run: RunKey, has_succeeded: bool) {
+    pub(crate) fn observe_end(&mut self, run: RunKey, ending: Ending) {
+        let (job, date, _) = run;
+        for (handler, record) in self.model.jobs.iter().enumerate() {
+            let reacts = (record.follows == Follows::Failure(job) && ending == Ending::Failed)
+                || (record.follows == Follows::End(job) && ending != Ending::WithoutInput);
+            if reacts {
+                *self.unhandled.entry((handler, date)).or_default() += 1;
+            }
+        }
+
+        if ending == Ending::Succeeded {
+            return self.observe_success(run);
+        }
+        if ending == Ending::WithoutInput
+            && self.model.needs(job, date).iter().any(|(job, time)| self.is_done(*job, *time))
+        {
+            self.violate("skipped although it had input", &self.describe(job, date));
+        }
+
+        if run.2.is_empty() && ending != Ending::Failed {
+            self.abandoned.insert((job, date));
+            if ending == Ending::WithoutInput || self.is_dismissing {
+                self.given_up.insert((job, date));
+            }
+        }
+        self.failed.insert(run);
+    }
+
+    fn observe_success(&mut self, run: RunKey) {
         let (job, date, customer) = run.clone();
-        if !has_succeeded {
-            self.failed.insert(run);
+        if matches!(self.model.jobs[job].follows, Follows::Failure(_) | Follows::End(_)) {
             return;
         }
 
         let is_join = !self.model.jobs[job].joined().is_empty();
         let day = self.model.day_of(job, date);
         let mut nearby =
-            self.succeeded.range((job, date - DAY, String::new())..(job, date + DAY, String::new()));
+            self.succeeded.range((job, date - 2 * DAY, String::new())..(job, date + 2 * DAY, String::new()));
         let is_repeated = nearby.any(|(_, other, theirs)| {
             *theirs == customer && (*other == date || (is_join && self.model.day_of(job, *other) == day))
         });
@@ -162,9 +242,19 @@ impl Checker {
         self.model.needs(job, date).into_iter().any(|(upstream, time)| self.has_source_run(upstream, time))
     }
 
-    /// Returns true if a job's own policy or its own failure, which was sent, explains why a date has not succeeded.
+    /// Returns true if a user has given up on a date, or on one that would have started its run.
+    fn is_given_up(&self, job: usize, date: u64) -> bool {
+        let follows_dismissal = || {
+            let mut needs = self.model.needs(job, date).into_iter();
+            needs.any(|(upstream, time)| !self.is_done(upstream, time) && self.is_given_up(upstream, time))
+        };
+        self.given_up.contains(&(job, date))
+            || (!self.model.jobs[job].joined().is_empty() && follows_dismissal())
+    }
+
+    /// Returns true if a user's decision, a job's own policy or its own failure, which was sent, explains why a date has not succeeded.
     fn is_excused(&self, job: usize, date: u64) -> bool {
-        if self.has_failed(job, date) {
+        if self.has_failed(job, date) || self.is_given_up(job, date) {
             return true;
         }
 
@@ -206,7 +296,11 @@ impl Checker {
         let mut needs = self.model.needs(job, date);
         if record.depends_on_past {
             let earlier = self.requested.range((job, 0)..(job, date));
-            needs.extend(earlier.rev().take_while(|(_, time)| !self.is_done(job, *time)));
+            let earlier = earlier.rev().take_while(|(_, time)| !self.is_done(job, *time));
+            needs.extend(earlier.filter(|date| !self.given_up.contains(date)));
+        }
+        if matches!(record.follows, Follows::Gaps(_)) {
+            needs.retain(|(upstream, time)| *time > now || !self.is_gap(*upstream, *time));
         }
 
         let unmet = needs.into_iter().filter(|(upstream, time)| !self.is_done(*upstream, *time));
@@ -223,8 +317,9 @@ impl Checker {
     }
 
     /// Checks that each due date has succeeded, is excused, waits in an ordinary way, or has been reported.
-    pub(crate) fn check_dates(&mut self, now: u64) {
-        if now >= self.listed_until + 6 * HOUR {
+    /// `stalled` has the jobs that `berth job list` shows as such.
+    pub(crate) fn check_dates(&mut self, now: u64, stalled: &BTreeSet<usize>) {
+        if now >= self.listed_until + 8 * HOUR {
             for job in 0..self.model.jobs.len() {
                 let from = self.start.max(self.listed_until - DAY);
                 let times = self.model.times(job, from, now);
@@ -241,8 +336,8 @@ impl Checker {
                 continue;
             }
 
-            let is_silent =
-                |wait: &Wait| matches!(wait, Wait::Person(culprit) if !self.is_reported(*culprit));
+            let is_hidden = self.requested.contains(&(job, date)) && !stalled.contains(&job);
+            let is_silent = |wait: &Wait| matches!(wait, Wait::Person(culprit) if is_hidden || !self.is_reported(*culprit));
             let Some(wait) = self.waits(job, date, now).into_iter().find(is_silent) else {
                 self.unreported.remove(&(job, date));
                 continue;
@@ -265,10 +360,19 @@ impl Checker {
             }
         }
 
+        for ((job, date), count) in self.unhandled.clone() {
+            if count != 0 {
+                self.violate(
+                    "not one run per result",
+                    &format!("{}: {count} too few", self.describe(job, date)),
+                );
+            }
+        }
+
         for text in self.reports.clone().values() {
             self.violate("never resolved", text);
         }
-        if !has_trouble && !self.expects_reports && self.counts.contains_key("report") {
+        if !has_trouble && self.counts.contains_key("report") {
             self.violate("reported without trouble", &format!("{} reports", self.counts["report"]));
         }
     }

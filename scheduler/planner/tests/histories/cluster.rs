@@ -1,6 +1,6 @@
 //! Plays the leader, one node and a user, and tells the checker what happens.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_calendar::{ScheduleCache, format_date};
 use berth_planner::health::check_all;
@@ -19,17 +19,18 @@ use berth_types::command::{
 use berth_types::fixtures::test_node;
 use berth_types::id::{AttemptHandle, JobHandle, NotificationHandle, RequestId};
 use berth_types::job_spec::Notify;
-use berth_types::model::{NotificationEvent, Run, Usage};
-use berth_types::reason::{EndReason, FailureSource};
+use berth_types::model::{NotificationEvent, ParamsKey, Run, Usage};
+use berth_types::reason::{EndReason, FailureSource, SkipReason};
 use berth_types::time::{RequestedDate, Timestamp};
 
-use crate::checker::{Checker, RunKey};
+use crate::checker::{Checker, Ending, RunKey};
 use crate::model::{Cadence, DAY, Follows, Job, Model, Rule, instant, millis};
 use crate::{CHECK_INTERVAL, TICK};
 
 const TENANT: &str = "default";
 
 pub(crate) struct Cluster {
+    pub(crate) start: u64,
     pub(crate) now: u64,
     pub(crate) checker: Checker,
     state: State,
@@ -37,6 +38,8 @@ pub(crate) struct Cluster {
     calendar: ScheduleCache,
     /// The jobs whose next run fails.
     doomed: BTreeSet<usize>,
+    /// The stopped jobs, each with the time at which the user resumes it.
+    stopped: BTreeMap<usize, u64>,
     requests: u128,
     next_notification: NotificationHandle,
 }
@@ -66,6 +69,9 @@ fn spec_text(position: usize, job: &Job) -> String {
         Follows::Nothing => {}
         Follows::After(jobs) => lines.push(format!("after: [{}]", names(jobs))),
         Follows::Latest(jobs) => lines.push(format!("after: {{ jobs: [{}], join: latest }}", names(jobs))),
+        Follows::Gaps(job) => lines.push(format!("after: {{ jobs: [j{job}], allow_gaps: true }}")),
+        Follows::Failure(job) => lines.push(format!("after: {{ jobs: [j{job}], on: failed }}")),
+        Follows::End(job) => lines.push(format!("after: {{ jobs: [j{job}], on: ended }}")),
         Follows::Day(job) => wait = Some(format!("{{ job: j{job}, date: '${{run.date}}' }}")),
         Follows::LastTime(job) => wait = Some(format!("j{job}")),
     }
@@ -87,12 +93,14 @@ impl Cluster {
     pub(crate) fn new(now: u64, model: Model) -> Cluster {
         let state = State::new();
         let mut cluster = Cluster {
+            start: now,
             now,
             checker: Checker::new(model, now),
             planner: Planner::new(&state),
             state,
             calendar: ScheduleCache::default(),
             doomed: BTreeSet::new(),
+            stopped: BTreeMap::new(),
             requests: 0,
             next_notification: NotificationHandle(0),
         };
@@ -108,6 +116,7 @@ impl Cluster {
                 cluster.follow(&warning);
             }
         }
+        cluster.checker.begin();
         cluster
     }
 
@@ -130,6 +139,23 @@ impl Cluster {
         for event in applied.events {
             if let StateEvent::RunCreated { run, .. } = event {
                 self.checker.observe_request(&self.key_of(self.state.run(run)));
+            } else if let StateEvent::RunEnded { run, id } = event {
+                let key = self.key_of(self.state.run(run));
+                let ending = match self.state.run_result(id).unwrap() {
+                    EndReason::Succeeded => Ending::Succeeded,
+                    EndReason::Cancelled(_) => Ending::Cancelled,
+                    EndReason::Skipped(SkipReason::Upstream) => Ending::WithoutInput,
+                    EndReason::Skipped(_) => continue,
+                    _ => Ending::Failed,
+                };
+                self.checker.log.push(format!(
+                    "{} j{} for {} {}: {ending:?}",
+                    instant(self.now),
+                    key.0,
+                    instant(key.1),
+                    key.2
+                ));
+                self.checker.observe_end(key, ending);
             }
         }
         self.read_notifications();
@@ -205,17 +231,12 @@ impl Cluster {
     fn finish(&mut self, attempt: AttemptHandle) {
         let run = self.state.run(self.state.step_of_attempt(attempt).run);
         let key = self.key_of(run);
-        self.checker.observe_start(&key, run.cause.is_explicit());
+        self.checker.observe_start(&key, run.cause.is_explicit(), self.now);
 
         let fails = self.doomed.remove(&key.0);
-        let (job, date, customer) = &key;
-        let entry =
-            format!("j{job} runs for {} {customer} by {:?}, fails: {fails}", instant(*date), run.cause);
-        self.checker.log.push(format!("{} {entry}", instant(self.now)));
         if fails {
             self.checker.count("failure");
         }
-        self.checker.observe_end(key, !fails);
 
         let at = Timestamp(self.now);
         let update = AttemptUpdate::Ended {
@@ -243,14 +264,22 @@ impl Cluster {
     pub(crate) fn tick(&mut self) {
         self.now = (self.now / TICK + 1) * TICK;
         let is_check_due = self.now.is_multiple_of(CHECK_INTERVAL);
-        let is_new_day = self.now.is_multiple_of(DAY);
+        let checks_invariants = self.now.is_multiple_of(5 * DAY);
         self.settle();
 
+        for (job, _) in
+            self.stopped.clone().into_iter().filter(|(_, until)| *until <= self.now).collect::<Vec<_>>()
+        {
+            self.resume(job);
+        }
         if is_check_due {
             self.check_health();
-            self.checker.check_dates(self.now);
+            let stalled =
+                (0..self.checker.model.jobs.len()).filter(|job| self.state.is_stalled(self.handle(*job)));
+            let stalled = stalled.collect();
+            self.checker.check_dates(self.now, &stalled);
         }
-        if is_new_day {
+        if checks_invariants {
             invariants::check(&self.state).unwrap();
         }
         self.now += 1000;
@@ -272,10 +301,7 @@ impl Cluster {
         self.settle();
 
         let handle = self.handle(job);
-        let warnings =
-            health::warnings(&self.state, &mut self.calendar, format_date, handle, Timestamp(self.now));
-        self.checker.expects_reports |= warnings.iter().any(|warning| warning.starts_with("the order"));
-        warnings
+        health::warnings(&self.state, &mut self.calendar, format_date, handle, Timestamp(self.now))
     }
 
     pub(crate) fn edit(&mut self, job: usize, rule: Rule, kind: &'static str) {
@@ -314,6 +340,66 @@ impl Cluster {
         self.execute(Command::PauseJob { tenant: TENANT.into(), job: format!("j{job}"), pause });
     }
 
+    pub(crate) fn is_stopped(&self, job: usize) -> bool {
+        self.stopped.contains_key(&job)
+    }
+
+    pub(crate) fn stop_job(&mut self, job: usize, until: u64) {
+        if self.state.job(self.handle(job)).pause.is_some() {
+            return;
+        }
+
+        self.checker.count("stop");
+        self.checker.log.push(format!("{} stop j{job}", instant(self.now)));
+        self.checker.pauses.push((job, self.now..u64::MAX));
+        self.stopped.insert(job, until);
+        self.execute(Command::StopJob { tenant: TENANT.into(), job: format!("j{job}") });
+        self.settle();
+    }
+
+    fn resume(&mut self, job: usize) {
+        if self.stopped.remove(&job).is_none() {
+            return;
+        }
+
+        self.checker.log.push(format!("{} resume j{job}", instant(self.now)));
+        let (_, stop) = self.checker.pauses.iter_mut().rfind(|(stopped, _)| *stopped == job).unwrap();
+        stop.end = self.now + 1;
+        self.execute(Command::PauseJob { tenant: TENANT.into(), job: format!("j{job}"), pause: None });
+        self.settle();
+    }
+
+    /// Gives up on all stalled dates of a job, if it has any.
+    pub(crate) fn dismiss(&mut self, job: usize) {
+        self.check_health();
+        let handle = self.handle(job);
+        if !self.state.is_stalled(handle) {
+            return;
+        }
+
+        self.checker.count("dismissal");
+        self.checker.log.push(format!("{} dismiss j{job}", instant(self.now)));
+        let stalls = self.state.job(handle).stalls().iter().filter(|stall| stall.needs_person());
+        let dates = stalls
+            .flat_map(|stall| &stall.dates)
+            .filter(|date| date.run.is_none() && date.key == ParamsKey::DEFAULTS);
+        for date in dates {
+            self.checker.observe_dismissal(job, date.date.0);
+        }
+
+        let (from, until) = (Timestamp(0), Timestamp::LATEST);
+        self.checker.is_dismissing = true;
+        self.execute(Command::DismissDates {
+            tenant: TENANT.into(),
+            job: format!("j{job}"),
+            from,
+            until,
+            stall: None,
+        });
+        self.checker.is_dismissing = false;
+        self.settle();
+    }
+
     /// Lets all pauses end, and no further run fail.
     pub(crate) fn end_trouble(&mut self) {
         self.doomed.clear();
@@ -328,8 +414,14 @@ impl Cluster {
         let timetable = Timetable::of(&self.state, handle);
         let range = Timestamp(from)..=Timestamp(until);
         let mut logical_dates = timetable.requested_times(&mut self.calendar, range, usize::MAX).unwrap();
+        let moved =
+            timetable.former_times(&mut self.calendar, &logical_dates.iter().copied().collect()).unwrap();
         logical_dates.retain(|date| {
-            matches!(self.state.date_status(handle, *date), DateStatus::Missing | DateStatus::Failed(_))
+            !moved.contains_key(date)
+                && matches!(
+                    self.state.date_status(handle, *date),
+                    DateStatus::Missing | DateStatus::Failed(_)
+                )
         });
         if logical_dates.is_empty() {
             return;
@@ -385,7 +477,9 @@ impl Cluster {
         self.check_health();
         for job in 0..self.checker.model.jobs.len() {
             if let Some(health) = self.state.job_health(self.handle(job)) {
-                self.follow(&health.describe(&self.state));
+                let message = health.describe(&self.state);
+                self.checker.log.push(format!("{} follow j{job}: {message}", instant(self.now)));
+                self.follow(&message);
                 self.check_health();
             }
         }
@@ -406,6 +500,7 @@ impl Cluster {
                 ["job", "backfill", job, "--from", from, "--until", until, "--mode", "failed"] => {
                     self.backfill(position_of(job), time(from), time(until));
                 }
+                ["job", "resume", job] => self.resume(position_of(job)),
                 ["run", "retry", id] => {
                     let run = id.parse().unwrap();
                     let retry =

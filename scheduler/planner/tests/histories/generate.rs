@@ -6,6 +6,8 @@ use crate::model::{Cadence, DAY, Follows, HOUR, Job, Model, Rule, millis};
 const ZONES: [&str; 5] = ["UTC", "Europe/Berlin", "America/New_York", "Asia/Tokyo", "Australia/Sydney"];
 /// A job retains ten schedules, and the model assumes that it has all of them.
 const RULES_MAX: usize = 9;
+/// The number of jobs that have scheduled times. They come first.
+const DATED_JOBS: usize = 10;
 
 /// The SplitMix64 generator.
 #[derive(Debug)]
@@ -39,13 +41,15 @@ pub(crate) fn start(random: &mut Random) -> u64 {
 }
 
 fn rule(random: &mut Random, cadence: Cadence) -> Vec<(u64, Rule)> {
-    let zone = if matches!(cadence, Cadence::Hours(_)) { "UTC" } else { random.pick(&ZONES) };
+    let zones: &[&str] = if matches!(cadence, Cadence::Hours(_)) { &["UTC", "Asia/Tokyo"] } else { &ZONES };
+    let zone = random.pick(zones);
     vec![(0, Rule { cadence, hour: random.hour(), minute: random.pick(&[0, 30]), zone })]
 }
 
-/// Returns jobs of which each follows only earlier ones. The last two run on demand, for one customer at a time.
+/// Returns jobs of which each follows only earlier ones. Two react to the results of others, and the last two run on
+/// demand, for one customer at a time.
 pub(crate) fn jobs(random: &mut Random) -> Model {
-    let mut model = Model { jobs: Vec::new() };
+    let mut model = Model::default();
     let frequent = Cadence::Hours(random.pick(&[1, 6, 6, 6]));
     for cadence in [frequent, Cadence::Daily, Cadence::Daily] {
         let rules = rule(random, cadence);
@@ -54,9 +58,13 @@ pub(crate) fn jobs(random: &mut Random) -> Model {
         model.jobs.push(Job { rules, follows: Follows::Nothing, has_customer, depends_on_past });
     }
 
-    for _ in 0..7 {
+    while model.jobs.len() < DATED_JOBS {
         let follower = follower(random, &model);
         model.jobs.push(follower);
+    }
+
+    for follows in [Follows::Failure(random.pick(&[0, 1, 2, 3])), Follows::End(random.pick(&[1, 2, 3, 4]))] {
+        model.jobs.push(Job { rules: Vec::new(), follows, has_customer: false, depends_on_past: false });
     }
 
     for follows in [Follows::Nothing, Follows::Day(model.jobs.len())] {
@@ -65,91 +73,112 @@ pub(crate) fn jobs(random: &mut Random) -> Model {
     model
 }
 
-fn follower(random: &mut Random, model: &Model) -> Job {
-    let daily: Vec<usize> = (0..model.jobs.len()).filter(|job| model.is_daily(*job)).collect();
-    let mut pair = vec![random.pick(&daily), random.pick(&daily)];
-    pair.dedup();
-
-    // Whether a job with `join: latest` has dates of its own depends on the calendar, so none can be waited for.
-    let is_latest = |job: usize| is_after_latest(model, job);
-    let dated: Vec<usize> = daily.iter().copied().filter(|job| !is_latest(*job)).chain([0]).collect();
-    let upstream = random.pick(&dated);
-    pair.retain(|job| !is_latest(*job));
-    if pair.is_empty() {
-        pair = vec![1, 2];
-    }
-
-    let cadence = random.pick(&[Cadence::Daily, Cadence::Daily, Cadence::Mondays, Cadence::Monthly]);
-    let (rules, follows) = match random.below(8) {
-        0 | 1 => (Vec::new(), Follows::After(pair)),
-        2 => (Vec::new(), Follows::Latest(vec![2, 1])),
-        3 => (rule(random, cadence), Follows::Day(upstream)),
-        4 => (rule(random, cadence), Follows::LastTime(upstream)),
-        5 => (rule(random, cadence), Follows::After(vec![0])),
-        _ => (rule(random, cadence), Follows::After(vec![upstream])),
-    };
-    Job { rules, follows, has_customer: random.one_in(2), depends_on_past: false }
+/// Returns the daily jobs before `job` that it can follow. Whether a job with `join: latest` has dates of its own depends
+/// on the calendar, so it is left out.
+fn daily_jobs_before(model: &Model, job: usize) -> Vec<usize> {
+    let is_latest = |other: &usize| matches!(model.jobs[*other].follows, Follows::Latest(_));
+    (0..job).filter(|other| model.is_daily(*other) && !is_latest(other)).collect()
 }
 
-fn is_after_latest(model: &Model, job: usize) -> bool {
-    matches!(model.jobs[job].follows, Follows::Latest(_))
+fn one_or_two(random: &mut Random, jobs: &[usize]) -> Vec<usize> {
+    let mut picked = vec![random.pick(jobs), random.pick(jobs)];
+    picked.dedup();
+    picked
+}
+
+fn follower(random: &mut Random, model: &Model) -> Job {
+    let daily = daily_jobs_before(model, model.jobs.len());
+    let dated = [&daily[..], &[0]].concat();
+    let upstream = random.pick(&dated);
+
+    let cadence = random.pick(&[Cadence::Daily, Cadence::Daily, Cadence::Mondays, Cadence::Monthly]);
+    let (rules, follows) = match random.below(10) {
+        0..=2 => (Vec::new(), Follows::After(one_or_two(random, &daily))),
+        3 => (Vec::new(), Follows::Latest(vec![2, 1])),
+        4 => (rule(random, cadence), Follows::Day(upstream)),
+        5 => (rule(random, cadence), Follows::LastTime(upstream)),
+        6 => (rule(random, cadence), Follows::Gaps(random.pick(&[0, 1]))),
+        7 => (rule(random, cadence), Follows::After(vec![0])),
+        _ => (rule(random, cadence), Follows::After(one_or_two(random, &dated))),
+    };
+    Job { rules, follows, has_customer: random.one_in(2), depends_on_past: false }
 }
 
 /// Does what may happen before one tick. Each kind of trouble comes about once a week.
 pub(crate) fn trouble(random: &mut Random, cluster: &mut Cluster) {
     let count = cluster.checker.model.jobs.len();
-    let job = random.pick(&Vec::from_iter(0..count - 2));
+    let job = random.pick(&Vec::from_iter(0..DATED_JOBS));
     let now = cluster.now;
 
-    match random.below(300) {
+    let kind = random.below(300);
+    if cluster.is_stopped(job) {
+        return;
+    }
+
+    match kind {
         0 | 1 => cluster.fail_next_run(job),
         2 => cluster.stop_servers((1 + random.below(30)) * HOUR),
         3 => cluster.pause(job, now + (1 + random.below(60)) * HOUR),
-        4..=6 => edit(random, cluster, job),
-        7 => cluster.backfill(job, now - 3 * DAY, now),
-        8 => {
+        4..=7 => edit_schedule(random, cluster, job),
+        8 => cluster.backfill(job, now - 3 * DAY, now),
+        9 => {
             let customer = random.pick(&["x", "y"]);
             if let Some(date) = cluster.checker.model.last_time(job, now - DAY) {
                 cluster.run_for_customer(job, date, customer);
             }
         }
-        9 | 10 => {
+        10 | 11 => {
             for job in [count - 2, count - 1] {
                 cluster.run_for_customer(job, now / DAY * DAY, random.pick(&["x", "y"]));
             }
         }
-        11..=14 => cluster.follow_reports(),
-        15 | 16 => edit_upstream_jobs(random, cluster, job),
+        12..=14 => cluster.follow_reports(),
+        15..=17 => edit_upstream_jobs(random, cluster, job),
+        18 => cluster.stop_job(job, now + (1 + random.below(60)) * HOUR),
+        19..=24 => cluster.dismiss(job),
         _ => {}
     }
 }
 
-/// Adds a second upstream job to a job that has no schedule, or removes it.
+/// Gives a job that has no schedule other upstream jobs, or the same in another order.
 fn edit_upstream_jobs(random: &mut Random, cluster: &mut Cluster, job: usize) {
-    let record = &cluster.checker.model.jobs[job];
-    let Follows::After(jobs) = &record.follows else { return };
-    if !record.rules.is_empty() {
-        return;
+    let model = &cluster.checker.model;
+    if model.jobs[job].rules.is_empty() && matches!(model.jobs[job].follows, Follows::After(_)) {
+        let edited = one_or_two(random, &daily_jobs_before(model, job));
+        cluster.edit_upstream_jobs(job, edited);
     }
-
-    let mut edited = vec![jobs[0]];
-    if jobs.len() == 1 {
-        edited.push(random.pick(&[1, 2]));
-        edited.dedup();
-    }
-    cluster.edit_upstream_jobs(job, edited);
 }
 
-/// Moves a daily job to another hour, or back to its previous one.
-fn edit(random: &mut Random, cluster: &mut Cluster, job: usize) {
-    let rules = cluster.checker.model.jobs[job].rules.clone();
-    let Some(&(_, current)) = rules.last() else { return };
-    if current.cadence != Cadence::Daily || rules.len() >= RULES_MAX {
+/// Changes the hour, the time zone or the cadence of a schedule, or goes back to the previous one.
+fn edit_schedule(random: &mut Random, cluster: &mut Cluster, job: usize) {
+    let model = &cluster.checker.model;
+    let rules = model.jobs[job].rules.clone();
+    let Some(&(since, current)) = rules.last() else { return };
+
+    // A schedule that is replaced before its first time is forgotten, which the model leaves out.
+    if rules.len() >= RULES_MAX || model.times(job, since.max(cluster.start), cluster.now).is_empty() {
         return;
     }
 
-    match rules[..] {
-        [.., (_, previous), _] if random.one_in(2) => cluster.edit(job, previous, "rollback"),
-        _ => cluster.edit(job, Rule { hour: random.hour(), ..current }, "edit"),
+    // The model knows `join: latest` only for jobs that have the same days.
+    let needs_all_days =
+        model.jobs.iter().any(|other| matches!(&other.follows, Follows::Latest(jobs) if jobs.contains(&job)));
+    let cadence = match current.cadence {
+        Cadence::Hours(_) => Cadence::Hours(random.pick(&[4, 6, 12])),
+        Cadence::Daily if !needs_all_days => Cadence::Mondays,
+        Cadence::Daily | Cadence::Mondays => Cadence::Daily,
+        Cadence::Monthly => Cadence::Monthly,
+    };
+
+    let (edited, kind) = match (random.below(5), &rules[..]) {
+        (0 | 1, [.., (_, previous), _]) => (*previous, "rollback"),
+        (2, _) => (Rule { cadence, ..current }, "edit of a cadence"),
+        (3, _) => (Rule { zone: rule(random, current.cadence)[0].1.zone, ..current }, "edit of a zone"),
+        _ => (Rule { hour: random.hour(), ..current }, "edit of an hour"),
+    };
+    let keeps_times =
+        matches!(current.cadence, Cadence::Hours(_)) && Rule { hour: current.hour, ..edited } == current;
+    if edited != current && !keeps_times {
+        cluster.edit(job, edited, kind);
     }
 }

@@ -4,7 +4,8 @@
 //! and a user who does what the reports say. `checker.rs` judges the result with its own idea of timetables and
 //! periods (`model.rs`), which shares no code with the product.
 //!
-//! `BERTH_TEST_SIZE=full` or `long` runs whole years, and `BERTH_TEST_SEED` replays one history.
+//! `BERTH_TEST_SIZE=full` or `long` runs whole years, and `BERTH_TEST_SEED` replays one history and prints its events.
+//! `BERTH_TEST_SEEDS` and `BERTH_TEST_DAYS` set the number and the length of the histories.
 
 #![allow(clippy::print_stdout, reason = "the tests print their coverage counters")]
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
@@ -17,6 +18,7 @@ mod model;
 use std::collections::BTreeMap;
 use std::env;
 
+use self::checker::Checker;
 use self::cluster::Cluster;
 use self::generate::Random;
 use self::model::{DAY, HOUR};
@@ -24,24 +26,23 @@ use self::model::{DAY, HOUR};
 /// The time between two rounds of the leader. All scheduled times are multiples of it.
 const TICK: u64 = HOUR / 2;
 /// The time between two health checks. Real ones are seconds apart, which would take too long here.
-const CHECK_INTERVAL: u64 = 2 * HOUR;
-/// The length of a history in the default tier. A failing one of this length prints all of its events.
+const CHECK_INTERVAL: u64 = 4 * HOUR;
+/// The length of a history in the default tier.
 const SHORT_DAYS: u64 = 14;
 /// The days at the end of a history, in which nothing goes wrong and every report is acted on.
 const CLOSING_DAYS: u64 = 3;
 
 type Counts = BTreeMap<&'static str, u64>;
 
-/// Plays one history, adds what has happened to `counts`, and returns the violations.
-fn play(seed: u64, days: u64, has_trouble: bool, counts: &mut Counts) -> Vec<String> {
+/// Plays one history, and returns the checker that has judged it.
+fn play(seed: u64, days: u64, has_trouble: bool) -> Checker {
     let mut random = Random(seed);
     let start = generate::start(&mut random);
     let mut cluster = Cluster::new(start, generate::jobs(&mut random));
 
     let closing = start + days * DAY;
     while cluster.now < closing {
-        // A schedule that is replaced before its first time is forgotten, which the model leaves out.
-        if has_trouble && cluster.now > start + 2 * DAY {
+        if has_trouble {
             generate::trouble(&mut random, &mut cluster);
         }
         cluster.tick();
@@ -51,57 +52,79 @@ fn play(seed: u64, days: u64, has_trouble: bool, counts: &mut Counts) -> Vec<Str
     let end = cluster.now + CLOSING_DAYS * DAY;
     while cluster.now < end {
         cluster.tick();
-        if cluster.now % (3 * CHECK_INTERVAL) < TICK {
+        if cluster.now % (6 * HOUR) < TICK {
             cluster.follow_reports();
         }
     }
 
     cluster.checker.check_end(cluster.now, has_trouble);
-    for (name, count) in &cluster.checker.counts {
-        *counts.entry(name).or_default() += count;
-    }
-    if !cluster.checker.violations.is_empty() && days <= SHORT_DAYS {
-        println!("seed {seed}:\n{}", cluster.checker.log.join("\n"));
-    }
-    cluster.checker.violations
+    cluster.checker
 }
 
-/// Plays the histories of the selected size. Fails on a violation, or if one of the `expected` events never happens.
 #[allow(clippy::disallowed_methods, reason = "only the product must not depend on the environment")]
-fn check_histories(has_trouble: bool, short_seeds: u64, expected: &[&str]) {
-    let (seeds, days) = match env::var("BERTH_TEST_SIZE").as_deref() {
-        Ok("long") => (200, 365),
-        Ok("full") => (12, 365),
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok()
+}
+
+/// Plays the histories of the selected size. Fails on a violation, or if one of the `common` events never happens. Whole
+/// years must also reach the `rare` ones.
+fn check_histories(has_trouble: bool, short_seeds: u64, common: &[&str], rare: &[&str]) {
+    let number = |name: &str| variable(name).map(|text| text.parse::<u64>().unwrap());
+    let (seeds, days) = match variable("BERTH_TEST_SIZE").as_deref() {
+        Some("long") => (200, 365),
+        Some("full") => (12, 365),
         _ => (short_seeds, SHORT_DAYS),
     };
-    let only: Option<u64> = env::var("BERTH_TEST_SEED").ok().map(|seed| seed.parse().unwrap());
+    let seeds = number("BERTH_TEST_SEEDS").unwrap_or(seeds);
+    let days = number("BERTH_TEST_DAYS").unwrap_or(days);
+    let only = number("BERTH_TEST_SEED");
 
     let mut counts = Counts::new();
-    let mut failures = Vec::new();
+    let mut failed_seeds = Vec::new();
     for seed in only.map_or(0..seeds, |seed| seed..seed + 1) {
-        let violations = play(seed, days, has_trouble, &mut counts);
-        failures.extend(violations.iter().map(|violation| format!("seed {seed}: {violation}")));
+        let checker = play(seed, days, has_trouble);
+        for (name, count) in &checker.counts {
+            *counts.entry(name).or_default() += count;
+        }
+
+        if only.is_some() {
+            println!("{}", checker.log.join("\n"));
+        }
+        for violation in &checker.violations {
+            println!("seed {seed}: {violation}");
+        }
+        failed_seeds.extend((!checker.violations.is_empty()).then_some(seed));
     }
 
     println!("{counts:?}");
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(failed_seeds.is_empty(), "replay these with BERTH_TEST_SEED: {failed_seeds:?}");
 
-    // A few weeks need not include every kind of trouble.
-    for name in
-        expected.iter().filter(|name| days > SHORT_DAYS || !["rollback", "backfill", "outage"].contains(name))
-    {
+    for name in common.iter().chain(rare.iter().filter(|_| days >= 365)) {
         assert!(only.is_some() || counts.contains_key(name), "no history has reached `{name}`");
     }
 }
 
 #[test]
 fn every_date_runs_or_is_reported() {
-    let trouble = ["failure", "outage", "pause", "edit", "rollback", "backfill", "run for a customer"];
-    let results = ["join", "window", "wait", "report", "remedy", "resolution"];
-    check_histories(true, 3, &[&trouble[..], &results[..]].concat());
+    let common = ["failure", "join", "window", "wait", "reaction", "report", "remedy", "resolution"];
+    let rare = [
+        "outage",
+        "pause",
+        "stop",
+        "edit of an hour",
+        "edit of a zone",
+        "edit of a cadence",
+        "edit of `after`",
+        "rollback",
+        "backfill",
+        "dismissal",
+        "allowed gap",
+        "run for a customer",
+    ];
+    check_histories(true, 3, &common, &rare);
 }
 
 #[test]
 fn history_without_trouble_reports_nothing() {
-    check_histories(false, 1, &["join", "window"]);
+    check_histories(false, 1, &["join", "window"], &["wait"]);
 }

@@ -2,6 +2,8 @@
 //!
 //! Times are milliseconds since the Unix epoch, and jobs are named by their position.
 
+use std::collections::BTreeMap;
+
 use jiff::civil::{Date, Weekday};
 use jiff::tz::TimeZone;
 
@@ -10,7 +12,7 @@ pub(crate) const DAY: u64 = 24 * HOUR;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cadence {
-    /// Every so many hours, in UTC.
+    /// Every so many hours, in a zone without daylight saving time.
     Hours(i8),
     Daily,
     Mondays,
@@ -32,6 +34,12 @@ pub(crate) enum Follows {
     After(Vec<usize>),
     /// `after` with `join: latest`.
     Latest(Vec<usize>),
+    /// A schedule, and `after` with `allow_gaps`.
+    Gaps(usize),
+    /// `after` with `on: failed`.
+    Failure(usize),
+    /// `after` with `on: ended`.
+    End(usize),
     /// `wait_for_run` for the day of the run.
     Day(usize),
     /// `wait_for_run` without a date.
@@ -51,6 +59,11 @@ pub(crate) struct Job {
 impl Job {
     pub(crate) fn rule(&self) -> Option<Rule> {
         self.rules.last().map(|(_, rule)| *rule)
+    }
+
+    /// Returns the schedule that was in force at a time.
+    fn rule_at(&self, time: u64) -> Option<Rule> {
+        self.rules.iter().rfind(|(since, _)| *since < time).map(|(_, rule)| *rule)
     }
 
     /// Returns the upstream jobs whose successes start this one.
@@ -90,42 +103,57 @@ impl Rule {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Model {
     pub(crate) jobs: Vec<Job>,
+    /// The days for which a job without a schedule has had a run. Each keeps that run's date, whatever is edited later.
+    pub(crate) fixed_dates: BTreeMap<(usize, Date), u64>,
+    /// The same, by date.
+    fixed_days: BTreeMap<(usize, u64), Date>,
 }
 
 impl Model {
-    fn zone(&self, job: usize) -> &'static str {
-        match (self.jobs[job].rule(), self.jobs[job].joined().first()) {
+    fn zone_at(&self, job: usize, time: u64) -> &'static str {
+        match (self.jobs[job].rule_at(time), self.jobs[job].joined().first()) {
             (Some(rule), _) => rule.zone,
-            (None, Some(&first)) => self.zone(first),
+            (None, Some(&first)) => self.zone_at(first, time),
             (None, None) => "UTC",
         }
     }
 
     pub(crate) fn day_of(&self, job: usize, time: u64) -> Date {
-        instant(time).in_tz(self.zone(job)).unwrap().date()
+        let fixed = self.fixed_days.get(&(job, time)).copied();
+        fixed.unwrap_or_else(|| instant(time).in_tz(self.zone_at(job, time)).unwrap().date())
     }
 
-    /// Returns true if a job has one time on each day.
+    pub(crate) fn fix_date(&mut self, job: usize, date: u64) {
+        let day = self.day_of(job, date);
+        self.fixed_days.insert((job, date), day);
+        self.fixed_dates.entry((job, day)).or_insert(date);
+    }
+
+    /// Returns true if a job has at most one time a day, and a date on every Monday.
     pub(crate) fn is_daily(&self, job: usize) -> bool {
         let job = &self.jobs[job];
-        job.rule().map_or(!job.joined().is_empty(), |rule| rule.cadence == Cadence::Daily)
+        job.rule().map_or(!job.joined().is_empty(), |rule| {
+            matches!(rule.cadence, Cadence::Daily | Cadence::Mondays)
+        })
     }
 
     /// Returns a job's scheduled times on one of its days.
     fn scheduled_on(&self, job: usize, day: Date) -> Vec<u64> {
         let Job { rules, .. } = &self.jobs[job];
-        if let joined @ [first, ..] = self.jobs[job].joined() {
+        if let joined @ [_, ..] = self.jobs[job].joined() {
             let is_shared = joined.iter().all(|&upstream| !self.scheduled_on(upstream, day).is_empty());
-            return if is_shared { vec![self.scheduled_on(*first, day)[0]] } else { Vec::new() };
+            return if is_shared { self.dates_on(job, day) } else { Vec::new() };
         }
 
         let mut times = Vec::new();
         for (position, (since, rule)) in rules.iter().enumerate() {
             let until = rules.get(position + 1).map_or(u64::MAX, |(until, _)| *until);
-            times.extend(rule.times_on(day).into_iter().filter(|time| since < time && *time <= until));
+            if day_start(day) + 2 * DAY > *since && day_start(day) - DAY < until {
+                times.extend(rule.times_on(day).into_iter().filter(|time| since < time && *time <= until));
+            }
         }
         times
     }
@@ -133,28 +161,70 @@ impl Model {
     /// Like `scheduled_on`, but a day that has lost its time to an edit stands for its midnight, as does any day of a
     /// job that runs on demand.
     pub(crate) fn dates_on(&self, job: usize, day: Date) -> Vec<u64> {
-        if let Some(&first) = self.jobs[job].joined().first() {
-            return vec![self.dates_on(first, day)[0]];
+        if let Some(date) = self.fixed_dates.get(&(job, day)) {
+            return vec![*date];
+        }
+        if let joined @ [first, ..] = self.jobs[job].joined() {
+            let is_shared = joined.iter().all(|&upstream| !self.dates_on(upstream, day).is_empty());
+            return if is_shared { vec![self.dates_on(*first, day)[0]] } else { Vec::new() };
         }
 
         let times = self.scheduled_on(job, day);
-        if times.is_empty() && (self.is_daily(job) || self.jobs[job].rules.is_empty()) {
-            return vec![local_time(self.zone(job), day, 0, 0)];
+        let rules = &self.jobs[job].rules;
+        if rules.is_empty() {
+            return vec![day_start(day)];
         }
-        times
+        if !times.is_empty() {
+            return times;
+        }
+
+        // The old schedule had the day's time after the edit, and the new one before.
+        let has_lost = rules.windows(2).any(|pair| {
+            let [(_, old), (edit, new)] = *pair else { unreachable!() };
+            old.times_on(day).iter().any(|time| *time > edit)
+                && new.times_on(day).iter().any(|time| *time <= edit)
+        });
+        if has_lost { vec![self.midnight(job, day)] } else { Vec::new() }
+    }
+
+    /// Returns the first instant at which a job's wall clock shows a day.
+    fn midnight(&self, job: usize, day: Date) -> u64 {
+        let rules = &self.jobs[job].rules;
+        let mut starts = rules.iter().enumerate().filter_map(|(position, (since, rule))| {
+            let start = local_time(rule.zone, day, 0, 0);
+            rules.get(position + 1).is_none_or(|(until, _)| start <= *until).then_some(start.max(since + 1))
+        });
+        starts.next().unwrap()
     }
 
     /// Returns a job's scheduled times after `from`, up to and including `until`.
     pub(crate) fn times(&self, job: usize, from: u64, until: u64) -> Vec<u64> {
-        let last = self.day_of(job, until);
-        let days = self.day_of(job, from).series(jiff::Span::new().days(1)).take_while(|day| *day <= last);
-        days.flat_map(|day| self.scheduled_on(job, day))
-            .filter(|time| from < *time && *time <= until)
-            .collect()
+        let utc_day = |time: u64| instant(time).to_zoned(TimeZone::UTC).date();
+        let last = utc_day(until + 11 * HOUR);
+        let days = utc_day(from - 5 * HOUR).series(jiff::Span::new().days(1)).take_while(|day| *day <= last);
+
+        let mut times = Vec::from_iter(days.flat_map(|day| self.scheduled_on(job, day)));
+        times.retain(|time| from < *time && *time <= until);
+        times.sort_unstable();
+        times
     }
 
     pub(crate) fn last_time(&self, job: usize, until: u64) -> Option<u64> {
-        [2, 40].into_iter().find_map(|days| self.times(job, until - days * DAY, until).pop())
+        [2, 9, 70].into_iter().find_map(|days| self.times(job, until - days * DAY, until).pop())
+    }
+
+    /// Returns the times of `upstream` since the previous time of `job`. If there is none although `upstream` runs
+    /// every day, its next time stands in.
+    fn period(&self, job: usize, date: u64, upstream: usize) -> Vec<u64> {
+        let end = self.last_time(job, date).unwrap();
+        let previous = self.last_time(job, end - 1).unwrap();
+        let times = self.times(upstream, previous, date);
+        if !times.is_empty() {
+            return times;
+        }
+
+        let last = self.last_time(upstream, date).unwrap();
+        self.times(upstream, date, date.max(last + 26 * HOUR)).into_iter().take(1).collect()
     }
 
     /// Returns the upstream jobs and times without which the run of `job` for `date` must not do its work.
@@ -163,17 +233,28 @@ impl Model {
         let of = |upstream: usize, times: Vec<u64>| times.into_iter().map(move |time| (upstream, time));
 
         match &self.jobs[job].follows {
-            Follows::Nothing => Vec::new(),
+            Follows::Nothing | Follows::Failure(_) | Follows::End(_) => Vec::new(),
             Follows::After(jobs) if !self.jobs[job].rules.is_empty() => {
-                let end = self.last_time(job, date).unwrap();
-                let previous = self.last_time(job, end - 1).unwrap();
-                jobs.iter().flat_map(|&upstream| of(upstream, self.times(upstream, previous, date))).collect()
+                jobs.iter().flat_map(|&upstream| of(upstream, self.period(job, date, upstream))).collect()
             }
+            Follows::Gaps(upstream) => of(*upstream, self.period(job, date, *upstream)).collect(),
             Follows::After(jobs) | Follows::Latest(jobs) => {
                 jobs.iter().flat_map(|&upstream| of(upstream, self.dates_on(upstream, day))).collect()
             }
-            Follows::Day(upstream) => of(*upstream, self.dates_on(*upstream, day)).collect(),
+            Follows::Day(upstream) => {
+                let mut times = self.dates_on(*upstream, day);
+                if times.is_empty() {
+                    let mut earlier = day.series(jiff::Span::new().days(-1));
+                    times.extend(earlier.find_map(|day| self.scheduled_on(*upstream, day).pop()));
+                }
+                of(*upstream, times).collect()
+            }
             Follows::LastTime(upstream) => vec![(*upstream, self.last_time(*upstream, date).unwrap())],
         }
     }
+}
+
+/// Returns when a day begins in UTC.
+fn day_start(day: Date) -> u64 {
+    millis(day.to_zoned(TimeZone::UTC).unwrap().timestamp())
 }

@@ -5,9 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::JobHandle;
-use berth_types::model::{OutcomeKind, ParamsKey, Stall, StallCause, StallKind, StalledDate};
+use berth_types::model::{ParamsKey, Stall, StallCause, StallKind, StalledDate};
 use berth_types::name::pluralize;
-use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
 use super::full_name;
@@ -136,16 +135,6 @@ impl Finding {
         if first.need.job != job || first.need.time != oldest {
             let name = &state.job(first.need.job).name;
             return format!("the run for {own} needs job {name} for {times}, which {problem}");
-        }
-
-        // A job with a schedule skips a date for that reason only if its period is empty.
-        let outcome = state.tables.outcomes().get(&(job, oldest));
-        if outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Skipped(SkipReason::Upstream))
-            && state.spec(state.job(job).spec).schedule.is_some()
-        {
-            return format!(
-                "its date {times} was skipped, because it was due before that day's upstream run; let that run succeed first"
-            );
         }
 
         let consequence = if runs::depends_on_past(state, job) { ", and later runs wait for it" } else { "" };

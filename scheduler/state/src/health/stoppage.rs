@@ -79,20 +79,26 @@ pub(super) fn stuck_runs(trace: &mut Trace<'_>, obstacle: Obstacle) -> Vec<Stall
     let mut stalls: BTreeMap<StallCause, Stall> = BTreeMap::new();
     let durations = Durations::default();
 
-    for handle in state.index.active_runs_of(job) {
-        if trace.is_cut_short() {
+    let start = trace.work();
+    let unfinished = state.index.active_runs().range((job, RunHandle(0))..=(job, RunHandle(u64::MAX)));
+    for &(_, handle) in unfinished.rev() {
+        if !trace.has_share_left(start) {
             break;
         }
 
         let run = state.run(handle);
-        trace.reads += usize::from(run.steps);
+        trace.reads += if matches!(run.state, RunState::Waiting(_)) { 1 } else { usize::from(run.steps) };
         let found = unadmittable(trace, obstacle, handle).or_else(|| hung(trace, &durations, handle));
         let Some((cause, description)) = found else { continue };
 
-        let stall = stalls.entry(cause).or_insert_with(|| new_stall(cause, Vec::new(), description));
-        if stall.dates.len() < DATES_MAX {
-            stall.dates.push(StalledDate { date: run.logical_date, run: Some(run.id) });
-        }
+        let stall = stalls.entry(cause).or_insert_with(|| new_stall(cause, Vec::new(), String::new()));
+        stall.description = description;
+        stall.dates.push(StalledDate::of_run(run.logical_date, run.id));
+    }
+
+    for stall in stalls.values_mut() {
+        stall.dates.reverse();
+        stall.dates.truncate(DATES_MAX);
     }
     stalls.into_values().collect()
 }
@@ -156,14 +162,8 @@ fn unadmittable(
             }
             stall("", format!(": {shortage}"))
         }
-        RunState::Waiting(RunWait::Interval)
-            if !store::has_memory(state, tenant) && is_overdue(trace, requested_at(run)) =>
-        {
-            stall(
-                "",
-                ": its tenant has no memory left for the list of its upstream times; see `berth tenant show`"
-                    .to_owned(),
-            )
+        RunState::Waiting(RunWait::Interval) if is_overdue(trace, requested_at(run)) => {
+            stall("", format!(": {}", lack_of_interval(trace, run)?))
         }
         RunState::Waiting(RunWait::Runs)
             if run.interval.as_ref().is_some_and(|interval| interval.overflowed) =>
@@ -205,6 +205,27 @@ fn unadmittable(
         }),
         RunState::Waiting(_) | RunState::Ended { .. } => None,
     }
+}
+
+/// Explains why the leader does not list a run's upstream times. Returns `None` if it is about to.
+fn lack_of_interval(trace: &mut Trace<'_>, run: &Run) -> Option<&'static str> {
+    let state = trace.state;
+    let tenant = state.job(run.job).tenant;
+    if !store::has_memory(state, tenant) {
+        return Some(
+            "its tenant has no memory left for the list of its upstream times; see `berth tenant show`",
+        );
+    }
+
+    let names = state.spec(run.spec).after.iter().flat_map(|after| &after.jobs);
+    let mut jobs = names.filter_map(|name| state.job_named(tenant, name)).chain([run.job]);
+    let is_unsupported = jobs.any(|job| {
+        trace.reads += 1;
+        !Timetable::of(state, job).is_supported(&mut trace.calendar)
+    });
+    is_unsupported.then_some(
+        "the leader cannot evaluate its schedule or that of an upstream job; apply that job again to see why",
+    )
 }
 
 /// How long a job's runs may take, which is looked up at most once.
@@ -346,7 +367,7 @@ fn discarded_dates(trace: &mut Trace<'_>) -> Option<Stall> {
         return None;
     }
 
-    let dates = dates[..REPEATS_MIN].iter().rev().map(|&date| StalledDate { date, run: None }).collect();
+    let dates = dates[..REPEATS_MIN].iter().rev().copied().map(StalledDate::without_run).collect();
     Some(new_stall(
         cause(job, StallKind::Discarded),
         dates,

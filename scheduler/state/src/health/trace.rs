@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::job_spec::{Calendar, Control, JoinPolicy, UpstreamResult};
+use berth_types::job_spec::{Calendar, Control, JoinPolicy, UpstreamResult, Values};
 use berth_types::model::{
-    Cursor, DateState, OutcomeKind, Run, RunState, RunWait, StallKind, StalledDate, Window,
+    Cursor, DateState, OpenDate, OutcomeKind, ParamsKey, Run, RunState, RunWait, StallKind, StalledDate,
+    Window,
 };
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
@@ -22,6 +23,8 @@ use crate::{State, lineage, runs, store, triggers};
 
 /// Maximum number of records that the check of one job reads.
 const READS_MAX: usize = 200_000;
+/// The work after which the check takes no further date of one kind, so that the other kinds get their share.
+const SHARE_OF_WORK: usize = 25_000;
 /// Maximum number of jobs through which a date is followed.
 const DEPTH_MAX: usize = 32;
 /// The number of a job's latest time windows that are checked, besides those that are stalled already.
@@ -44,8 +47,8 @@ pub(super) struct Trace<'a> {
     pub(super) now: Timestamp,
     pub(super) calendar: LimitedCalendar<'a>,
     pub(super) reads: usize,
-    /// Set if a gap was left out only because a cascade under way may yet create its run.
-    pub(super) has_met_cascade: bool,
+    /// Set if something was left out, because it is about to change or exceeds its share of the work.
+    is_partial: bool,
     evaluations_before: u64,
     depth: usize,
     of_runs: BTreeMap<RunHandle, Vec<Gap>>,
@@ -54,7 +57,7 @@ pub(super) struct Trace<'a> {
     /// The dates that unfinished backfills have yet to request.
     backfilled: BTreeMap<JobHandle, BTreeSet<Timestamp>>,
     /// The job's due dates that have no run.
-    owed: BTreeSet<Timestamp>,
+    owed: BTreeSet<StalledDate>,
 }
 
 impl<'a> Trace<'a> {
@@ -71,7 +74,7 @@ impl<'a> Trace<'a> {
             evaluations_before: calendar.evaluations(),
             calendar,
             reads: 1,
-            has_met_cascade: false,
+            is_partial: false,
             depth: 0,
             of_runs: BTreeMap::new(),
             of_dates: BTreeMap::new(),
@@ -91,31 +94,64 @@ impl<'a> Trace<'a> {
         self.reads > READS_MAX || self.calendar.is_exhausted()
     }
 
-    /// Returns each gap with the date of the job that it holds up. Each kind of date is visited newest first, so that old
-    /// dates cannot use up the work that would find a new cause.
+    /// Returns true if a recorded stall may still exist although the check has not found it.
+    pub(super) fn may_have_missed_stalls(&self) -> bool {
+        self.is_partial || self.is_cut_short()
+    }
+
+    /// Returns false once one kind of date has had its share of the work, which stood at `start` when it began.
+    pub(super) fn has_share_left(&mut self, start: usize) -> bool {
+        let has_share = self.work() - start < SHARE_OF_WORK && !self.is_cut_short();
+        self.is_partial |= !has_share;
+        has_share
+    }
+
+    /// Returns each gap with the date of the job that it holds up. Each kind of date has its own share of the work and is
+    /// visited newest first, so that old dates cannot use up the work that would find a new cause.
     pub(super) fn blocked_dates(&mut self) -> Vec<(StalledDate, Gap)> {
-        let Trace { state, job, .. } = *self;
-        let mut blocked = Vec::new();
-        let mut add = |trace: &Trace<'_>, date: StalledDate, since: Timestamp, gaps: Vec<Gap>| {
-            blocked
-                .extend(gaps.into_iter().filter(|gap| trace.is_overdue(gap, since)).map(|gap| (date, gap)));
-        };
-
-        self.owed = self.open_dates();
-        for date in self.owed.clone().into_iter().rev() {
-            let gaps = self.gaps_of_need(&Need::of_date(state, job, date));
-            add(self, StalledDate { date, run: None }, date, gaps);
-        }
-
+        let mut blocked = self.blocked_open_dates();
         for (date, gaps) in self.missing_windows() {
-            self.owed.insert(date);
-            add(self, StalledDate { date, run: None }, date, gaps);
+            self.owed.insert(StalledDate::without_run(date));
+            blocked.extend(self.overdue(StalledDate::without_run(date), date, gaps));
         }
+        blocked.extend(self.blocked_runs());
+        blocked
+    }
+
+    fn blocked_open_dates(&mut self) -> Vec<(StalledDate, Gap)> {
+        let Trace { state, job, .. } = *self;
+        let open_dates = self.open_dates();
+        self.owed.extend(open_dates.keys());
+
+        let start = self.work();
+        let mut blocked = Vec::new();
+        for (stalled, open) in open_dates.into_iter().rev() {
+            if !self.has_share_left(start) {
+                break;
+            }
+            if self.is_superseded(stalled) {
+                self.owed.remove(&stalled);
+                continue;
+            }
+
+            let gaps = match open.values.as_deref() {
+                None => self.gaps_of_need(&Need::of_date(state, job, stalled.date)),
+                Some(values) => self.gaps_of_partial_join(stalled.date, values),
+            };
+            blocked.extend(self.overdue(stalled, open.since, gaps));
+        }
+        blocked
+    }
+
+    fn blocked_runs(&mut self) -> Vec<(StalledDate, Gap)> {
+        let Trace { state, job, .. } = *self;
+        let start = self.work();
+        let mut blocked = Vec::new();
 
         let mut first_behind_past = None;
         let unfinished = state.index.active_runs().range((job, RunHandle(0))..=(job, RunHandle(u64::MAX)));
         for &(_, handle) in unfinished.rev() {
-            if self.is_cut_short() {
+            if !self.has_share_left(start) {
                 break;
             }
 
@@ -126,44 +162,57 @@ impl<'a> Trace<'a> {
                 first_behind_past = Some((past, handle));
             }
             let gaps = self.gaps_of_inputs(handle);
-            add(self, StalledDate { date: run.logical_date, run: Some(run.id) }, run.created, gaps);
+            blocked.extend(self.overdue(StalledDate::of_run(run.logical_date, run.id), run.created, gaps));
         }
 
         // With `depends_on_past`, it is the earlier date that has to run or be dismissed, and not those behind it.
         for need in self.unmet_past(first_behind_past) {
             let gaps = self.gaps_of_need(&need);
-            add(self, StalledDate { date: need.time, run: None }, Timestamp(0), gaps);
+            blocked.extend(self.overdue(StalledDate::without_run(need.time), Timestamp(0), gaps));
         }
         blocked
     }
 
-    /// Returns false while a job that no schedule drives may still get its run from elsewhere.
-    fn is_overdue(&self, gap: &Gap, since: Timestamp) -> bool {
-        let may_still_come = gap.need.status == DateStatus::Missing
-            && gap.need.job != self.job
-            && gap.window.is_none()
-            && !runs::has_timetable(self.state, gap.need.job);
-        !may_still_come || self.now > since + UNSCHEDULED_GRACE
+    /// Pairs a date that has waited `since` a time with its gaps. A run that no schedule starts may still come from
+    /// elsewhere, so it is left out at first.
+    fn overdue(&self, date: StalledDate, since: Timestamp, gaps: Vec<Gap>) -> Vec<(StalledDate, Gap)> {
+        let may_still_come = |gap: &Gap| {
+            let is_unscheduled = !runs::has_timetable(self.state, gap.need.job)
+                || (date.key != ParamsKey::DEFAULTS && gap.need.values.is_some());
+            gap.need.status == DateStatus::Missing
+                && gap.need.job != self.job
+                && gap.window.is_none()
+                && is_unscheduled
+        };
+
+        let has_waited = self.now > since + UNSCHEDULED_GRACE;
+        gaps.into_iter().filter(|gap| has_waited || !may_still_come(gap)).map(|gap| (date, gap)).collect()
     }
 
     /// Returns true if a stalled date has neither run nor been dismissed.
-    pub(super) fn is_unsettled(&mut self, StalledDate { date, run }: StalledDate) -> bool {
+    pub(super) fn is_unsettled(&mut self, stalled: StalledDate) -> bool {
         let Trace { state, job, .. } = *self;
-        match run {
-            Some(run) => state.run_with_id(run).is_some() && state.run_result(run).is_none(),
-            None => {
-                self.owed.contains(&date)
-                    || matches!(state.date_status(job, date), DateStatus::Unfinished(_))
-                    || self.is_backfilled(job, date)
-            }
+        let StalledDate { date, run, key } = stalled;
+        if let Some(run) = run {
+            return state.run_with_id(run).is_some() && state.run_result(run).is_none();
         }
+        if self.owed.contains(&stalled) {
+            return true;
+        }
+
+        if key != ParamsKey::DEFAULTS {
+            let outcome = runs::outcome_for(state, job, date, key);
+            return matches!(runs::status_of(state, outcome), DateStatus::Unfinished(_));
+        }
+        matches!(state.date_status(job, date), DateStatus::Unfinished(_)) || self.is_backfilled(job, date)
     }
 
     /// Returns the job's open dates, and those that it inherits from a chain of single upstream jobs.
-    fn open_dates(&mut self) -> BTreeSet<Timestamp> {
+    fn open_dates(&mut self) -> BTreeMap<StalledDate, &'a OpenDate> {
         let Trace { state, job, .. } = *self;
         let record = state.job(job);
-        let mut dates = BTreeSet::from_iter(runs::open_dates(state, job));
+        let mut dates = BTreeMap::from_iter(runs::open_dates(state, job));
+        self.reads += dates.len();
 
         let mut current = job;
         for _ in 0..DEPTH_MAX {
@@ -174,28 +223,49 @@ impl<'a> Trace<'a> {
                 break;
             };
 
-            let is_owed = |date: &Timestamp| {
-                *date >= record.created
-                    && !state.tables.outcomes().get(&(job, *date)).is_some_and(runs::closes_date)
-            };
-            dates.extend(runs::open_dates(state, upstream).inspect(|_| self.reads += 1).filter(is_owed));
+            for (stalled, open) in runs::open_dates(state, upstream) {
+                self.reads += 1;
+                let is_closed =
+                    state.tables.outcomes().get(&(job, stalled.date)).is_some_and(runs::closes_date);
+                if open.values.is_none() && stalled.date >= record.created && !is_closed {
+                    dates.entry(stalled).or_insert(open);
+                }
+            }
             current = upstream;
         }
-
-        // An edit can have given the day another date, which then stands for it.
-        if dates.first().is_some_and(|date| *date < record.retimed + DAY_MARGIN)
-            && state.spec(record.spec).schedule.is_none()
-        {
-            let timetable = Timetable::of(state, job);
-            dates.retain(|date| {
-                let day = timetable.daily_day(&mut self.calendar, *date);
-                let current = day.and_then(|day| timetable.dates_on(&mut self.calendar, day).pop());
-                current.is_none_or(|current| {
-                    current == *date || state.date_status(job, current) == DateStatus::Missing
-                })
-            });
-        }
         dates
+    }
+
+    /// Returns true if an edit has given the day of an open date another date, which has had the run.
+    fn is_superseded(&mut self, open: StalledDate) -> bool {
+        let Trace { state, job, .. } = *self;
+        let record = state.job(job);
+        if open.date >= record.retimed + DAY_MARGIN || state.spec(record.spec).schedule.is_some() {
+            return false;
+        }
+
+        let timetable = Timetable::of(state, job);
+        let Some(day) = timetable.daily_day(&mut self.calendar, open.date) else { return false };
+        let Some(current) = timetable.dates_on(&mut self.calendar, day).pop() else { return false };
+        let has_run = state.date_status(job, current) != DateStatus::Missing
+            || self.is_dismissed(job, current)
+            || Some(current) <= record.evicted_until;
+        current != open.date && has_run
+    }
+
+    /// Returns the gaps of an open date for which some upstream jobs have run with other values than the defaults.
+    fn gaps_of_partial_join(&mut self, date: Timestamp, values: &Values) -> Vec<Gap> {
+        let job = self.job;
+        let Some(needs) = self.needs_with_values(job, date, Some(values)) else { return Vec::new() };
+        if !needs.is_empty() {
+            return self.gaps_of_needs(&needs);
+        }
+        if self.has_queued_work(job) {
+            return Vec::new();
+        }
+
+        let need = Need { job, time: date, status: DateStatus::Missing, values: Some(values.clone()) };
+        vec![Gap { need, window: None }]
     }
 
     /// Returns the ends of the time windows that have ended without a run although they are due, with their gaps.
@@ -214,6 +284,7 @@ impl<'a> Trace<'a> {
         let numbers: BTreeSet<u32> =
             (first..=last).chain(stalled.map(|date| grid.before(date.date))).collect();
 
+        let start = self.work();
         let mut missing = Vec::new();
         for window in numbers
             .into_iter()
@@ -224,7 +295,11 @@ impl<'a> Trace<'a> {
             self.reads += 1;
             let end = grid.range(window.number).end;
             let has_outcome = || state.tables.outcomes().get(&(job, end)).is_some_and(runs::closes_date);
-            if self.is_cut_short() || lineage::is_materialized(state, window) || has_outcome() {
+            if lineage::is_materialized(state, window) || has_outcome() {
+                continue;
+            }
+            if !self.has_share_left(start) {
+                self.owed.insert(StalledDate::without_run(end));
                 continue;
             }
 
@@ -351,6 +426,10 @@ impl<'a> Trace<'a> {
                 }
                 gaps
             }
+            RunState::Waiting(RunWait::Interval) => {
+                trace.is_partial = true;
+                Vec::new()
+            }
             RunState::Waiting(_) | RunState::Cancelling { .. } | RunState::Ended { .. } => Vec::new(),
         });
 
@@ -453,6 +532,15 @@ impl<'a> Trace<'a> {
 
     /// Returns the upstream times that a run of `job` for `date` would wait for, or `None` if that cannot be told.
     pub(super) fn needs_of_date(&mut self, job: JobHandle, date: Timestamp) -> Option<Vec<Need>> {
+        self.needs_with_values(job, date, None)
+    }
+
+    fn needs_with_values(
+        &mut self,
+        job: JobHandle,
+        date: Timestamp,
+        values: Option<&Values>,
+    ) -> Option<Vec<Need>> {
         let state = self.state;
         let record = state.job(job);
         let after =
@@ -468,8 +556,9 @@ impl<'a> Trace<'a> {
         for (name, times) in after.jobs.iter().zip(times) {
             let upstream = state.job_named(record.tenant, name)?;
             self.reads += times.len();
-            let unmet = times.into_iter().filter(|time| !runs::provides(state, upstream, *time, after));
-            needs.extend(unmet.map(|time| Need::of_date(state, upstream, time)));
+            for time in times {
+                needs.extend(runs::unmet_input(state, job, values, upstream, time, &mut self.reads));
+            }
         }
 
         needs.retain(|need| !after.allow_gaps || need.status != DateStatus::Missing);
@@ -541,7 +630,7 @@ impl<'a> Trace<'a> {
     fn has_queued_work(&mut self, job: JobHandle) -> bool {
         let is_under_way = store::next_work_item(self.state, self.state.job(job).tenant).is_some()
             || triggers::pending_joins_of(self.state, job).next().is_some();
-        self.has_met_cascade |= is_under_way;
+        self.is_partial |= is_under_way;
         is_under_way
     }
 

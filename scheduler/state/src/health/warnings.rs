@@ -90,7 +90,7 @@ fn stranded_dates(trace: &mut Trace<'_>, format_date: DateFormatter) -> Vec<Stri
                 let Need { job, time, status, .. } = gap.need;
                 if runs::has_timetable(state, job) && seen.insert((job, time)) {
                     pending.extend((status == DateStatus::Missing).then_some((job, time)));
-                    blocked.push((StalledDate { date, run: None }, gap));
+                    blocked.push((StalledDate::without_run(date), gap));
                 }
             }
         }
@@ -206,8 +206,8 @@ fn changes_of_order(trace: &mut Trace<'_>) -> Vec<String> {
         let Some((time, is_after)) = orders.find(|(_, is_after)| *is_after != first) else { continue };
 
         warnings.push(format!(
-            "the order of two schedules changes: from {}, {} is due {} job {}, so a run is left without that day's \
-             result or gets two; give both the same time zone, or move them further apart",
+            "the order of two schedules changes: from {}, {} is due {} job {}, so its runs will read that job's \
+             result from another day; give both the same time zone, or move them further apart",
             time.rfc3339(),
             full_name(state, job),
             if is_after { "after" } else { "before" },

@@ -10,7 +10,9 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::encoding::hash;
 use berth_types::id::JobHandle;
 use berth_types::job_spec::NotificationTrigger;
-use berth_types::model::{NotificationEvent, OutcomeKind, Stall, StallCause, StallKind, StalledDate};
+use berth_types::model::{
+    NotificationEvent, OutcomeKind, ParamsKey, Stall, StallCause, StallKind, StalledDate,
+};
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
@@ -21,8 +23,6 @@ use crate::{State, runs};
 
 /// Maximum number of other jobs, or of outcomes, that are read to recognize a cause.
 const SEARCHED_MAX: usize = 1_000;
-/// Maximum number of dates that one command dismisses. It is more than one stall lists.
-const DISMISSED_MAX: usize = 500;
 
 pub(crate) fn stalls_fingerprint(state: &State, job: JobHandle) -> u128 {
     hash::fingerprint(&state.job(job).stalls)
@@ -213,20 +213,22 @@ pub(crate) fn dismiss_dates(
             "cannot dismiss dates of job `{name}`: none of them is stalled; see `berth why {tenant}/{name}`"
         )));
     }
-    if dates.len() > DISMISSED_MAX {
-        return Err(Rejection::Invalid(format!(
-            "cannot dismiss more than {DISMISSED_MAX} dates at once; choose a shorter range"
-        )));
-    }
+    cx.spend_on_reads(before.iter().map(|stall| 1 + stall.dates.len()).sum());
 
+    // Each command makes progress, whatever its budget.
+    let mut dismissed = BTreeSet::new();
     for date in &dates {
         dismiss_date(cx, job, *date);
+        dismissed.insert(*date);
+        if !cx.has_budget() {
+            break;
+        }
     }
 
     let mut stalls = before.clone();
     stalls.retain_mut(|stall| {
         let had_dates = !stall.dates.is_empty();
-        stall.dates.retain(|date| !dates.contains(date));
+        stall.dates.retain(|date| !dismissed.contains(date));
         !had_dates || !stall.dates.is_empty()
     });
     for stall in stalls.iter_mut().filter(|stall| is_silenced(stall)) {
@@ -235,11 +237,17 @@ pub(crate) fn dismiss_dates(
     }
     runs::set_stalls(cx, job, stalls);
     notify_resolved(cx, job, before.iter().filter(|stall| !stall.is_dismissed));
-    Ok(Reply::Done)
+
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    Ok(Reply::Dismissed { dates: count(dismissed.len()), remaining: count(dates.len() - dismissed.len()) })
 }
 
-fn dismiss_date(cx: &mut Change<'_>, job: JobHandle, StalledDate { date, run }: StalledDate) {
+fn dismiss_date(cx: &mut Change<'_>, job: JobHandle, stalled: StalledDate) {
+    let StalledDate { date, run, key } = stalled;
     cx.spend_saturating(1);
+    if key != ParamsKey::DEFAULTS {
+        return runs::close_date(cx, job, date, key);
+    }
 
     // The date may have got another run since the check. A run with its own parameters does not stand for the date.
     let outcome = cx.state.tables.outcomes().get(&(job, date));
@@ -253,6 +261,7 @@ fn dismiss_date(cx: &mut Change<'_>, job: JobHandle, StalledDate { date, run }: 
 
     if let Some(run) = run.and_then(|run| cx.state.run_with_id(run)) {
         let by = cx.actor.clone();
+        cx.spend_on_reads(cx.state.run(run).steps.into());
         runs::cancel_run(cx, run, &by);
     }
     if is_given_up {

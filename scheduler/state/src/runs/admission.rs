@@ -317,7 +317,7 @@ fn is_decided(state: &State, handle: JobHandle, time: Timestamp) -> bool {
     let is_passed = history.any(|(_, outcome)| !outcome.ad_hoc) || time + DAY_MARGIN < job.created;
     let is_under_way = |upstream| matches!(state.date_status(upstream, time), DateStatus::Unfinished(_));
     is_passed
-        && state.tables.open_dates().get(&(handle, time)).is_none()
+        && state.tables.open_dates().get(&((handle, time), ParamsKey::DEFAULTS)).is_none()
         && !ancestors(state, handle).take(UNDER_WAY_JOBS_MAX).any(is_under_way)
 }
 
@@ -467,6 +467,12 @@ fn admission_cost(state: &State, run: &Run) -> usize {
     let mut reads = 0;
     if upstream > 1 {
         reads += ancestors(state, run.job).count();
+    }
+    if let Some(after) = required_upstream(state, run).filter(|after| after.allow_gaps) {
+        let jobs = after.jobs.iter().filter_map(|name| state.job_named(state.job(run.job).tenant, name));
+        if jobs.map(|job| state.spec(state.job(job).spec)).any(|spec| spec.schedule.is_none()) {
+            reads += times * UNDER_WAY_JOBS_MAX;
+        }
     }
     if let Some(after) = required_upstream(state, run)
         && !state.spec(run.spec).params.is_empty()

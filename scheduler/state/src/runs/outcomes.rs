@@ -22,11 +22,13 @@ use berth_types::id::{JobHandle, RunId};
 use berth_types::job_spec::{
     Calendar, Control, EVENTS_PARAM, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult, Values,
 };
-use berth_types::model::{Job, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState, StepState, Window};
+use berth_types::model::{
+    Job, OpenDate, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState, StalledDate, StepState, Window,
+};
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
-use self::join::{inherit, values_of};
+use self::join::{inherited_from, values_of};
 use super::admission::provides;
 use crate::{State, hooks, store};
 
@@ -77,11 +79,10 @@ impl State {
         let (date, run, outcome) =
             history.rev().take(RECENT_DATES_MAX).find_map(|(&(_, date), outcome)| {
                 let DateStatus::Failed(run) = status_of(self, Some(outcome)) else { return None };
-                let mut values = Values::new();
-                inherit(self, job, values_of(self, upstream, outcome), &mut values);
+                let values = inherited_from(self, job, values_of(self, upstream, outcome));
                 let key = ParamsKey::of(self.spec(self.job(job).spec), Some(&values));
 
-                let (own_date, _) = hooks::matching_dates(self, calendar, job, (upstream, date));
+                let (own_date, _) = hooks::matching_dates(self, calendar, job, upstream, date);
 
                 // A skip is recorded only for a date as a whole, so a run with other values hides it.
                 let lacks_run = after.joins_by_date()
@@ -115,7 +116,7 @@ impl State {
             let own_date = match self.spec(record.spec).after.as_ref()?.join {
                 JoinPolicy::Window => run_of_interval(self, downstream, date)?.0,
                 JoinPolicy::SameRun | JoinPolicy::Latest => {
-                    hooks::matching_dates(self, calendar, downstream, (job, date)).0
+                    hooks::matching_dates(self, calendar, downstream, job, date).0
                 }
             };
             let DateStatus::Failed(run) = self.date_status(downstream, own_date) else { return None };
@@ -226,8 +227,10 @@ pub(crate) fn run_of_interval(state: &State, job: JobHandle, date: Timestamp) ->
 }
 
 /// Returns the dates for which a job is due and has no run, oldest first.
-pub(crate) fn open_dates(state: &State, job: JobHandle) -> impl DoubleEndedIterator<Item = Timestamp> + '_ {
-    state.tables.open_dates().range((job, Timestamp(0))..=(job, Timestamp::MAX)).map(|((_, date), ())| *date)
+pub(crate) fn open_dates(state: &State, job: JobHandle) -> impl Iterator<Item = (StalledDate, &OpenDate)> {
+    let keys = ((job, Timestamp(0)), ParamsKey::DEFAULTS)..=((job, Timestamp::MAX), ParamsKey::MAX);
+    let open = state.tables.open_dates().range(keys);
+    open.map(|(&((_, date), key), open)| (StalledDate { date, run: None, key }, open))
 }
 
 /// Returns true if nothing more is owed for a date with this outcome: it has had a run, or was skipped on purpose.

@@ -122,6 +122,7 @@ pub(crate) fn rewind_runs(cx: &mut Change<'_>, shift: Shift) {
         }
     });
 
+    tables::open_dates::rewrite(cx.state, |open| shift.move_event(&mut open.since));
     tables::reservations::rewrite(cx.state, |reservation| {
         shift.move_event(&mut reservation.since);
         reservation.free_at = reservation.free_at.map(|due| shift.deadline(due));

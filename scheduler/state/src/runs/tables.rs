@@ -22,7 +22,7 @@ use berth_types::id::{
 };
 use berth_types::model::{
     Attempt, AttemptImage, AttemptState, BlockedOn, ControlAttempt, ControlSubject, DoneTask, FileLocation,
-    ImagePins, Job, JobVersion, Outcome, Outputs, ParamsKey, Preemption, Progress, PublishedPort,
+    ImagePins, Job, JobVersion, OpenDate, Outcome, Outputs, ParamsKey, Preemption, Progress, PublishedPort,
     RequestClass, Reservation, Run, RunState, RunSummary, RunWait, Semaphore, SpecRecord, Step, StepState,
     Task, TaskState, TenantDay, Usage, Volume, Window,
 };
@@ -35,9 +35,7 @@ use super::history::RunEnd;
 use super::index::{NodeAllocation, QueueKey};
 use super::outputs::ValueBlock;
 use super::semaphores::SemaphoreIndex;
-use crate::store::{
-    ColdTable, Counter, HandleSet, HotTable, Memory, OPEN_DATE_BYTES, USAGE_WEEK_BYTES, tables,
-};
+use crate::store::{ColdTable, Counter, HandleSet, HotTable, Memory, USAGE_WEEK_BYTES, tables};
 
 tables! {
     owner: runs;
@@ -71,9 +69,9 @@ tables! {
             |&(date, key), outcome| is_unsettled(outcome).then_some((date, outcome.succeeded, key));
         charge memory = |&((job, _), _), outcome, state| Some((state.job(job).tenant, outcome.memory()));
     },
-    /// The dates for which a job is due but has no run, because an upstream run is lacking or there was no room.
-    81: open_dates: ColdTable<(JobHandle, Timestamp), ()> {
-        charge memory = |&(job, _), _, state| Some((state.job(job).tenant, OPEN_DATE_BYTES));
+    /// The dates and values for which a job is due but has no run, because an upstream run is lacking or there was no room.
+    81: open_dates: ColdTable<((JobHandle, Timestamp), ParamsKey), OpenDate> {
+        charge memory = |&((job, _), _), open, state| Some((state.job(job).tenant, open.memory()));
     },
     /// Runs that have not been compacted.
     8: runs: HotTable<RunHandle, Run> {

@@ -25,8 +25,8 @@ use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{JoinPolicy, Overlap, UpstreamJobs, UpstreamResult, Values};
 use berth_types::model::{
-    DownstreamRequest, Interval, JoinInput, LatestJoin, Outcome, OutcomeKind, ParamsKey, PendingJoin,
-    RootCause, Run, RunCause, RunState, RunWait, Step, WorkItem,
+    DownstreamRequest, Interval, JoinInput, LatestJoin, Outcome, OutcomeKind, OutcomeRef, ParamsKey,
+    PendingJoin, RootCause, Run, RunCause, RunState, RunWait, Step, WorkItem,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
@@ -38,6 +38,8 @@ use crate::{State, hooks, runs, store};
 
 /// Maximum number of sets of values, besides the defaults, for which a job with `join: latest` keeps unused successes.
 const OPEN_JOINS_MAX: usize = 1_000;
+/// Number of upstream results per job that may wait for the leader even if the tenant has used up its share of memory.
+const PENDING_JOINS_MIN: usize = 64;
 /// Maximum number of dates that are searched for a newer success.
 const NEWER_DATES_MAX: usize = 16;
 
@@ -201,7 +203,7 @@ pub(crate) fn wake_downstream(cx: &mut Change<'_>, job: JobHandle, dates: RangeI
         // The date of a run that is matched by day can be before or after the times that it needs. Unless it has
         // `same_run`, a run for any later date may be affected, if its period reaches back far enough.
         let may_match_days =
-            after.join != JoinPolicy::Window && (after.jobs.len() > 1 || record.retimed > Timestamp(0));
+            after.join == JoinPolicy::Window || after.jobs.len() > 1 || record.retimed > Timestamp(0);
         let margin = if may_match_days { DAY_MARGIN } else { Millis(0) };
         let until = if after.join == JoinPolicy::SameRun { last + margin } else { Timestamp::MAX };
 
@@ -325,10 +327,18 @@ fn ask_leader(cx: &mut Change<'_>, after: &UpstreamJobs, join: PendingJoin, ad_h
         let reads = runs::ancestors(cx.state, join.job).count();
         cx.spend_on_reads(reads);
     }
-    if is_pending {
-        tables::pending_joins::insert(cx.state, join, ());
+    if !is_pending {
+        return false;
     }
-    is_pending
+
+    let has_room = store::has_memory(cx.state, cx.state.job(join.job).tenant)
+        || pending_joins_of(cx.state, join.job).nth(PENDING_JOINS_MIN).is_none();
+    if has_room {
+        tables::pending_joins::insert(cx.state, join, ());
+    } else {
+        skip_downstream(cx, join.job, join.time, false, SkipReason::Full);
+    }
+    true
 }
 
 pub(crate) fn pending_joins_of(state: &State, job: JobHandle) -> impl Iterator<Item = PendingJoin> + '_ {
@@ -486,14 +496,17 @@ fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin, mat
     cx.spend_on_reads(reads);
     let Some(joins) = joins else { return abandon_join(cx, join) };
 
-    // Running one upstream job for a time from before this job existed does not make the others owe theirs.
-    let is_due = matched.is_some() && cx.state.run(upstream).logical_date >= cx.state.job(job).created;
-
+    let mut lacks_run = !joins.is_empty();
     let request = DownstreamRequest { logical_date: date, ..request_after(cx.state, job, upstream) };
     let mut existing = Vec::new();
     for Joined { values, partners, is_ready } in joins {
         let id = joined_run_id(cx.state, job, date, &values);
         let key = ParamsKey::of(cx.state.spec(cx.state.job(job).spec), Some(&values));
+        if is_ready {
+            lacks_run = false;
+            close_partial_joins(cx, job, date, key, &partners);
+        }
+
         if let Some(used) = run_for_date(cx.state, job, date, key) {
             existing.push((key, used));
         } else if cx.state.has_run(id) {
@@ -502,9 +515,12 @@ fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin, mat
             // The time zone must not depend on which upstream job finished last.
             let inherits_timezone = after.jobs.len() == 1;
             request_downstream(cx, DownstreamRequest { id, partners, inherits_timezone, ..request.clone() });
-        } else if is_due && key == ParamsKey::DEFAULTS {
-            runs::open_date(cx, job, date);
         }
+    }
+
+    if lacks_run && existing.is_empty() && makes_due(cx, after, join, matched.is_some()) {
+        let values = runs::inherited_from(cx.state, job, cx.state.run(upstream).params.as_deref());
+        runs::open_date_with(cx, job, date, &values);
     }
 
     // A run that was created while this success waited for the leader has read it already.
@@ -515,6 +531,52 @@ fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin, mat
     if is_new {
         for (key, used) in existing {
             runs::mark_outdated(cx, job, date, key, used, retries);
+        }
+    }
+}
+
+/// Returns true if a success makes the other upstream jobs owe their runs for its period.
+fn makes_due(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin, is_matched: bool) -> bool {
+    // A time from before the downstream job existed does not.
+    let state = &*cx.state;
+    let record = state.job(join.job);
+    if join.ad_hoc || state.run(join.upstream).logical_date < record.created {
+        return false;
+    }
+    if is_matched {
+        return true;
+    }
+
+    // A job without a timetable can run for any date. The others have this date only if their history shows it.
+    let mut reads = 0;
+    let is_shared = after.jobs.iter().filter_map(|name| state.job_named(record.tenant, name)).all(|other| {
+        if state.tables.outcomes().get(&(other, join.logical_date)).is_some_and(|outcome| !outcome.ad_hoc) {
+            return true;
+        }
+        reads += runs::ancestors(state, other).count();
+        !runs::has_timetable(state, other)
+    });
+    cx.spend_on_reads(reads);
+    is_shared
+}
+
+/// Closes the dates that the members of a complete join have opened, each with only some of its values.
+fn close_partial_joins(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    date: Timestamp,
+    key: ParamsKey,
+    members: &[OutcomeRef],
+) {
+    for member in members.iter().filter(|member| member.key != ParamsKey::DEFAULTS) {
+        let state = &*cx.state;
+        let outcome = runs::outcome_for(state, member.job, member.date, member.key);
+        let given = outcome.and_then(|outcome| runs::values_of(state, member.job, outcome));
+        let values = runs::inherited_from(state, job, given);
+
+        let partial = ParamsKey::of(state.spec(state.job(job).spec), Some(&values));
+        if partial != key && partial != ParamsKey::DEFAULTS {
+            runs::close_date(cx, job, date, partial);
         }
     }
 }

@@ -15,8 +15,8 @@ use berth_types::job_spec::{ConditionKind, Data, Events, Input, NotificationTrig
 use berth_types::model::{
     Backfill, Batch, BatchState, BatchWork, CancelCause, Cost, DataVersion, Dataset, DatasetEvent,
     DatasetInput, DatasetOutput, DatasetRevision, DateState, DownstreamRequest, EventQueue, Materialization,
-    NotificationEvent, ParamsKey, Rebuild, RebuildState, Repair, RevisionId, RootCause, RunCause, RunWait,
-    Stale, StaleCause, TargetWindow, TenantScope, Timer, TriggerEvent, Window, WorkItem,
+    NotificationEvent, OutcomeRef, ParamsKey, Rebuild, RebuildState, Repair, RevisionId, RootCause, RunCause,
+    RunWait, Stale, StaleCause, TargetWindow, TenantScope, Timer, TriggerEvent, Window, WorkItem,
 };
 use berth_types::time::window::Size;
 use berth_types::time::{Millis, Timestamp};
@@ -70,7 +70,7 @@ fn work_items(hashes: &mut Hashes) {
     let request = DownstreamRequest {
         upstream: run,
         inherits_params: true,
-        partners: vec![((job, at), ParamsKey(3))],
+        partners: vec![OutcomeRef { job, date: at, key: ParamsKey(3) }],
         ad_hoc: true,
         job,
         id: RunId(2),

@@ -1,4 +1,4 @@
-//! Hash examples for notifications, and for the streaks of failures and misses that cause them.
+//! Hash examples for notifications, and for the streaks of failures and the stalls that cause them.
 //!
 //! `hashes.add(name, value)` records a hash, which `main.rs` compares with the entry of that name in
 //! `golden.txt`, so that hashes stay the same across releases. `add_all` numbers its values by position. The
@@ -12,8 +12,8 @@ use berth_state::testing::Fixture;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, NotificationHandle, RunHandle};
 use berth_types::model::{
-    Counters, FailureStreak, Job, Notification, NotificationEvent, NotificationState, Stall, StallCause,
-    StallKind, StalledDate, Tenant, Timer,
+    Counters, FailureStreak, Job, Notification, NotificationEvent, NotificationState, OpenDate, ParamsKey,
+    Stall, StallCause, StallKind, StalledDate, Tenant, Timer,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
@@ -49,13 +49,16 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let stall = Stall {
         id: 5,
         cause,
-        dates: vec![StalledDate { date: Timestamp(6), run: Some(RUN_ID) }],
+        dates: vec![StalledDate { date: Timestamp(6), run: Some(RUN_ID), key: ParamsKey(7) }],
         description: "why".into(),
         is_remedied: true,
         is_dismissed: true,
         channels: vec!["ops".into()],
     };
     hashes.add("job stalls", &Job { stalls: Some(Arc::new(vec![stall])), ..a_job() });
+    let values = Some(Arc::new([("customer".to_owned(), "x".to_owned())].into()));
+    hashes.add("open date", &OpenDate { since: Timestamp(1), values });
+    hashes.add("reply dismissed", &Reply::Dismissed { dates: 1, remaining: 2 });
 
     hashes.add("tenant notify", &Tenant { notify: specs::notify(), ..a_tenant() });
     hashes.add("counters notification", &Counters { notification: 1, ..Counters::default() });

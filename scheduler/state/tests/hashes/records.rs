@@ -381,7 +381,6 @@ fn a_run() -> Run {
 pub(crate) fn an_interval() -> Interval {
     Interval {
         retimed: Timestamp(9),
-        has_overtaken: true,
         from: Timestamp(1),
         times: vec![vec![Timestamp(2)]],
         overflowed: true,

@@ -12,7 +12,7 @@ import { useFetch, useLive } from "../live/hooks.js";
 import { navigate, serviceLink, withQuery } from "../router.js";
 import { html, useEffect } from "../ui.js";
 import { OpenBatches } from "./batch/jobs.js";
-import { Backfill, Pause, Start } from "./job/actions.js";
+import { Backfill, Dismiss, Pause, Start } from "./job/actions.js";
 import { Events, hasEvents } from "./job/events.js";
 import { History, useGrid } from "./job/history.js";
 import { InstanceOf, Instances } from "./job/template.js";
@@ -68,6 +68,7 @@ function Details({ job, grid, query }) {
     <${Heading} title=${job.name} breadcrumbs=${breadcrumbs} state=${job.enabled ? state : "stopped"}>
       <${LineageLink} tenant=${tenant} job=${job.name} version=${job.version} />
       ${isTriggered && hasRuns && html`<${Backfill} job=${job} />`}
+      ${health?.status === "stalled" && html`<${Dismiss} job=${job} />`}
       ${canPause && html`<${Pause} job=${job} />`}
       ${hasRuns && withSpec.data && html`<${Start} job=${job} params=${withSpec.data.spec.params} />`}
     <//>

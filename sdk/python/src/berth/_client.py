@@ -165,6 +165,24 @@ class AsyncClient:
             request = jobs_pb2.StopJobRequest(tenant=tenant, job=name)
             await self._write(stubs.Jobs.Stop, request, idempotency_key)
 
+    async def dismiss_dates(
+        self, name: str, *, start: str | None = None, end: str | None = None, stall: str | None = None
+    ) -> int:
+        """Gives up on a job's stalled dates, cancels their runs, and returns how many there were.
+
+        `start` and `end` are inclusive days or times, such as "2027-03-10". `stall` selects one cause.
+        """
+        tenant, name = await self._split_name(name)
+        request = jobs_pb2.DismissDatesRequest(tenant=tenant, job=name, until=end or "", stall=stall or "")
+        setattr(request, "from", start or "")
+
+        dates = 0
+        while True:
+            reply = await self._write(stubs.Jobs.Dismiss, request, None)
+            dates += reply.dates
+            if not reply.remaining:
+                return dates
+
     async def delete_job(self, name: str, *, idempotency_key: str | None = None) -> None:
         """Deletes a job that has no active runs."""
         with _writing(idempotency_key):

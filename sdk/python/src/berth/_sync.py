@@ -97,6 +97,7 @@ class Client:
     pause_job = _wrap_coroutine(AsyncClient.pause_job)
     resume_job = _wrap_coroutine(AsyncClient.resume_job)
     stop_job = _wrap_coroutine(AsyncClient.stop_job)
+    dismiss_dates = _wrap_coroutine(AsyncClient.dismiss_dates)
     delete_job = _wrap_coroutine(AsyncClient.delete_job)
     rollback_job = _wrap_coroutine(AsyncClient.rollback_job)
     apply_tenant = _wrap_coroutine(AsyncClient.apply_tenant)

@@ -189,6 +189,14 @@ fn stalled_job_is_reported_everywhere() {
             &["stalled: job default/stuck"],
         )?;
         ensure!(client.metrics().await?.contains("berth_scheduler_stalled_jobs 1"));
+
+        // The next run will be stuck too, but that is a new report.
+        check_output(&cluster.berth(&["job", "dismiss", "stuck"])?, exit::OK, &["dismissed 1 date"])?;
+        let message =
+            until("the resolution", DELIVERY_TIMEOUT, async || Ok(receiver.received().get(1).cloned()))
+                .await?;
+        let event: Value = serde_json::from_slice(&message.body)?;
+        ensure!(event["type"] == "berth.job.resolved", "{event}");
         Ok(())
     });
 }

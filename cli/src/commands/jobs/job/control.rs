@@ -2,6 +2,7 @@
 
 use berth_client::api::JobView;
 use berth_client::{Client, Error, time};
+use berth_types::name::pluralize;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
 
@@ -34,13 +35,16 @@ pub(crate) struct Dismiss {
 
 pub(super) async fn dismiss(session: &Session, args: &Dismiss) -> Result<Exit, Failure> {
     let (tenant, name) = args.job.parts();
-    session
+    let dates = session
         .client()?
         .dismiss_dates(tenant, name, args.from.as_deref(), args.until.as_deref(), args.stall.as_deref())
         .await?;
 
-    let text = format!("{tenant}/{name}: dismissed; `berth job history {tenant}/{name}` lists the dates\n");
-    session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "dismissed": true }))
+    let text = match dates {
+        0 => format!("{tenant}/{name}: silenced the report for as long as its cause lasts\n"),
+        _ => format!("{tenant}/{name}: dismissed {}\n", pluralize(dates, "date")),
+    };
+    session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "dates": dates }))
 }
 
 /// One job, or the jobs that match a label selector.

@@ -14,10 +14,10 @@ use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 use super::{NOTHING, check_jobs};
-use crate::health::warnings;
+use crate::health::{check, warnings};
 use crate::runs::{DateStatus, control};
 use crate::testing::{Cluster, parse_job, submit};
-use crate::triggers::due;
+use crate::triggers::{LimitedCalendar, Timetable, due};
 
 const WORK: &str = "tasks: [{ name: t, fake: {} }]";
 const CUSTOMER: &str = "params: { customer: { default: all } }";
@@ -258,7 +258,7 @@ fn pause_is_quiet_until_it_ends_and_an_old_cause_hides_no_new_one() {
     assert_eq!(site.sent(), ["report late"; 2]);
 
     // The invoice still needs both, and says so once the report no longer does.
-    assert_eq!(site.dismiss("report"), Reply::Done);
+    assert_eq!(site.dismiss("report"), Reply::Dismissed { dates: 3, remaining: 0 });
     assert_eq!(site.health("report"), "");
     assert_eq!(site.sent()[2..], ["report resolved", "report resolved", "invoice late", "invoice late"]);
     assert!(matches!(site.dismiss("report"), Reply::Rejected(_)));
@@ -324,7 +324,7 @@ fn missing_window_is_named_for_a_job_that_has_no_run() {
     assert_eq!(site.sent(), ["clean late"]);
 
     // A date without a run can be dismissed too.
-    assert_eq!(site.dismiss("month"), Reply::Done);
+    assert_eq!(site.dismiss("month"), Reply::Dismissed { dates: 1, remaining: 0 });
     assert_eq!(site.health("month"), "");
 
     site.run("raw", "2027-02-11T00", None);
@@ -427,22 +427,134 @@ fn join_without_a_common_period_is_reported_until_it_has_one() {
 
     // The stall has no dates, and stays dismissed.
     site.apply("other", &["after: [a, b]"]);
-    assert_eq!((site.dismiss("other"), site.health("other")), (Reply::Done, String::new()));
+    assert_eq!(site.dismiss("other"), Reply::Dismissed { dates: 0, remaining: 0 });
+    assert_eq!(site.health("other"), "");
 
     site.apply("b", &[&cron("0 3 1 * *")]);
     assert_eq!(site.sent(), ["both late", "other late", "other resolved", "both resolved"]);
 }
 
 #[test]
-fn change_of_order_is_announced_and_its_day_is_reported() {
+fn change_of_order_is_announced_and_its_day_waits_for_its_input() {
     let mut site = Site::new("2027-03-26T00");
     site.apply("fx", &[&cron("30 4 * * *")]);
     assert_eq!(site.apply("later", &[&cron_in("0 7 * * *", "Europe/Berlin"), "after: [fx]"]), "");
     let warning = site.apply("report", &[&cron_in("0 6 * * *", "Europe/Berlin"), "after: [fx]"]);
     assert_contains(&warning, "from 2027-03-28T04:00:00Z, default/report is due before job fx");
 
+    site.until("2027-03-28T04:15");
+    assert!(matches!(site.status("report", "2027-03-28T04"), DateStatus::Unfinished(_)));
     site.until("2027-03-29T12");
-    assert_contains(&site.health("report"), "berth job run default/report --as-of 2027-03-28T04:00:00Z");
+    assert_eq!(site.succeeded("report"), ["03-26T05:00", "03-27T05:00", "03-28T04:00", "03-29T04:00"]);
+    assert_eq!(site.sent(), NOTHING);
+}
+
+#[test]
+fn day_that_the_upstream_job_leaves_out_is_skipped_quietly() {
+    let mut site = Site::new("2027-03-05T00");
+    site.apply("fx", &[&cron("30 4 * * MON-FRI")]);
+    site.apply("report", &[&cron("0 6 * * *"), "after: [fx]"]);
+    site.until("2027-03-08T12");
+    assert_eq!(site.succeeded("report"), ["03-05T06:00", "03-08T06:00"]);
+    assert_eq!(site.sent(), NOTHING);
+}
+
+#[test]
+fn join_for_other_values_is_reported_after_a_day_until_it_has_run_or_is_dismissed() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("a", &[&cron("0 2 * * *"), CUSTOMER]);
+    site.apply("b", &[&cron("0 3 * * *"), CUSTOMER]);
+    site.apply("both", &["after: [a, b]", CUSTOMER]);
+    site.until("2027-03-03T12");
+
+    site.run("a", "2027-03-01T02", Some("x"));
+    site.run("b", "2027-03-01T03", Some("y"));
+    site.until("2027-03-04T11");
+    assert_eq!(site.sent(), NOTHING);
+
+    site.until("2027-03-04T13");
+    assert_contains(&site.health("both"), "default/b --as-of 2027-03-01T03:00:00Z -p customer='x'");
+    assert_contains(&site.health("both"), "default/a --as-of 2027-03-01T02:00:00Z -p customer='y'");
+
+    site.run("b", "2027-03-01T03", Some("x"));
+    assert_eq!(site.sent(), ["both late", "both late", "both resolved"]);
+    assert_eq!(site.dismiss("both"), Reply::Dismissed { dates: 1, remaining: 0 });
+    assert_eq!(site.status("both", "2027-03-01T02"), DateStatus::Succeeded);
+    assert!(site.health("both").is_empty() && site.cluster.state.tables().open_dates().is_empty());
+}
+
+#[test]
+fn join_whose_members_supply_different_values_leaves_no_date_open() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("a", &[CUSTOMER]);
+    site.apply("b", &["params: { customer: { default: all }, plan: { default: basic } }"]);
+    site.apply(
+        "both",
+        &["after: [a, b]", "params: { customer: { default: all }, plan: { default: basic } }"],
+    );
+    site.until("2027-03-03T00");
+
+    site.run("a", "2027-03-02T00", Some("x"));
+    assert_eq!(site.cluster.state.tables().open_dates().len(), 1);
+    site.execute(Command::Submit(Submit {
+        tenant: "default".into(),
+        job: "b".into(),
+        start: Some(RequestId(1)),
+        params: [("customer".into(), "x".into()), ("plan".into(), "pro".into())].into(),
+        as_of: Some(timestamp("2027-03-02T00")),
+        ..Submit::default()
+    }));
+    assert_eq!(site.succeeded("both"), ["03-02T00:00"]);
+    assert!(site.cluster.state.tables().open_dates().is_empty());
+}
+
+#[test]
+fn join_waits_a_day_for_a_member_without_a_schedule() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("daily", &[&cron("0 2 * * *")]);
+    site.apply("upload", &[]);
+    site.apply("both", &["after: [daily, upload]"]);
+    site.until("2027-03-01T20");
+    site.run("upload", "2027-03-01T02", None);
+
+    // The schedule has no such time, so nothing is due for it.
+    site.run("upload", "2027-03-01T10", None);
+    site.until("2027-03-03T01");
+    assert_eq!((site.succeeded("both"), site.sent()), (vec!["03-01T02:00".to_owned()], Vec::new()));
+
+    site.until("2027-03-03T03");
+    assert_contains(&site.health("both"), "`berth job run default/upload --as-of 2027-03-02T02:00:00Z`");
+    site.run("upload", "2027-03-02T02", None);
+    assert_eq!(site.sent(), ["both late", "both resolved"]);
+}
+
+#[test]
+fn schedule_with_a_second_time_once_a_month_is_never_daily() {
+    for now in ["2027-03-02T00", "2027-03-30T00"] {
+        let mut site = Site::new(now);
+        site.apply("load", &["schedule: { cron: ['0 2 * * *', '0 14 1 * *'] }"]);
+        let timetable = Timetable::of(&site.cluster.state, site.job("load"));
+        let mut calendar = ScheduleCache::default();
+        assert_eq!(timetable.daily_day(&mut LimitedCalendar::for_run(&mut calendar), timestamp(now)), None);
+    }
+}
+
+#[test]
+fn new_cause_is_found_behind_more_old_dates_than_one_check_can_trace() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("ingest", &[&cron("* * * * *")]);
+    site.apply("report", &[&cron("0 0 */5 * *"), "after: [ingest]"]);
+    site.run("ingest", "2027-02-15T00", None);
+
+    // Each run lacks 7,200 times.
+    for date in ["2027-01-06T00", "2027-01-11T00", "2027-01-16T00", "2027-01-21T00", "2027-02-26T00"] {
+        site.run("report", date, None);
+    }
+    assert_contains(&site.health("report"), "the run for 2027-02-26T00:00:00Z needs job ingest");
+
+    let report = site.job("report");
+    let work = check(&site.cluster.state, &mut site.calendar, |_, _, _| None, report, site.cluster.now).work;
+    assert!(work < 100_000, "{work}");
 }
 
 #[test]
@@ -474,6 +586,23 @@ fn edits_repeat_no_day_of_a_downstream_job() {
     let first = site.cluster.state.tables().outcomes().get(&(site.job("next"), timestamp("2027-03-01T02")));
     assert!(!first.unwrap().stale);
     assert!(site.cluster.state.tables().outcomes().iter().all(|(_, outcome)| !outcome.stale));
+}
+
+#[test]
+fn day_that_has_run_before_an_edit_of_after_is_not_needed_again() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("a", &[&cron("0 2 * * *")]);
+    site.apply("b", &[&cron("0 15 * * *")]);
+    site.apply("next", &["after: [a]"]);
+    site.until("2027-03-01T03");
+    site.apply("report", &[&cron("0 12 * * *"), "after: [next]"]);
+    site.until("2027-03-02T13");
+
+    // The day's new time lies in tomorrow's period, but it has run in today's.
+    site.apply("next", &["after: [b]"]);
+    site.until("2027-03-03T16");
+    assert_eq!(site.succeeded("next"), ["03-01T02:00", "03-02T02:00", "03-03T15:00"]);
+    assert_eq!(site.sent(), NOTHING);
 }
 
 #[test]

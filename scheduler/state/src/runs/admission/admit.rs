@@ -36,7 +36,7 @@ use berth_types::time::{Millis, Timestamp};
 use super::past::depends_on_past;
 use super::{Admission, Hold, admission_cost, busy_cost, running_outside_batches};
 use crate::runs::control::awaited::wake_waiters;
-use crate::runs::outcomes::record::{open_date, record_run};
+use crate::runs::outcomes::record::record_run;
 use crate::runs::outcomes::{Timezone, is_ad_hoc};
 use crate::runs::retry::resume_step;
 use crate::runs::run::step::fail_waiting_step;
@@ -109,15 +109,7 @@ fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, turn: Turn) {
     let admission = cx.state.admission(run);
     cx.spend_on_reads(admission_cost(cx.state, run));
     match admission {
-        Admission::Skip(reason) => {
-            let run = cx.state.run(handle);
-            let date = run.logical_date;
-            let has_overtaken = run.interval.as_ref().is_some_and(|interval| interval.has_overtaken);
-            skip_run(cx, handle, reason);
-            if has_overtaken {
-                open_date(cx, job, date);
-            }
-        }
+        Admission::Skip(reason) => skip_run(cx, handle, reason),
         Admission::Wait(hold) => {
             park(cx, handle, hold.wait());
             if let Hold::Services(_) = hold {

@@ -12,7 +12,7 @@ use berth_types::time::Timestamp;
 use super::past::describe_past;
 use super::{Admission, Hold, queue_head, required_dates, required_upstream, run_shortage, unmet_dates};
 use crate::State;
-use crate::runs::outcomes::join::{inherit, input_of, values_of};
+use crate::runs::outcomes::join::{inherited_from, input_of, values_of};
 use crate::runs::outcomes::{DateStatus, run_command, status_of};
 use crate::runs::semaphores::describe_shortage;
 
@@ -188,15 +188,14 @@ impl Need {
         Need::with_values(state, job, time, status_of(state, outcome), given)
     }
 
-    fn with_values(
+    pub(in crate::runs) fn with_values(
         state: &State,
         job: JobHandle,
         time: Timestamp,
         status: DateStatus,
         given: Option<&Values>,
     ) -> Need {
-        let mut values = Values::new();
-        inherit(state, job, given, &mut values);
+        let values = inherited_from(state, job, given);
         let key = ParamsKey::of(state.spec(state.job(job).spec), Some(&values));
         Need { job, time, status, values: (key != ParamsKey::DEFAULTS).then_some(values) }
     }

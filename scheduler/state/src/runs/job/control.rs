@@ -226,9 +226,9 @@ fn delete_outcomes(cx: &mut Change<'_>, handle: JobHandle) {
     }
     delete_other_outcomes(cx, handle);
 
-    for date in Vec::from_iter(open_dates(cx.state, handle)) {
+    for open in Vec::from_iter(open_dates(cx.state, handle).map(|(open, _)| open)) {
         cx.spend_saturating(1);
-        close_date(cx, handle, date);
+        close_date(cx, handle, open.date, open.key);
     }
 }
 

@@ -22,12 +22,15 @@
 
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, EVENTS_PARAM, JobSpec, UpstreamJobs, Values};
-use berth_types::model::{Outcome, OutcomeKind, ParamsKey, Run, RunCause};
+use berth_types::model::{Outcome, OutcomeKind, OutcomeRef, ParamsKey, Run, RunCause};
 use berth_types::time::Timestamp;
 
 use super::{
     RECENT_DATES_MAX, has_succeeded, is_dated_variant, is_done, outcome_for, params_key, run_command,
+    status_of,
 };
+use crate::runs::admission::explain::Need;
+use crate::runs::admission::provides;
 use crate::runs::run::params::{inheritable, value_reads};
 use crate::{State, hooks};
 
@@ -88,7 +91,7 @@ pub(crate) struct Joined {
     /// The values that the run inherits.
     pub(crate) values: Values,
     /// See [`berth_types::model::DownstreamRequest::partners`].
-    pub(crate) partners: Vec<((JobHandle, Timestamp), ParamsKey)>,
+    pub(crate) partners: Vec<OutcomeRef>,
     /// Whether every upstream job has succeeded for these values.
     pub(crate) is_ready: bool,
 }
@@ -107,14 +110,15 @@ impl<'a> PartialJoin<'a> {
         &self,
         state: &'a State,
         job: JobHandle,
-        (upstream, date): (JobHandle, Timestamp),
+        upstream: JobHandle,
+        date: Timestamp,
         outcome: &'a Outcome,
     ) -> PartialJoin<'a> {
         let member = Arguments::of_outcome(state, upstream, outcome);
 
         let mut extended = self.clone();
         inherit(state, job, member.given, &mut extended.joined.values);
-        extended.joined.partners.push(((upstream, date), outcome.params_key));
+        extended.joined.partners.push(OutcomeRef { job: upstream, date, key: outcome.params_key });
         extended.members.push(member);
         extended
     }
@@ -142,8 +146,7 @@ pub(crate) fn join_by_date(
         return Some(Vec::new());
     }
 
-    let mut values = Values::new();
-    inherit(state, job, trigger.params.as_deref(), &mut values);
+    let values = inherited_from(state, job, trigger.params.as_deref());
     let joined = Joined { values, partners: Vec::new(), is_ready: true };
     let mut joins = vec![PartialJoin { joined, members: vec![Arguments::of_run(state, trigger)] }];
 
@@ -188,7 +191,7 @@ pub(crate) fn join_by_date(
             let wanted = Wanted { names: &names, given: Some(&join.joined.values), members: &join.members };
             let outcomes = matching_outcomes(state, upstream, date, &wanted, reads);
             for &outcome in &outcomes {
-                let mut extended = join.with_outcome(state, job, (upstream, date), outcome);
+                let mut extended = join.with_outcome(state, job, upstream, date, outcome);
                 extended.joined.is_ready &= is_ready(Some(outcome));
 
                 *reads += 1 + extended.joined.values.len() + value_reads(Some(&extended.joined.values));
@@ -251,9 +254,8 @@ impl State {
                 continue;
             }
 
-            let mut values = Values::new();
-            inherit(self, job, member.given, &mut values);
-            let (own_date, dates) = hooks::matching_dates(self, calendar, job, (upstream, date));
+            let values = inherited_from(self, job, member.given);
+            let (own_date, dates) = hooks::matching_dates(self, calendar, job, upstream, date);
             if outcome_for(self, job, own_date, ParamsKey::of(spec, Some(&values))).is_some() {
                 continue;
             }
@@ -263,8 +265,7 @@ impl State {
                 let shared = shared_params(self, spec, partner);
                 let wanted = Wanted { names: &shared, given: Some(&values), members: &[member] };
                 if matching_outcomes(self, partner, date, &wanted, &mut reads).is_empty() {
-                    let mut lacking = Values::new();
-                    inherit(self, partner, Some(&values), &mut lacking);
+                    let lacking = inherited_from(self, partner, Some(&values));
                     let command = run_command(name, date, Some(&lacking));
                     return Some(format!(
                         "job {} still needs a matching run of {name}; run `{command}`",
@@ -335,6 +336,38 @@ pub(in crate::runs) fn input_of<'a>(
         return main;
     }
     matching.first().copied()
+}
+
+/// Returns a time of an upstream job as a need, unless it has succeeded for the run of `job` that would get `values`.
+pub(crate) fn unmet_input(
+    state: &State,
+    job: JobHandle,
+    values: Option<&Values>,
+    upstream: JobHandle,
+    time: Timestamp,
+    reads: &mut usize,
+) -> Option<Need> {
+    let spec: &JobSpec = state.spec(state.job(job).spec);
+    let after = spec.after.as_ref()?;
+    let names = if values.is_some() { shared_params(state, spec, upstream) } else { Vec::new() };
+    if names.is_empty() {
+        return (!provides(state, upstream, time, after)).then(|| Need::of_date(state, upstream, time));
+    }
+
+    let wanted = Wanted { names: &names, given: values, members: &[Arguments { spec, given: values }] };
+    let matching = matching_outcomes(state, upstream, time, &wanted, reads);
+    let tasks = after.tasks_of(&state.job(upstream).name);
+    if matching.iter().any(|outcome| has_succeeded(state, outcome, tasks)) {
+        return None;
+    }
+    Some(Need::with_values(state, upstream, time, status_of(state, matching.first().copied()), values))
+}
+
+/// Returns the values that `job` inherits from an upstream run that was given these.
+pub(crate) fn inherited_from(state: &State, job: JobHandle, given: Option<&Values>) -> Values {
+    let mut values = Values::new();
+    inherit(state, job, given, &mut values);
+    values
 }
 
 /// Adds to `values` those of an upstream run that `job` inherits and has no value for yet.

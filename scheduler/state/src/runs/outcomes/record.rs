@@ -13,8 +13,11 @@
 //! When a job has too many dates, the oldest is evicted. `Job::evicted_until` then records up to which date a
 //! missing outcome means "unknown" rather than "never ran".
 
+use std::sync::Arc;
+
 use berth_types::id::{JobHandle, RunHandle, RunId};
-use berth_types::model::{Job, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState};
+use berth_types::job_spec::Values;
+use berth_types::model::{Job, OpenDate, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
@@ -39,6 +42,13 @@ const OPEN_DATES_MAX: usize = 1_000;
 /// A variant or an ad hoc run (whose date is merely the time of its request) says nothing about a regular
 /// date. It is recorded only if an upstream job has triggered it, or if other jobs follow its job.
 pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool) {
+    // A variant may not be recorded, but it is still the run that its values were owed.
+    let Run { job, logical_date, .. } = *cx.state.run(handle);
+    let key = params_key(cx.state, cx.state.run(handle));
+    if key != ParamsKey::DEFAULTS {
+        close_date(cx, job, logical_date, key);
+    }
+
     let run = cx.state.run(handle);
     let is_downstream = matches!(run.cause, RunCause::After(_));
     if is_downstream && run.params.is_some() {
@@ -67,8 +77,7 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
         }
         _ => None,
     };
-    let Run { id, job, logical_date, outdated: stale, no_downstream, .. } = *run;
-    let key = params_key(cx.state, run);
+    let Run { id, outdated: stale, no_downstream, .. } = *run;
     let ad_hoc = is_ad_hoc(cx.state, run);
 
     // A failure keeps its values so that users can be told how to repeat the run. A success keeps them for joins.
@@ -164,26 +173,40 @@ pub(crate) fn record_skipped_outcome(
 /// Records that a job is due for a date, unless it has had a run for it or has skipped it on purpose. The health check
 /// watches the date until then.
 pub(crate) fn open_date(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
-    if cx.state.tables.outcomes().get(&(job, date)).is_some_and(closes_date) {
+    open_date_with(cx, job, date, &Values::new());
+}
+
+/// Like `open_date`, for the run that would inherit these values.
+pub(crate) fn open_date_with(cx: &mut Change<'_>, job: JobHandle, date: Timestamp, values: &Values) {
+    let key = ParamsKey::of(cx.state.spec(cx.state.job(job).spec), Some(values));
+    let has_defaults = key == ParamsKey::DEFAULTS;
+    let outcome = if has_defaults {
+        cx.state.tables.outcomes().get(&(job, date))
+    } else {
+        outcome_for(cx.state, job, date, key)
+    };
+    if outcome.is_some_and(closes_date) || cx.state.tables.open_dates().get(&((job, date), key)).is_some() {
         return;
     }
 
     // At the limit, the oldest date makes way. It has long been reported, unlike the new one.
     let count = open_dates(cx.state, job).count();
-    cx.spend_on_reads(count);
+    cx.spend_on_reads(count + value_reads(Some(values)));
     let limit =
         if store::has_memory(cx.state, cx.state.job(job).tenant) { OPEN_DATES_MAX } else { OUTCOMES_MIN };
-    let oldest = open_dates(cx.state, job).next();
-    let is_new = tables::open_dates::insert(cx.state, (job, date), ()).is_none();
-    if let Some(oldest) = oldest.filter(|_| is_new && count >= limit) {
-        close_date(cx, job, oldest);
+    let oldest = open_dates(cx.state, job).next().map(|(oldest, _)| oldest);
+    if let Some(oldest) = oldest.filter(|_| count >= limit) {
+        close_date(cx, job, oldest.date, oldest.key);
     }
+
+    let open = OpenDate { since: cx.now, values: (!has_defaults).then(|| Arc::new(values.clone())) };
+    tables::open_dates::insert(cx.state, ((job, date), key), open);
 }
 
-pub(crate) fn close_date(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
+pub(crate) fn close_date(cx: &mut Change<'_>, job: JobHandle, date: Timestamp, key: ParamsKey) {
     // Most jobs have no open dates, and a lookup copies nothing.
-    if cx.state.tables.open_dates().get(&(job, date)).is_some() {
-        tables::open_dates::remove(cx.state, &(job, date));
+    if cx.state.tables.open_dates().get(&((job, date), key)).is_some() {
+        tables::open_dates::remove(cx.state, &((job, date), key));
     }
 }
 
@@ -208,7 +231,7 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
     }
 
     if closes_date(&outcome) {
-        close_date(cx, job, logical_date);
+        close_date(cx, job, logical_date, ParamsKey::DEFAULTS);
     }
 
     let may_hide_others = outcome.succeeded && key != ParamsKey::DEFAULTS;

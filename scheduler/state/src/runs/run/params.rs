@@ -35,9 +35,9 @@ pub(crate) fn inherited_params(cx: &mut Change<'_>, request: &DownstreamRequest)
     let state = &*cx.state;
     let mut values = Values::new();
     inherit(state, request.job, upstream.and_then(|run| run.params.as_deref()), &mut values);
-    for &((partner, date), key) in &request.partners {
-        let outcome = outcome_for(state, partner, date, key)?;
-        inherit(state, request.job, values_of(state, partner, outcome), &mut values);
+    for partner in &request.partners {
+        let outcome = outcome_for(state, partner.job, partner.date, partner.key)?;
+        inherit(state, request.job, values_of(state, partner.job, outcome), &mut values);
     }
 
     cx.spend_on_reads((1 + request.partners.len()) * values.len() + value_reads(Some(&values)));

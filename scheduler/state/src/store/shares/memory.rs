@@ -6,8 +6,8 @@ use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
     AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, ImagePins, Interval, Job,
-    JobVersion, LatestJoin, Materialization, NodeFacts, Outcome, PendingJoin, Secret, Semaphore, SpecRecord,
-    Tenant, TriggerEvent,
+    JobVersion, LatestJoin, Materialization, NodeFacts, OpenDate, Outcome, PendingJoin, Secret, Semaphore,
+    SpecRecord, Tenant, TriggerEvent,
 };
 use berth_types::time::business::BusinessCalendar;
 
@@ -19,9 +19,6 @@ pub(crate) const INSTANCE_BYTES: u64 = 96;
 pub(crate) const HEALTH_BYTES: u64 = 384;
 /// The size of a tenant's usage of one resource in one week.
 pub(crate) const USAGE_WEEK_BYTES: u64 = 208;
-
-/// The size of a date that is due and has no run.
-pub(crate) const OPEN_DATE_BYTES: u64 = 48;
 
 /// A record that counts toward a share by its size.
 pub(crate) trait Memory {
@@ -48,6 +45,12 @@ impl Memory for Tenant {
 impl Memory for LatestJoin {
     fn memory(&self) -> u64 {
         256
+    }
+}
+
+impl Memory for OpenDate {
+    fn memory(&self) -> u64 {
+        96 + self.values.as_ref().map_or(0, footprint)
     }
 }
 

@@ -117,9 +117,13 @@ fn interval_of_join(
     calendar: &mut LimitedCalendar<'_>,
     join: PendingJoin,
 ) -> Option<FoundInterval> {
+    if !Timetable::of(state, join.job).is_supported(calendar) {
+        return None;
+    }
+
     let mut found = None;
     if state.tables().jobs().get(join.upstream).is_some() {
-        found = period::date_for(state, calendar, join.job, (join.upstream, join.time))?;
+        found = period::date_for(state, calendar, join.job, join.upstream, join.time);
     }
 
     let (date, interval) = found.unzip();

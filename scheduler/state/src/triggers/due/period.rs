@@ -43,6 +43,13 @@ fn upstream_times(
     }
 
     let range = match period {
+        Period::Span { from, until } if timetable.inherits_days(calendar, until) => {
+            return Some(timetable.inherited_dates(
+                calendar,
+                from + Millis(1)..=until,
+                Interval::TIMES_MAX + 1,
+            ));
+        }
         Period::Span { from, until } => from + Millis(1)..=until,
         Period::Day(day) => {
             let range = timetable.span(calendar, DayOrTime::Day(day));
@@ -55,6 +62,11 @@ fn upstream_times(
             let Some(time) = timetable.last_before(calendar, until + Millis(1)) else {
                 return Some(Vec::new());
             };
+            if timetable.inherits_days(calendar, time) {
+                let earlier = timetable.last_before(calendar, time).unwrap_or(time) - runs::DAY_MARGIN;
+                let last = timetable.inherited_dates(calendar, earlier..=until, usize::MAX).pop();
+                return Some(vec![last.unwrap_or(time)]);
+            }
             let former = timetable.former_time(calendar, time).ok().flatten();
             return Some(vec![former.unwrap_or(time)]);
         }
@@ -129,24 +141,37 @@ fn needs_of_window(
         next.map_or(state.job(job).created.min(until), |next| end - next.since(end))
     });
 
+    let is_daily = own.daily_day(calendar, from) != own.daily_day(calendar, until);
     let mut interval = Interval { from, ..Interval::default() };
     for upstream in upstream_jobs(state, job, after) {
-        let times = match upstream.filter(|_| interval.count() <= Interval::TIMES_MAX) {
-            Some(upstream) => upstream_times(state, calendar, upstream, Period::Span { from, until })?,
-            None => Vec::new(),
+        let Some(upstream) = upstream.filter(|_| interval.count() <= Interval::TIMES_MAX) else {
+            interval.times.push(Vec::new());
+            continue;
         };
+
+        let mut times = upstream_times(state, calendar, upstream, Period::Span { from, until })?;
+        if times.is_empty() && is_daily {
+            times.extend(overtaken_time(state, calendar, upstream, until));
+        }
         interval.times.push(times);
     }
-
-    // An empty period is normal on a day that the upstream jobs leave out, but not if they run every day.
-    if interval.count() == 0 && own.daily_day(calendar, from) != own.daily_day(calendar, until) {
-        interval.has_overtaken = upstream_jobs(state, job, after).flatten().any(|upstream| {
-            let timetable = Timetable::of(state, upstream);
-            let last = timetable.last_before(calendar, until);
-            last.is_some_and(|last| !timetable.times(calendar, until..=last + DAILY_GAP_MAX, 1).is_empty())
-        });
-    }
     Some(interval)
+}
+
+/// Returns the next time of a job that runs every day, for a daily run that has moved ahead of it and would otherwise
+/// have no input. Returns `None` on a day that the job leaves out.
+fn overtaken_time(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    upstream: JobHandle,
+    date: Timestamp,
+) -> Option<Timestamp> {
+    let last = *upstream_times(state, calendar, upstream, Period::Until(date))?.first()?;
+    let until = last + DAILY_GAP_MAX;
+    if until <= date {
+        return None;
+    }
+    upstream_times(state, calendar, upstream, Period::Span { from: date, until })?.first().copied()
 }
 
 /// A job without a schedule needs the day of each daily upstream job, and its own date of any other.
@@ -198,30 +223,24 @@ fn have_same_days(
 }
 
 /// Returns the date of a job without a schedule whose period contains a time of one of its upstream jobs, with all that
-/// this date needs. The inner `None` means that the job has no such date.
-pub(crate) fn date_for(
+/// this date needs. Returns `None` if the job has no such date, or its timetable cannot be evaluated now.
+pub(super) fn date_for(
     state: &State,
     calendar: &mut LimitedCalendar<'_>,
     job: JobHandle,
-    (upstream, time): (JobHandle, Timestamp),
-) -> Option<Option<(Timestamp, Interval)>> {
-    let Some(after) = &state.spec(state.job(job).spec).after else { return Some(None) };
+    upstream: JobHandle,
+    time: Timestamp,
+) -> Option<(Timestamp, Interval)> {
+    let after = state.spec(state.job(job).spec).after.as_ref()?;
     let own = Timetable::of(state, job);
-    if !own.is_supported(calendar) {
-        return None;
-    }
-
     let date = match Timetable::of(state, upstream).daily_day(calendar, time) {
-        Some(day) => own.dates_on(calendar, day).pop(),
-        None => own.times(calendar, time..=time, 1).pop(),
+        Some(day) => own.dates_on(calendar, day).pop()?,
+        None => own.times(calendar, time..=time, 1).pop()?,
     };
-    let Some(date) = date else { return Some(None) };
 
     let needs = needs_of(state, calendar, job, after, date)?;
-    let position = after.jobs.iter().position(|name| *name == state.job(upstream).name);
-    let is_needed =
-        position.and_then(|position| needs.times.get(position)).is_some_and(|times| times.contains(&time));
-    Some(is_needed.then_some((date, needs)))
+    let position = after.jobs.iter().position(|name| *name == state.job(upstream).name)?;
+    needs.times.get(position)?.contains(&time).then_some((date, needs))
 }
 
 /// Like [`date_for`], for any job without a schedule, with one time for each upstream job. Dates that no timetable
@@ -230,12 +249,13 @@ pub(crate) fn matching_dates(
     state: &State,
     calendar: &mut dyn Calendar,
     job: JobHandle,
-    (upstream, time): (JobHandle, Timestamp),
+    upstream: JobHandle,
+    time: Timestamp,
 ) -> (Timestamp, Vec<Timestamp>) {
     let Some(after) = &state.spec(state.job(job).spec).after else { return (time, Vec::new()) };
     if runs::joins_by_timetable(state, job, after, time)
-        && let Some(Some((date, needs))) =
-            date_for(state, &mut LimitedCalendar::for_run(calendar), job, (upstream, time))
+        && let Some((date, needs)) =
+            date_for(state, &mut LimitedCalendar::for_run(calendar), job, upstream, time)
     {
         return (date, needs.times.iter().filter_map(|times| times.first().copied()).collect());
     }

@@ -229,9 +229,19 @@ impl<'a> Timetable<'a> {
             return Ok(moved);
         }
 
-        // Collect the dates that have had runs, but that the timetable no longer produces.
         let margin = Millis(2 * DAY_MS);
         let mut calendar = LimitedCalendar::new(calendar, REQUEST_EVALUATIONS_MAX);
+        if self.inherits_days(&mut calendar, last) {
+            for &time in &unused {
+                let date = self.date_of_day(&mut calendar, time);
+                if self.outcome(date).is_some_and(|outcome| outcome.succeeded) {
+                    moved.insert(time, date);
+                }
+            }
+        }
+        let unused = Vec::from_iter(unused.into_iter().filter(|time| !moved.contains_key(time)));
+
+        // Collect the dates that have had runs, but that the timetable no longer produces.
         let mut former = self.dates_of_scheduled_runs(first - margin..=last + margin);
         let mut days = self.requested_days(first - margin..=last + margin);
         for dates in [&mut former, &mut days] {
@@ -583,6 +593,13 @@ fn day_in(calendar: &dyn Calendar, zone: &str, time: Timestamp) -> Timestamp {
 fn instant_in(calendar: &dyn Calendar, zone: &str, local: Timestamp) -> Timestamp {
     if zone.is_empty() {
         return local;
+    }
+
+    // On most days, the offset does not change between the earliest instant that can show this time and the one that does.
+    let earliest = local - Millis(OFFSET_AHEAD_MAX_MS);
+    let guess = earliest + local.since(calendar.wall_clock(zone, earliest));
+    if calendar.wall_clock(zone, guess) == local {
+        return guess;
     }
 
     let shifts = (0..=OFFSET_AHEAD_MAX_MS + OFFSET_BEHIND_MAX_MS).step_by(OFFSET_STEP_MS);

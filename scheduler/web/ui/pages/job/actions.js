@@ -70,6 +70,20 @@ export function Pause({ job }) {
   <//>`;
 }
 
+/** @param {Props<{ job: Schemas["JobView"] }>} props */
+export function Dismiss({ job }) {
+  const dismiss = async (values) => {
+    let reply;
+    do reply = await request("POST", target(job, "dismiss"), values);
+    while (reply.remaining > 0);
+  };
+  return html`<${Action} label="Dismiss" title="Dismiss stalled dates of ${job.name}" perform=${dismiss}>
+    <p>Their runs will be cancelled, and they will be recorded as skipped. Leave both fields empty for all of them.</p>
+    <${Field} label="From" name="from" ...${DATE_FIELD} required=${false} />
+    <${Field} label="Until" name="until" ...${DATE_FIELD} required=${false} />
+  <//>`;
+}
+
 function pauseSelected(job, values) {
   // The new pause would replace the existing one, and its end would resume the job.
   if (job.pause) throw new Error("the job is already paused, and its pause was kept");

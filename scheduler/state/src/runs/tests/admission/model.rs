@@ -235,7 +235,14 @@ impl Model {
 /// Returns the previous logical date for which a run of `ledger` was requested, if `run` depends on it.
 fn previous_date(jobs: &Jobs, name: &str, run: &Run) -> Option<(&'static str, Timestamp)> {
     let runs = jobs.runs("ledger").into_iter().map(|other| jobs.cluster.state.run(other));
-    let dates = runs.filter(|other| !other.ad_hoc).map(|other| other.logical_date);
+
+    // A backfill requests its dates one by one, and may do so just after a scheduled run has started.
+    let is_later_request = |other: &Run| {
+        matches!((run.cause, other.cause), (RunCause::Schedule { .. }, RunCause::Backfill { .. }))
+            && run.started.is_some_and(|started| other.created >= started)
+    };
+    let dates =
+        runs.filter(|other| !other.ad_hoc && !is_later_request(other)).map(|other| other.logical_date);
     let date = dates.filter(|date| *date < run.logical_date).max()?;
     (name == "ledger" && !run.ad_hoc).then_some(("ledger", date))
 }

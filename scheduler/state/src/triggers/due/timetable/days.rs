@@ -6,9 +6,10 @@
 //!
 //! A day is given as its start in UTC, whatever the zone.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use berth_types::job_spec::Calendar;
+use berth_types::job_spec::{Calendar, Pattern};
 use berth_types::model::{Outcome, OutcomeKind};
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
@@ -16,9 +17,12 @@ use super::{
     DAY_MS, Era, LimitedCalendar, OFFSET_AHEAD_MAX_MS, OFFSET_BEHIND_MAX_MS, Source, Timetable, day_in,
 };
 use crate::State;
+use crate::runs::DAY_MARGIN;
 
 /// The number of a schedule's first times that show whether it is daily, and on which days it runs.
 const SAMPLED_TIMES: usize = 8;
+/// The same for a schedule whose days can differ from each other, as with a second time on the first of each month.
+const SAMPLED_TIMES_IF_IRREGULAR: usize = 33;
 
 /// Returns the instants that belong to a day in some time zone.
 fn around(day: Timestamp) -> RangeInclusive<Timestamp> {
@@ -89,6 +93,42 @@ impl<'a> Timetable<'a> {
             return vec![*self.span(calendar, DayOrTime::Day(day)).start()];
         }
         times
+    }
+
+    /// Returns true if the job has no schedule, and runs once on each day that its upstream jobs share.
+    pub(crate) fn inherits_days(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> bool {
+        self.lead(calendar, time).is_some_and(|lead| lead.job != self.job)
+    }
+
+    /// Returns the date under which the day of an inherited time has had its run, or else that time.
+    pub(super) fn date_of_day(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> Timestamp {
+        let Some(lead) = self.lead(calendar, time).filter(|_| self.outcome(time).is_none()) else {
+            return time;
+        };
+        let day = lead.day_of(calendar, time);
+        match self.recorded_on(calendar, lead, day)[..] {
+            [date] => date,
+            _ => time,
+        }
+    }
+
+    /// Returns the first `max` dates in a range, for a job that inherits its days. An edit can have moved the time of a
+    /// day that has already had its run, even across an end of the range.
+    pub(crate) fn inherited_dates(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        range: RangeInclusive<Timestamp>,
+        max: usize,
+    ) -> Vec<Timestamp> {
+        let (from, until) = range.clone().into_inner();
+        let retimed = self.state.job(self.job).retimed;
+        if retimed == Timestamp(0) || from > retimed + DAY_MARGIN + DAY_MARGIN {
+            return self.times(calendar, range, max);
+        }
+
+        let times = self.times(calendar, from - DAY_MARGIN..=until + DAY_MARGIN, max.saturating_add(6));
+        let dates = BTreeSet::from_iter(times.into_iter().map(|time| self.date_of_day(calendar, time)));
+        dates.into_iter().filter(|date| range.contains(date)).take(max).collect()
     }
 
     fn inherited_date_on(
@@ -200,9 +240,14 @@ impl Era<'_> {
     fn has_distinct_days(&self, calendar: &mut LimitedCalendar<'_>) -> bool {
         let Some((when, owner)) = &self.schedule else { return false };
 
+        // A cron expression has the same times on each of its days.
+        let is_regular =
+            matches!(when.patterns[..], [Pattern::Cron(_) | Pattern::Quartz(_)]) && when.except.is_empty();
+        let count = if is_regular { SAMPLED_TIMES } else { SAMPLED_TIMES_IF_IRREGULAR };
+
         let mut after = self.since;
         let mut previous_day = None;
-        for _ in 0..SAMPLED_TIMES {
+        for _ in 0..count {
             let Some(time) = calendar.next_after(when, *owner, after) else { break };
             let day = Some(day_in(calendar, &when.timezone, time));
             if day == previous_day {
