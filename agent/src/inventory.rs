@@ -1,12 +1,12 @@
 //! Host fingerprinting: detects the capacity and attributes that the node advertises.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread;
+use std::{fs, io, thread};
 
 use berth_executors::cgroups::Mounts;
 use berth_executors::executor::Health;
+use berth_shim::fault;
 use berth_types::encoding::level;
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{ExecutorStatus, NodeFacts};
@@ -39,8 +39,11 @@ pub struct Capacity {
 
 impl Capacity {
     /// Returns the memory that is reserved for the host, as configured or by default.
-    pub fn reserved_memory_bytes(&self) -> u64 {
-        self.reserved_memory.unwrap_or_else(|| RESERVED_MEMORY.max(memory() / 20))
+    ///
+    /// # Errors
+    /// Fails if the host's memory cannot be read.
+    pub fn reserved_memory_bytes(&self) -> io::Result<u64> {
+        self.reserved_memory.map_or_else(|| Ok(RESERVED_MEMORY.max(memory()? / 20)), Ok)
     }
 }
 
@@ -68,7 +71,10 @@ pub struct Inventory {
 
 impl Inventory {
     /// Inspects the host and returns the node's capacity, attributes and executor health.
-    pub fn facts(&self, executors: impl Iterator<Item = (ExecutorKind, Health)>) -> NodeFacts {
+    ///
+    /// # Errors
+    /// Fails after a node error. What the host lacks or denies is left out.
+    pub fn facts(&self, executors: impl Iterator<Item = (ExecutorKind, Health)>) -> io::Result<NodeFacts> {
         let executors = executors
             .map(|(kind, health)| {
                 let offer = match health {
@@ -81,50 +87,52 @@ impl Inventory {
             })
             .collect();
 
-        let mut attributes = host_attributes();
+        let mut attributes = host_attributes()?;
         attributes.extend(self.attributes.clone());
         // Set these attributes last, so that an operator cannot override them. The servers rely on them.
         attributes.insert(level::ATTRIBUTE.to_owned(), level::MAX_SUPPORTED.to_string());
         attributes.insert(level::VERSION_ATTRIBUTE.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
 
-        NodeFacts {
-            capacity: self.allocatable(),
+        Ok(NodeFacts {
+            capacity: self.allocatable()?,
             attributes,
             executors,
             run_dirs: self.run_dirs.display().to_string(),
             shared: self.shared.clone(),
-            unhealthy: disk_shortage(&self.data_dir),
+            unhealthy: disk_shortage(&self.data_dir)?,
             shutting_down: false,
             over_disk_quota: BTreeMap::new(),
             tenants: BTreeSet::new(),
-        }
+        })
     }
 
-    fn allocatable(&self) -> NamedResources {
+    fn allocatable(&self) -> io::Result<NamedResources> {
         let reserved_cpu = self.capacity.reserved_cpu_milli.unwrap_or(RESERVED_CPU);
         let cpu = self.capacity.cpu_milli.unwrap_or_else(|| cpu_milli().saturating_sub(reserved_cpu));
-        let memory = self
-            .capacity
-            .memory
-            .unwrap_or_else(|| memory().saturating_sub(self.capacity.reserved_memory_bytes()));
+        let memory = match self.capacity.memory {
+            Some(configured) => configured,
+            None => memory()?.saturating_sub(self.capacity.reserved_memory_bytes()?),
+        };
 
         let builtin = [(CPU.to_owned(), cpu), (MEMORY.to_owned(), memory)];
-        self.capacity.others.clone().into_iter().chain(builtin).collect()
+        Ok(self.capacity.others.clone().into_iter().chain(builtin).collect())
     }
 }
 
 /// Returns a message if the disk that contains `dir` is almost out of space or inodes. The message omits
 /// amounts, because the node re-registers whenever the message changes.
-pub(crate) fn disk_shortage(dir: &Path) -> Option<String> {
-    let space = Space::of(dir)?;
+pub(crate) fn disk_shortage(dir: &Path) -> io::Result<Option<String>> {
+    let Some(space) = Space::read(dir)? else { return Ok(None) };
 
     // After the emergency disk reserve is released, lower the threshold so that tasks can use that space even
     // if it is only a small fraction of the disk.
-    let free_min = if Reserve::new(dir).is_released() { FREE_MIN } else { space.free_min() };
+    let free_min = if Reserve::new(dir).is_released()? { FREE_MIN } else { space.free_min() };
     if space.free < free_min {
-        return Some(format!("the disk that holds {} is almost full", dir.display()));
+        return Ok(Some(format!("the disk that holds {} is almost full", dir.display())));
     }
-    space.lacks_inodes().then(|| format!("the disk that holds {} has almost no inodes left", dir.display()))
+    Ok(space
+        .lacks_inodes()
+        .then(|| format!("the disk that holds {} has almost no inodes left", dir.display())))
 }
 
 /// Returns the millicores available to this process, given its CPU affinity and cgroup quota.
@@ -134,9 +142,9 @@ fn cpu_milli() -> u64 {
 }
 
 /// Returns the host's memory in bytes, or this process's cgroup limit if that is lower.
-fn memory() -> u64 {
-    let total = read("/proc/meminfo").and_then(|text| mem_total(&text)).unwrap_or(0);
-    cgroup_memory_limit().map_or(total, |limit| limit.min(total))
+fn memory() -> io::Result<u64> {
+    let total = read("/proc/meminfo")?.and_then(|text| mem_total(&text)).unwrap_or(0);
+    Ok(cgroup_memory_limit()?.map_or(total, |limit| limit.min(total)))
 }
 
 fn mem_total(meminfo: &str) -> Option<u64> {
@@ -146,19 +154,23 @@ fn mem_total(meminfo: &str) -> Option<u64> {
 }
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors.
-fn cgroup_memory_limit() -> Option<u64> {
-    let mounts = Mounts::read().ok()?;
-    let groups = read("/proc/self/cgroup")?;
+fn cgroup_memory_limit() -> io::Result<Option<u64>> {
+    let (Some(mounts), Some(groups)) = (mounts()?, read("/proc/self/cgroup")?) else { return Ok(None) };
+    let hierarchies = [
+        (mounts.v1.get("memory"), find_cgroup(&groups, Some("memory")), "memory.limit_in_bytes"),
+        (mounts.unified.as_ref(), find_cgroup(&groups, None), "memory.max"),
+    ];
 
-    let v1_limit = mounts.v1.get("memory").and_then(|mount| {
-        let group = find_cgroup(&groups, Some("memory"))?;
-        lowest_ancestor_limit(mount, group, "memory.limit_in_bytes")
-    });
-    let v2_limit = mounts.unified.as_ref().and_then(|mount| {
-        let group = find_cgroup(&groups, None)?;
-        lowest_ancestor_limit(mount, group, "memory.max")
-    });
-    v1_limit.into_iter().chain(v2_limit).min()
+    let mut limits = Vec::new();
+    for (mount, group, file) in hierarchies {
+        let (Some(mount), Some(group)) = (mount, group) else { continue };
+        // Inside a container, `group` may be the cgroup's path on the host. In that case, the mount point itself is
+        // our cgroup.
+        for dir in mount.join(group).ancestors().take_while(|dir| dir.starts_with(mount)) {
+            limits.extend(read(dir.join(file))?.and_then(|text| text.trim().parse::<u64>().ok()));
+        }
+    }
+    Ok(limits.into_iter().filter(|limit| *limit < NO_LIMIT).min())
 }
 
 /// Returns the relative path of the cgroup for a v1 `controller`, or for `None`, that in the v2 hierarchy.
@@ -179,34 +191,28 @@ fn find_cgroup<'a>(groups: &'a str, controller: Option<&str>) -> Option<&'a str>
     None
 }
 
-fn lowest_ancestor_limit(mount: &Path, group: &str, file: &str) -> Option<u64> {
-    let dir = mount.join(group);
-    // Inside a container, `dir` may be the cgroup's path on the host. In that case, the mount point itself is
-    // our cgroup.
-    dir.ancestors()
-        .take_while(|dir| dir.starts_with(mount))
-        .filter_map(|dir| fs::read_to_string(dir.join(file)).ok()?.trim().parse().ok())
-        .filter(|limit| *limit < NO_LIMIT)
-        .min()
-}
+fn host_attributes() -> io::Result<BTreeMap<String, String>> {
+    let line = |path: &str| read(path).map(|text| text.map(|text| text.trim().to_owned()));
+    let cgroup_mode = mounts()?.and_then(|mounts| mounts.mode().ok()).map(|mode| mode.to_string());
 
-fn host_attributes() -> BTreeMap<String, String> {
-    let line = |path: &str| read(path).map(|text| text.trim().to_owned());
-    let cgroup_mode = Mounts::read().ok().and_then(|mounts| mounts.mode().ok()).map(|mode| mode.to_string());
-    [
+    let attributes = [
         ("arch", Some(std::env::consts::ARCH.to_owned())),
         ("os", Some(std::env::consts::OS.to_owned())),
-        ("kernel.version", line("/proc/sys/kernel/osrelease")),
-        ("hostname", line("/proc/sys/kernel/hostname")),
+        ("kernel.version", line("/proc/sys/kernel/osrelease")?),
+        ("hostname", line("/proc/sys/kernel/hostname")?),
         ("cgroup.mode", Some(cgroup_mode.unwrap_or_else(|| "none".to_owned()))),
-    ]
-    .into_iter()
-    .filter_map(|(key, value)| Some((key.to_owned(), value?)))
-    .collect()
+    ];
+    Ok(attributes.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect())
 }
 
-fn read(path: &str) -> Option<String> {
-    fs::read_to_string(path).ok()
+fn mounts() -> io::Result<Option<Mounts>> {
+    fault::if_available(Mounts::read().map_err(io::Error::other))
+}
+
+fn read(path: impl AsRef<Path>) -> io::Result<Option<String>> {
+    let path = path.as_ref();
+    fault::if_available(fs::read_to_string(path))
+        .map_err(|error| fault::with_context(format!("cannot read {}", path.display()), error))
 }
 
 #[cfg(test)]
@@ -227,15 +233,15 @@ mod tests {
 
     #[test]
     fn reserves_host_resources_unless_overridden() {
-        let facts = inventory().facts(std::iter::empty());
-        let all = memory();
+        let facts = inventory().facts(std::iter::empty()).unwrap();
+        let all = memory().unwrap();
         assert!(all > 0);
         assert!(facts.capacity[MEMORY] <= all - (256 << 20));
         assert_eq!(facts.capacity[CPU] % 1000, 900);
 
         let capacity =
             Capacity { reserved_cpu_milli: Some(750), reserved_memory: Some(1 << 20), ..Capacity::default() };
-        let facts = Inventory { capacity, ..inventory() }.facts(std::iter::empty());
+        let facts = Inventory { capacity, ..inventory() }.facts(std::iter::empty()).unwrap();
         assert_eq!((facts.capacity[CPU] % 1000, facts.capacity[MEMORY]), (250, all - (1 << 20)));
 
         let capacity = Capacity {
@@ -244,14 +250,14 @@ mod tests {
             others: [("gpu".to_owned(), 2_000)].into(),
             ..Capacity::default()
         };
-        let facts = Inventory { capacity, ..inventory() }.facts(std::iter::empty());
+        let facts = Inventory { capacity, ..inventory() }.facts(std::iter::empty()).unwrap();
         assert_eq!((facts.capacity[CPU], facts.capacity[MEMORY]), (8_000, 1 << 30));
         assert_eq!(facts.capacity["gpu"], 2_000);
     }
 
     #[test]
     fn operator_attributes_take_precedence() {
-        let facts = inventory().facts(std::iter::empty());
+        let facts = inventory().facts(std::iter::empty()).unwrap();
         assert_eq!(facts.attributes["class"], "db");
         assert_eq!(facts.attributes["os"], "mine");
         assert!(facts.attributes.contains_key("kernel.version"));
@@ -262,7 +268,7 @@ mod tests {
     fn operator_cannot_override_feature_level() {
         let attributes = [(level::ATTRIBUTE.to_owned(), "99".to_owned())].into();
         assert_eq!(
-            Inventory { attributes, ..inventory() }.facts(std::iter::empty()).level(),
+            Inventory { attributes, ..inventory() }.facts(std::iter::empty()).unwrap().level(),
             level::MAX_SUPPORTED
         );
     }
@@ -270,7 +276,7 @@ mod tests {
     #[test]
     fn unavailable_executor_reports_reason() {
         let health = Health::Unavailable { reason: "no engine".into() };
-        let facts = inventory().facts([(ExecutorKind::Container, health)].into_iter());
+        let facts = inventory().facts([(ExecutorKind::Container, health)].into_iter()).unwrap();
         let offer = &facts.executors[&ExecutorKind::Container];
         assert_eq!((offer.ready, offer.detail.as_str()), (false, "no engine"));
     }
@@ -279,7 +285,7 @@ mod tests {
     fn executor_reports_missing_isolation() {
         let missing = BTreeSet::from([Isolation::PidNamespace]);
         let health = Health::Ready { detail: "cgroup v2".into(), missing: missing.clone() };
-        let facts = inventory().facts([(ExecutorKind::Exec, health)].into_iter());
+        let facts = inventory().facts([(ExecutorKind::Exec, health)].into_iter()).unwrap();
         assert_eq!(facts.executors[&ExecutorKind::Exec].missing, missing);
     }
 

@@ -18,6 +18,10 @@
 //! The agent never schedules work itself, never starts an attempt twice, never obeys a stale leader, and
 //! never drops a result.
 #![forbid(unsafe_code)]
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")
+)]
 
 mod cleanup;
 pub mod clock;

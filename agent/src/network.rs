@@ -34,6 +34,7 @@ use berth_executors::executor::{BoxError, Launch};
 use berth_executors::networks::Firewall;
 use berth_executors::networks::services::{link_container, unlink_containers};
 use berth_proxy::{AttemptId, Client, Counters, PortGrant, TaskHealth};
+use berth_shim::fault;
 use berth_shim::process::Process;
 use berth_types::assignment::{Discovery, VirtualIp};
 use berth_types::id::AttemptHandle;
@@ -161,7 +162,7 @@ impl ServiceNetwork {
     /// Adopts or restarts the proxy of a previous agent process, so that the node registers with its address.
     pub(crate) fn adopt_proxy(&self) {
         let mut proxy = lock(&self.proxy);
-        if proxy.has_saved_state() {
+        if proxy.may_have_saved_state() {
             // The first sync tries again, and logs the error.
             let _ = proxy.ensure_running();
             let mut state = lock(&self.state);
@@ -174,7 +175,7 @@ impl ServiceNetwork {
     /// start new ones. The proxy's saved routes apply until the servers send theirs.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
         // On a node without services, no proxy is running. The sync reports one that should be.
-        let tenants = self.client.table().unwrap_or_default().tenants();
+        let tenants = fault::retry_briefly(|| self.client.table()).unwrap_or_default().tenants();
         let recovered: BTreeSet<AttemptHandle> =
             lock(&self.state).tasks.values().map(|task| task.attempt).collect();
         lock(&self.state).tenants.clone_from(&tenants);
@@ -448,14 +449,12 @@ impl Registry for ServiceNetwork {
         drop(state);
 
         let connected = if has_routes { self.connect(name) } else { Ok(()) };
-        let (error, hosts_file) = match (connected, hosts) {
-            (Ok(()), Ok(hosts_file)) => return Ok(hosts_file),
-            (Err(error), Ok(hosts_file)) => (error, hosts_file),
-            (Err(error), Err(_)) | (Ok(()), Err(error)) => (error, None),
-        };
+        let hosts_file = hosts?;
+        let Err(error) = connected else { return Ok(hosts_file) };
 
-        // An instance must be reachable under its name, but most other tasks do not depend on services.
-        if virtual_ip.is_some() {
+        // An instance must be reachable under its name. Most other tasks do not depend on services, so they also
+        // run on a host that cannot connect them.
+        if virtual_ip.is_some() || fault::is_node_error(&error) {
             return Err(error.into());
         }
         tracing::warn!(attempt = name, %error, "cannot connect a task to services");

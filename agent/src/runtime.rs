@@ -25,6 +25,7 @@ use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::executor::{Event, EventSink, Executor, Recovered};
 use berth_executors::inspect::Inspector;
 use berth_proto::bearer::Bearer;
+use berth_shim::fault;
 use berth_tls::{Credentials, Dialer};
 use berth_types::id::JournalId;
 use berth_types::job_spec::ExecutorKind;
@@ -143,6 +144,9 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
+    /// It is unknown which tasks are running. They are left alone, for the next agent process to adopt.
+    #[error("cannot find out what has become of the node's tasks")]
+    Recovery(#[source] io::Error),
     #[error("cannot spawn an agent thread")]
     Thread(#[source] io::Error),
 }
@@ -200,7 +204,8 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         return Err(Error::NoServers);
     }
 
-    config.bearer.epoch = load_signed_epoch(&config.data_dir);
+    config.bearer.epoch = fault::retry(|| load_signed_epoch(&config.data_dir))
+        .map_err(|source| Error::Directory { path: config.data_dir.clone(), source })?;
     let mut inventory = inventory(&config)?;
     if let Some(network) = &config.network {
         network.adopt_proxy();
@@ -209,7 +214,9 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
 
     let offered: BTreeSet<ExecutorKind> =
         deps.executors.iter().flat_map(|executor| executor.offered_kinds()).map(|(kind, _)| kind).collect();
-    let health = deps.executors.iter().flat_map(|executor| executor.offered_kinds());
+    let health = || deps.executors.iter().flat_map(|executor| executor.offered_kinds());
+    let facts = fault::retry(|| inventory.facts(health()))
+        .map_err(|source| Error::Kernel { what: "the host's capacity", source })?;
 
     let data_dir = ensure_dir(config.data_dir.clone())?;
     let boot_id = boot_id()?;
@@ -236,7 +243,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
             paths: paths.clone(),
             run_dirs: inventory.run_dirs.clone(),
             kinds: offered.clone(),
-            facts: NodeFacts { over_disk_quota: over_quota, ..inventory.facts(health) },
+            facts: NodeFacts { over_disk_quota: over_quota, ..facts.clone() },
             retention: config.retention,
         },
         FsDisk::new(config.data_dir.clone()),
@@ -261,14 +268,15 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
 
     // Adopt the surviving tasks. The network starts afterward, because it removes whatever no known task
     // uses.
-    let (found, inspectors) = recover_attempts(&mut deps.executors, &recovery);
+    let (found, inspectors) = recover_attempts(&mut deps.executors, &recovery).map_err(Error::Recovery)?;
+    let last_contact = contact.read().map_err(Error::Recovery)?;
     let erasers = deps.executors.iter().filter_map(|executor| executor.eraser()).collect();
     let monitors = Monitors::spawn(inspectors.clone(), config.network.clone(), handle.clone(), tasks);
     if let Some(network) = &config.network {
         network.start(tasks);
     }
 
-    let (supervisor, journal) = recovery.resume(found, contact.read(), Now::read());
+    let (supervisor, journal) = recovery.resume(found, last_contact, Now::read());
     let stats = supervisor.stats();
     tracing::info!(node = config.node, attempts = stats.live, "agent started");
 
@@ -282,6 +290,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         handle: handle.clone(),
         enabled: offered,
         inventory: inventory.clone(),
+        last_facts: facts,
         network: config.network.clone(),
     };
     tasks.spawn_thread("agent.effects", move || effect_thread.run()).map_err(Error::Thread)?;
@@ -318,21 +327,23 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     Ok(handle)
 }
 
+type Inspectors = BTreeMap<ExecutorKind, Arc<dyn Inspector>>;
+
 /// Has each executor look for the processes of the attempts that the journal lists. Returns what they found, and
 /// their inspectors.
 fn recover_attempts(
     executors: &mut [Box<dyn Executor>],
     recovery: &Recovery<FsDisk>,
-) -> (Vec<Recovered>, BTreeMap<ExecutorKind, Arc<dyn Inspector>>) {
+) -> io::Result<(Vec<Recovered>, Inspectors)> {
     let mut found = Vec::new();
     let mut inspectors = BTreeMap::new();
     for executor in executors {
         let kinds = executor.kinds();
         let journaled = kinds.iter().flat_map(|kind| recovery.launches(*kind)).collect();
-        found.extend(executor.recover(journaled));
+        found.extend(executor.recover(journaled)?);
         inspectors.extend(kinds.iter().filter_map(|kind| Some((*kind, executor.inspector()?))));
     }
-    (found, inspectors)
+    Ok((found, inspectors))
 }
 
 /// Adds the executors that the operator has disabled since they started attempts, so that those can still finish.
@@ -390,7 +401,7 @@ fn random() -> Result<u128, Error> {
 }
 
 fn boot_id() -> Result<String, Error> {
-    berth_shim::process::boot_id().map_err(|source| Error::Kernel { what: "the boot ID", source })
+    fault::retry(berth_shim::process::boot_id).map_err(|source| Error::Kernel { what: "the boot ID", source })
 }
 
 /// Returns the time remaining until `wake`, but at least 1 ms.

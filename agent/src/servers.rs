@@ -1,14 +1,13 @@
 //! What the agent and the proxy both need to reach the servers: their saved addresses, gRPC endpoints, and the signed
 //! cluster epoch that each request carries.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use berth_proto::bearer::{Bearer, KnownEpoch};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::disk::log_failure;
 pub(crate) use list::{ServerFile, servers_in};
 pub use list::{save_servers, saved_servers};
 
@@ -31,8 +30,7 @@ pub(crate) fn is_local(address: &str) -> bool {
 }
 
 /// Loads the signed cluster epoch that an earlier agent process saved.
-pub(crate) fn load_signed_epoch(data_dir: &Path) -> KnownEpoch {
-    let path = data_dir.join(EPOCH_FILE);
-    let text = log_failure(fs::read_to_string(&path), "read", &path);
-    KnownEpoch::new(text.as_deref())
+pub(crate) fn load_signed_epoch(data_dir: &Path) -> io::Result<KnownEpoch> {
+    let bytes = berth_durable::if_exists(fs::read(data_dir.join(EPOCH_FILE)))?;
+    Ok(KnownEpoch::new(bytes.as_deref().map(String::from_utf8_lossy).as_deref()))
 }

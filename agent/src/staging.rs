@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::executor::{
@@ -32,6 +32,7 @@ use berth_executors::executor::{
     Recovered, Registration,
 };
 use berth_executors::inspect::Inspector;
+use berth_shim::fault;
 use berth_types::id::AttemptHandle;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
@@ -52,6 +53,8 @@ use blobs::{BlobClient, Error};
 /// The number of a tenant's attempts that transfer data at once. The others wait.
 const SLOTS_PER_TENANT: u32 = 4;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The pause before outputs are read again after a node error.
+const REREAD_DELAY: Duration = Duration::from_millis(200);
 /// An attempt that cannot get its inputs in this many tries is left to another node.
 const INPUT_TRIES: u32 = 15;
 
@@ -275,6 +278,11 @@ impl Stager {
                 tracing::debug!("storing outputs");
                 match attempt.stop.run_until_cancelled(stager.store(handle, &attempt, &output)).await {
                     Some(Ok(report)) => end.output = report,
+                    Some(Err(Error::Io(error))) if fault::is_node_error(&error) => {
+                        end.reason = EndReason::Failed(
+                            format!("the node cannot read the task's outputs: {error}").into(),
+                        );
+                    }
                     Some(Err(error)) => {
                         end.reason = EndReason::InvalidOutput(format!("BERTH_OUTPUT: {error}").into());
                     }
@@ -290,22 +298,33 @@ impl Stager {
         });
     }
 
-    /// Retries for as long as the servers are unreachable, because the task's work would otherwise be lost.
+    /// Retries for as long as the servers are unreachable, and for a while after node errors, because the task's
+    /// work would otherwise be lost.
     async fn store(&self, handle: AttemptHandle, attempt: &Attempt, output: &[u8]) -> Result<Vec<u8>, Error> {
         let slots = self.slots_of(&attempt.tenant);
+        let mut first_node_error = None;
         loop {
             // A large output is held in memory, so a tenant gets one at a time.
             let slots_needed = if outputs::is_large(output) { SLOTS_PER_TENANT } else { 1 };
             let slot = slots.acquire_many(slots_needed).await;
-            match outputs::store(&self.blobs, handle, &attempt.dir, output).await {
+            let delay = match outputs::store(&self.blobs, handle, &attempt.dir, output).await {
                 Err(Error::Unreachable(cause)) => {
                     tracing::warn!(attempt.id = handle.0, cause, "cannot store outputs; will retry");
+                    RETRY_DELAY
+                }
+                Err(Error::Io(error))
+                    if fault::is_node_error(&error)
+                        && first_node_error.get_or_insert_with(Instant::now).elapsed()
+                            < fault::RETRY_PERIOD =>
+                {
+                    tracing::debug!(%error, "cannot read outputs; will retry");
+                    REREAD_DELAY
                 }
                 result => return result,
-            }
+            };
 
             drop(slot);
-            sleep(RETRY_DELAY).await;
+            sleep(delay).await;
         }
     }
 
@@ -357,7 +376,7 @@ struct StagedExecutor {
 }
 
 impl Executor for StagedExecutor {
-    fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
+    fn recover(&mut self, known: Vec<Launch>) -> io::Result<Vec<Recovered>> {
         for launch in &known {
             self.stager.track(launch);
         }
@@ -371,13 +390,15 @@ impl Executor for StagedExecutor {
             }
             found @ (Recovered::Running { .. } | Recovered::Ended { .. }) => found,
         };
-        lock(&self.inner).recover(known).into_iter().map(resume).collect()
+        Ok(lock(&self.inner).recover(known)?.into_iter().map(resume).collect())
     }
 
     fn start(&mut self, launch: Launch) {
         let (stop, span) = self.stager.track(&launch);
 
-        let needs_upload = launch.params.upload.as_ref().is_some_and(|name| !self.stager.uploads.touch(name));
+        // If the cache cannot be read, the fetch looks again and reports the error.
+        let is_cached = |name: &String| matches!(self.stager.uploads.touch(name), Ok(true));
+        let needs_upload = !launch.params.upload.as_ref().is_none_or(is_cached);
         let needs_names = self.stager.network.as_ref().is_some_and(|network| !network.has_names_for(&launch));
         let is_container = launch.params.program.kind() == Kind::Container;
         let resolver = if is_container { lock(&self.inner).image_resolver() } else { None };
@@ -444,6 +465,10 @@ impl Executor for StagedExecutor {
 
     fn self_test(&mut self) -> Result<(), BoxError> {
         lock(&self.inner).self_test()
+    }
+
+    fn needs_self_test(&self) -> bool {
+        lock(&self.inner).needs_self_test()
     }
 
     fn eraser(&self) -> Option<Arc<dyn Eraser>> {

@@ -99,6 +99,10 @@ pub struct Supervisor {
     health: NodeHealth,
     /// The problem that the last host inspection found, if any.
     host_problem: Option<String>,
+    /// Why the contact file cannot be written.
+    contact_problem: Option<String>,
+    /// Why the latest connection failed. Cleared when a connection is established.
+    connect_error: Option<String>,
     failed_removals: u64,
     /// When the agent last warned that it has no session.
     last_warning: BootTime,
@@ -121,6 +125,7 @@ impl Supervisor {
         match input {
             Input::Connected(session) => {
                 if self.session.on_connected(session, now.boot) {
+                    self.connect_error = None;
                     self.facts_sent = true;
                     let message = FromAgent::Hello(Box::new(self.hello()));
                     out.push(Output::Send { session, message });
@@ -137,6 +142,12 @@ impl Supervisor {
                 }
                 self.session.on_closed(session, None, now.boot);
             }
+            Input::ConnectFailed(error) => self.connect_error = Some(error),
+            Input::ContactProblem(problem) => {
+                self.contact_problem = problem;
+                self.update_health();
+            }
+            Input::SelfTestWanted => self.health.request_test(),
             Input::Executor(event) => self.on_executor_event(event, now, &mut out),
             Input::EffectResult(result) => self.on_effect_result(result, now, &mut out),
             Input::FilesErased(result) => self.on_files_erased(result, now.boot, &mut out),
@@ -368,7 +379,8 @@ impl Supervisor {
             return;
         }
 
-        let unhealthy = self.health.reason().map(str::to_owned).or(self.host_problem.clone());
+        let problems = [self.health.reason(), self.host_problem.as_deref(), self.contact_problem.as_deref()];
+        let unhealthy = problems.into_iter().flatten().next().map(str::to_owned);
         if self.config.facts.unhealthy == unhealthy {
             return;
         }
@@ -440,7 +452,8 @@ impl Supervisor {
 
         self.last_warning = now;
         let servers = self.config.servers.join(", ");
-        tracing::warn!(node = self.config.node, servers, "no session with any server for {elapsed}");
+        let error = self.connect_error.as_deref();
+        tracing::warn!(node = self.config.node, servers, error, "no session with any server for {elapsed}");
     }
 
     /// Handles an executor's list of orphans: process trees or containers that are missing from the journal.

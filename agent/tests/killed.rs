@@ -3,7 +3,7 @@
 //! restarted, tasks with a disconnect timeout must still stop.
 //!
 //! The same binary acts as the test, the agent to be killed and the shims. The `drive` loop plays the leader.
-
+#![allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")]
 #![allow(clippy::print_stdout, reason = "the child agent reports on stdout when its tasks are running")]
 #![allow(clippy::unwrap_used, reason = "a test program")]
 
@@ -334,7 +334,7 @@ impl Agent {
         };
 
         let opened = Recovery::open(config, FsDisk::new(data_dir.to_owned())).unwrap();
-        let found = executor.recover(opened.launches(ExecutorKind::Exec));
+        let found = executor.recover(opened.launches(ExecutorKind::Exec)).unwrap();
         let (supervisor, journal) = opened.resume(found, None, Now::read());
         let runner = EffectRunner::new(journal, vec![Box::new(executor)], paths);
 

@@ -189,8 +189,7 @@ fn check_server(server: &Server, report: &mut impl FnMut(&str, Option<String>)) 
     if server.id == 0 {
         report("server.id", Some("server IDs start at 1".to_owned()));
     }
-    let standalone =
-        server.members.is_empty() && server.join.is_none() && !server.data_dir.join(KEYS).exists();
+    let standalone = server.members.is_empty() && server.join.is_none() && !server.may_have_file(KEYS);
     if standalone && server.id > 1 {
         report("server.id", Some("a standalone server must have ID 1".to_owned()));
     }

@@ -100,7 +100,11 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         Err(failure) => return Err(data_dir_in_use(&config.data_dir).unwrap_or(failure)),
     };
 
-    let existing_id = config.data_dir.join(INITIALIZED_MARKER).exists().then_some(config.id);
+    let marker = config.data_dir.join(INITIALIZED_MARKER);
+    let is_initialized = berth_durable::exists(&marker).map_err(|error| {
+        Failure::other(format!("cannot start the server: cannot read {}: {error}", marker.display()))
+    })?;
+    let existing_id = is_initialized.then_some(config.id);
     let address = config.peer_listen.to_string();
     let joined =
         join::server(&config.data_dir, &address, existing_id, config.standby, config.join.as_deref()).await?;
@@ -145,7 +149,7 @@ pub(crate) fn first_cause(tasks: &Tasks, failure: Failure) -> Failure {
 /// Returns an error if another process has locked `data_dir`. Starting the same server twice also causes a
 /// port conflict, but this error is more helpful.
 fn data_dir_in_use(data_dir: &Path) -> Option<Failure> {
-    if !data_dir.is_dir() {
+    if !berth_durable::is_dir(data_dir).ok()? {
         return None;
     }
 
@@ -335,7 +339,7 @@ fn network_config(
         servers: config.servers.clone(),
         publish_address: interface(!is_dev).into(),
         publish_ports: publish_ports.collect(),
-        reserved_memory: capacity.reserved_memory_bytes(),
+        reserved_memory: capacity.reserved_memory_bytes()?,
         firewall: Firewall::new(
             &config.cgroup_root(node),
             blocked_addresses(config),

@@ -12,6 +12,10 @@
 //!
 //! The CLI reaches servers only through the SDK, so any other client can do everything the CLI does.
 #![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")
+)]
+#![cfg_attr(
     not(feature = "daemons"),
     allow(dead_code, unused_imports, reason = "shared modules have items that only the daemons use")
 )]

@@ -8,6 +8,7 @@
 //! to files next to the spec. `${spec.dir}` is a path in the mounted upload if
 //! there is one, and otherwise the file's local directory. A Python file is executed, may define several
 //! jobs, and is always uploaded with its project.
+#![allow(clippy::disallowed_methods, reason = "this is not a daemon, and its user sees the outcome")]
 
 mod pins;
 mod python;

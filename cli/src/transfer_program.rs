@@ -20,7 +20,8 @@ pub(crate) fn locate() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
     // On macOS, the path may be a symlink. On Linux, it no longer exists after an upgrade has replaced the binary.
     let path = fs::canonicalize(&program).unwrap_or(program).with_file_name("berth-transfer");
-    path.is_file().then_some(path)
+    // If it is unknown whether the file exists, running it reports why.
+    berth_durable::is_file(&path).unwrap_or(true).then_some(path)
 }
 
 pub(crate) fn require() -> Result<PathBuf, Failure> {
@@ -147,7 +148,7 @@ pub(crate) fn link_connection(name: &str, scheme: Option<&str>, dir: &Path) -> R
     let target = fs::canonicalize(local_dir()?.join(name)).map_err(missing)?;
 
     let link = dir.join(format!("{name}.connection"));
-    if !link.exists() {
+    if !berth_durable::exists(&link)? {
         std::os::unix::fs::symlink(target, link)?;
     }
     Ok(())

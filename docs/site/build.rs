@@ -23,7 +23,7 @@ fn add(dir: &Path, sources: &mut String, images: &mut String) -> Result {
     let mut entries = fs::read_dir(dir)?.collect::<std::io::Result<Vec<_>>>()?;
     entries.sort_by_key(fs::DirEntry::path);
     for path in entries.iter().map(fs::DirEntry::path) {
-        if path.is_dir() {
+        if path.metadata()?.is_dir() {
             add(&path, sources, images)?;
             continue;
         }

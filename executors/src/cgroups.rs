@@ -16,6 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use berth_shim::cgroup::CgroupSet;
+use berth_shim::fault;
 
 pub use mounts::Mounts;
 use mounts::REQUIRED_CONTROLLERS;
@@ -80,6 +81,10 @@ pub enum Error {
     /// Removal failed with an error other than `EBUSY`.
     #[error("cannot remove cgroup {path}: {source}")]
     Remove { path: PathBuf, source: io::Error },
+    #[error("cannot read {path}: {source}")]
+    Read { path: PathBuf, source: io::Error },
+    #[error("cannot enable cgroup controllers in {path}: {source}{hint}")]
+    Enable { path: PathBuf, source: io::Error, hint: &'static str },
     #[error("cannot list cgroups in {path}: {source}")]
     List { path: PathBuf, source: io::Error },
     /// `systemctl` could not set the limit of a slice.
@@ -111,10 +116,10 @@ pub fn detect(root: &str) -> Result<Cgroups, Error> {
 
 /// Moves a process that outlives the agent to the shims' cgroup under `root`, wherever that cgroup exists.
 pub fn move_to_shims(root: &str, pid: u32) {
-    let Ok(mounts) = Mounts::read() else { return };
+    let Ok(mounts) = fault::retry_briefly(Mounts::read) else { return };
     for mount in mounts.unified.iter().chain(mounts.v1.values()) {
         let procs = mount.join(root.trim_start_matches('/')).join(SHIMS).join("cgroup.procs");
-        if let Err(error) = fs::write(&procs, pid.to_string())
+        if let Err(error) = fault::retry_briefly(|| fs::write(&procs, pid.to_string()))
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::debug!(file = %procs.display(), %error, "cannot move a process to the shims' cgroup");
@@ -257,7 +262,7 @@ impl Cgroups {
     /// Removes the agent's root cgroups if they are empty.
     pub fn remove_root(&self) {
         let own = self.roots.paths().flat_map(|root| [root.join(TASKS), root.join(SHIMS), root.into()]);
-        for group in self.tenants.groups().chain(own) {
+        for group in self.tenants.groups().into_iter().flatten().chain(own) {
             // A busy cgroup is left in place, along with its ancestors.
             let _ = fs::remove_dir(group);
         }
@@ -278,7 +283,7 @@ fn names_in<'a>(roots: impl Iterator<Item = &'a Path>) -> Result<BTreeSet<String
 
         for entry in entries {
             let entry = entry.map_err(error)?;
-            if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            if !entry.file_type().map_err(error)?.is_dir() {
                 continue;
             }
 

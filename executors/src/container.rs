@@ -52,7 +52,7 @@ pub(crate) enum Error {
     #[error("cannot find `{name:.100}` in the image's {file}; correct the image's USER")]
     UnknownName { name: String, file: &'static str },
     #[error("cannot read the image's users from the node's cache: {0}")]
-    Cache(std::io::Error),
+    Cache(#[source] std::io::Error),
     #[error(transparent)]
     Id(#[from] berth_shim::UnusableId),
 }

@@ -420,7 +420,7 @@ pub fn recovers_running_and_finished_attempts(harness: &dyn Harness) {
     drop(run);
 
     let mut restarted = Fixture::new(harness);
-    let found = restarted.executor.recover(vec![running.clone(), ended.clone()]);
+    let found = restarted.executor.recover(vec![running.clone(), ended.clone()]).expect("recovery succeeds");
     assert_eq!(found.len(), 2, "{found:?}");
     for recovered in found {
         match recovered {
@@ -443,7 +443,7 @@ pub fn attempt_without_record_never_started(harness: &dyn Harness) {
     let mut run = Fixture::new(harness);
     let launch = run.launch(Work::Exit(0)).expect("every executor supports Work::Exit");
 
-    match run.executor.recover(vec![launch.clone()]).pop() {
+    match run.executor.recover(vec![launch.clone()]).expect("recovery succeeds").pop() {
         None => {}
         Some(Recovered::Ended { end, .. }) => {
             assert_eq!((end.started, end.fault), (None, FailureSource::Restart))
@@ -453,7 +453,7 @@ pub fn attempt_without_record_never_started(harness: &dyn Harness) {
 
     let launch = Launch { boot_id: "another".to_owned(), ..launch };
     assert_eq!(
-        run.executor.recover(vec![launch]),
+        run.executor.recover(vec![launch]).expect("recovery succeeds"),
         vec![],
         "the outcome must be unknown after a reboot, because a power loss may have discarded the \
             start record"

@@ -39,7 +39,9 @@ pub enum Error {
     #[error("configured device {0} not found on the node")]
     Absent(String),
     #[error("cannot record the allocation of a {0} device: {1}")]
-    Note(String, io::Error),
+    Note(String, #[source] io::Error),
+    #[error("cannot look up device {0}: {1}")]
+    Lookup(String, #[source] io::Error),
 }
 
 /// The devices allocated to an attempt.
@@ -67,10 +69,11 @@ impl Devices {
             let indexes = indexes.inspect_err(|_| self.release(attempt))?;
 
             for path in indexes.iter().flat_map(|index| devices[*index].split('+')) {
-                let Ok(found) = fs::metadata(path) else {
-                    self.release(attempt);
-                    return Err(Error::Absent(path.to_owned()));
+                let found = match berth_durable::if_exists(fs::metadata(path)) {
+                    Ok(found) => found.ok_or_else(|| Error::Absent(path.to_owned())),
+                    Err(error) => Err(Error::Lookup(path.to_owned(), error)),
                 };
+                let found = found.inspect_err(|_| self.release(attempt))?;
                 if allocation.paths.iter().any(|known| known == path) {
                     continue;
                 }

@@ -27,12 +27,14 @@
 //! it for more than half a second, and the monitor keeps serving requests in the meantime.
 
 use std::collections::HashMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use berth_shim::fault;
 use berth_shim::process::boot_id;
 use berth_shim::record::{EXIT_FILE, LogSizes};
 use berth_types::id::AttemptHandle;
@@ -47,11 +49,13 @@ use crate::networks::{self, Firewall};
 use crate::policy::Policy;
 use crate::secrets::Secrets;
 
+use attempt::record::ContainerRecord;
 use container::image_files;
 use engine::Engine;
 use images::Pulls;
 use inspect::DockerInspector;
 use monitor::{Monitor, Request};
+use recovery::Known;
 
 use container::volumes;
 pub use container::volumes::VolumeConfig;
@@ -84,7 +88,7 @@ const REQUEST_QUEUE_CAPACITY: usize = 4096;
 /// agent must connect to the servers before its lease expires.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum time to wait for the monitor thread to recover previous attempts. The monitor waits only briefly
-/// for the engine; the rest of this time is for reading files.
+/// for the engine; the rest of this time is for recording the containers that have disappeared.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Default interval between sweeps. A sweep lists all containers to detect missed exits and orphans.
@@ -136,6 +140,15 @@ struct Shared {
     boot_id: Option<String>,
 }
 
+impl Shared {
+    /// Returns true if the container of the attempt in `dir` is frozen.
+    fn is_frozen(&self, dir: &Path) -> io::Result<bool> {
+        let Some(timeouts) = &self.config.disconnect_timeouts else { return Ok(false) };
+        let Some(record) = ContainerRecord::load(dir)? else { return Ok(false) };
+        Ok(timeouts.frozen_cgroups(&record.container)?.is_some())
+    }
+}
+
 /// Runs attempts as containers. Dropping the executor leaves its containers running.
 #[derive(Debug)]
 pub struct DockerExecutor {
@@ -170,7 +183,7 @@ impl DockerExecutor {
             image_files: image_files::Cache::default(),
             host,
             sink,
-            boot_id: boot_id().ok(),
+            boot_id: fault::retry(boot_id).ok(),
         });
 
         let monitor = Monitor::new(Arc::clone(&shared), connection, queue, Arc::clone(&wake), health_tx);
@@ -212,14 +225,18 @@ impl Executor for DockerExecutor {
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {
-        Some(Arc::new(DockerInspector(self.shared.engine.clone())))
+        Some(Arc::new(DockerInspector(Arc::clone(&self.shared))))
     }
 
-    fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
+    fn recover(&mut self, known: Vec<Launch>) -> io::Result<Vec<Recovered>> {
+        let boot_id = self.shared.boot_id.as_deref();
+        let read = |launch| fault::retry(|| Known::read(&self.shared.config, Launch::clone(launch), boot_id));
+        let known: Vec<Known> = known.iter().map(read).collect::<io::Result<_>>()?;
+
         // This comes first, because the monitor may report the end of a container at any time from here on.
         if let Some(registry) = &self.shared.config.registry {
-            for launch in &known {
-                container::endpoint::recover(registry.as_ref(), launch);
+            for known in known.iter().filter(|known| known.may_be_running(boot_id)) {
+                container::endpoint::recover(registry.as_ref(), &known.launch)?;
             }
         }
 
@@ -229,13 +246,13 @@ impl Executor for DockerExecutor {
             // Report started attempts as running. Reporting them as lost would make them run a second time on
             // another node. The monitor sends their results once it has them.
             tracing::error!("Docker monitor is not responding; assuming that started containers are running");
-            let boot_id = boot_id().ok();
-            let results = known.iter().map(|launch| recovery::without_engine(launch, boot_id.as_deref()));
+            let results = known.iter().map(|known| recovery::without_engine(known, boot_id));
             results.filter_map(|response| response.found).collect()
         });
 
         // Release the secrets and devices of the attempts that ended while no agent was running.
-        let names: HashMap<_, _> = known.into_iter().map(|launch| (launch.attempt, launch.name)).collect();
+        let names: HashMap<_, _> =
+            known.into_iter().map(|Known { launch, .. }| (launch.attempt, launch.name)).collect();
         let running =
             found.iter().filter(|found| matches!(found, Recovered::Running { .. })).map(Recovered::attempt);
         let live: Vec<AttemptHandle> = running.collect();
@@ -248,7 +265,7 @@ impl Executor for DockerExecutor {
                 self.known.insert(attempt, name.clone());
             }
         }
-        found
+        Ok(found)
     }
 
     fn start(&mut self, launch: Launch) {
@@ -270,11 +287,10 @@ impl Executor for DockerExecutor {
     }
 
     fn is_executing(&mut self, _attempt: AttemptHandle, dir: &Path) -> bool {
-        let timeouts = self.shared.config.disconnect_timeouts.as_ref();
-        let record = attempt::record::ContainerRecord::find(dir).flatten();
-        let frozen =
-            timeouts.zip(record).and_then(|(timeouts, record)| timeouts.frozen_cgroups(&record.container));
-        frozen.is_none() && !dir.join(EXIT_FILE).exists()
+        let is_at_rest =
+            || io::Result::Ok(self.shared.is_frozen(dir)? || berth_durable::exists(dir.join(EXIT_FILE))?);
+        // A replacement may start soon, so an attempt that is not known to be at rest must be stopped.
+        !fault::retry_briefly(is_at_rest).unwrap_or(false)
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {
@@ -299,8 +315,8 @@ impl Drop for DockerExecutor {
 }
 
 /// Returns true if the engine may have a container for the attempt in `dir`.
-pub(crate) fn has_attempt(dir: &Path) -> bool {
-    attempt::record::ContainerRecord::find(dir).is_some()
+pub(crate) fn has_attempt(dir: &Path) -> io::Result<bool> {
+    ContainerRecord::exists(dir)
 }
 
 /// Removes the default engine's network for tasks, and with it the engine's firewall rules for that network, if no agent

@@ -14,8 +14,9 @@
 //! lock on the launch spec `order.rec`, and records the start in `run.rec` and the result in `exit.rec`. A
 //! slot is the cgroups, network, shim and sandbox in which the attempts of one run follow each other.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,9 +24,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use berth_shim::cgroup::CgroupSet;
+use berth_shim::fault;
 use berth_shim::process::{Process, boot_id};
 use berth_shim::project::SPARE_COPIES_DIR;
-use berth_shim::record::{EXIT_FILE, LaunchSpec, LogSizes, RUN_FILE, RunRecord};
+use berth_shim::record::{EXIT_FILE, LaunchSpec, LogSizes, RUN_FILE, Record, RunRecord};
 use berth_shim::supervisor::fork_server::ForkServer;
 use berth_types::id::AttemptHandle;
 use berth_types::time::Millis;
@@ -34,7 +36,7 @@ use futures_util::future::BoxFuture;
 use crate::cgroups::{self, Cgroups};
 use crate::devices::Devices;
 use crate::discovery::Registry;
-use crate::executor::{BoxError, EventSink, Executor, Health, Kind, Launch, PublishedPort, Recovered};
+use crate::executor::{BoxError, EventSink, Executor, Health, Kind, Launch, PublishedPort, Recovered, exit};
 use crate::images::store::UnpackedImage;
 use crate::inspect::Inspector;
 use crate::networks::{self, Firewall};
@@ -91,8 +93,13 @@ enum Error {
     Network(#[from] networks::Error),
     #[error(transparent)]
     Probe(#[from] isolation::Error),
-    #[error("cannot create a sandbox; check the host's limits on processes and mounts")]
-    Sandbox,
+    #[error("cannot create a sandbox ({0}); check the host's limits on processes and mounts")]
+    Sandbox(String),
+    /// The isolation is still unknown, for the reason that the message gives.
+    #[error("{0}")]
+    Inconclusive(String),
+    #[error(transparent)]
+    Record(io::Error),
 }
 
 /// The requested level of isolation.
@@ -141,7 +148,12 @@ pub struct Config {
 #[derive(Debug)]
 struct Host {
     config: Config,
-    isolation: Isolation,
+    /// Replaced only while it is unusable, so a launch never sees it change.
+    isolation: Mutex<Arc<Isolation>>,
+    /// The network of each recovered slot, while the node has no pool of networks to hand them to.
+    recovered_networks: Mutex<HashMap<String, PathBuf>>,
+    /// The directories of attempts whose files could not be read, until a self-test can read their records.
+    unreadable: Mutex<BTreeSet<PathBuf>>,
     boot_id: String,
     stuck: StuckCount,
     /// The fork server, which spawns shims faster than this process can. `None` if it is unavailable.
@@ -163,7 +175,11 @@ struct LiveContainer {
 
 impl Host {
     fn containers(&self) -> MutexGuard<'_, HashMap<AttemptHandle, LiveContainer>> {
-        self.containers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.containers)
+    }
+
+    fn isolation(&self) -> Arc<Isolation> {
+        Arc::clone(&lock(&self.isolation))
     }
 
     /// Remembers an attempt if it is a container.
@@ -200,16 +216,35 @@ impl Host {
     /// Removes the cgroups of an ending slot and releases its network, unless it still has processes.
     fn remove_slot(&self, name: &str) {
         match self.cgroups().map_or(Ok(true), |cgroups| cgroups.remove(name)) {
-            Ok(true) => self.isolation.networks.iter().for_each(|networks| networks.release(name)),
+            Ok(true) => self.isolation().networks.iter().for_each(|networks| networks.release(name)),
+            // The slot stays among the ending ones, whose removal is repeated.
             Ok(false) => return,
+            Err(error) if fault::is_node_error(&error) => {
+                return tracing::debug!(name, %error, "cannot remove cgroup");
+            }
             Err(error) => tracing::error!(name, %error, "cannot remove cgroup"),
         }
         self.slots.forget(name);
     }
 
     /// Returns the agent's cgroup manager, or `None` if cgroups are unavailable.
-    fn cgroups(&self) -> Option<&Cgroups> {
-        self.isolation.cgroups.as_ref()
+    fn cgroups(&self) -> Option<Arc<Cgroups>> {
+        self.isolation().cgroups.clone()
+    }
+}
+
+/// Why the sandbox can run no image, as a clause that follows "because".
+#[derive(Debug, Clone)]
+pub(crate) enum Obstacle {
+    /// The host lacks or denies a feature, so containers go to the Docker engine.
+    Lacking(String),
+    /// A probe has met a node error, so no runtime can be chosen until another probe has a result.
+    Unknown(String),
+}
+
+impl Obstacle {
+    pub(crate) fn new(reason: String, is_node_error: bool) -> Obstacle {
+        if is_node_error { Obstacle::Unknown(reason) } else { Obstacle::Lacking(reason) }
     }
 }
 
@@ -217,7 +252,8 @@ impl Host {
 #[derive(Debug)]
 pub struct ExecExecutor {
     host: Arc<Host>,
-    health: Health,
+    /// Why the boot ID is unknown. Without it, no attempt can be started or recovered.
+    boot_error: Option<String>,
     watcher: WatcherHandle,
     orphans: SyncSender<String>,
     /// Names of all attempts that have not been removed yet.
@@ -231,19 +267,14 @@ impl ExecExecutor {
     /// the tasks.
     pub fn new(config: Config, sink: EventSink) -> ExecExecutor {
         let isolation = Isolation::probe(&config);
-        let boot_id = boot_id();
-        let health = match (&boot_id, &isolation.unusable) {
-            (Ok(_), Some(reason)) => Health::Unavailable { reason: reason.clone() },
-            (Ok(_), None) => {
-                Health::Ready { detail: isolation.detail.clone(), missing: isolation.missing.clone() }
-            }
-            (Err(error), _) => Health::Unavailable {
-                reason: format!("cannot read /proc: {error}; check that it is mounted"),
-            },
-        };
+        let boot_id = fault::retry(boot_id);
+        let boot_error = boot_id
+            .as_ref()
+            .err()
+            .map(|error| format!("cannot read /proc: {error}; check that it is mounted"));
 
         let launchers = config.launchers.max(1);
-        let fork_server = ForkServer::start(&config.shim_program)
+        let fork_server = fault::retry_briefly(|| ForkServer::start(&config.shim_program))
             .inspect_err(
                 |error| tracing::warn!(%error, "cannot start the fork server; tasks will start more slowly"),
             )
@@ -252,7 +283,9 @@ impl ExecExecutor {
             python: PythonTasks::new(config.python.clone(), config.policy.search_path()),
             identities: Identities::new(&config.policy, config.transfer_program.clone()),
             config,
-            isolation,
+            isolation: Mutex::new(Arc::new(isolation)),
+            recovered_networks: Mutex::default(),
+            unreadable: Mutex::default(),
             boot_id: boot_id.unwrap_or_default(),
             stuck: StuckCount::default(),
             fork_server,
@@ -277,24 +310,28 @@ impl ExecExecutor {
         let orphan_host = Arc::clone(&host);
         spawn("exec-orphans", move || orphan_host.kill_orphans(&queue));
 
-        ExecExecutor { host, health, watcher: handle, orphans, known: HashMap::new(), ownership: None }
+        ExecExecutor { host, boot_error, watcher: handle, orphans, known: HashMap::new(), ownership: None }
     }
 
-    /// Prepares for running images. Returns why that is impossible, as a clause that follows "because".
-    pub(crate) fn container_obstacle(&self) -> Option<String> {
-        let isolation = &self.host.isolation;
+    /// Prepares for running images. Returns why that is impossible.
+    pub(crate) fn container_obstacle(&self) -> Option<Obstacle> {
+        let isolation = self.host.isolation();
         if !nix::unistd::geteuid().is_root() {
-            return Some("the agent does not run as root".to_owned());
+            return Some(Obstacle::Lacking("the agent does not run as root".to_owned()));
         }
-        if let Health::Unavailable { reason } = &self.health {
-            return Some(format!("it is unavailable: {reason}"));
+        if let Health::Unavailable { reason } = self.health() {
+            return Some(Obstacle::new(format!("it is unavailable: {reason}"), isolation.is_inconclusive));
         }
         if !isolation.sandbox || isolation.cgroups.is_none() {
-            return Some(format!("the host lacks namespaces or cgroups ({})", isolation.detail));
+            return Some(Obstacle::Lacking(format!(
+                "the host lacks namespaces or cgroups ({})",
+                isolation.detail
+            )));
         }
 
         let error = launcher::install_init(&self.host.config).err()?;
-        Some(format!("the init for containers cannot be written: {error}"))
+        let reason = format!("the init for containers cannot be written: {error}");
+        Some(Obstacle::new(reason, fault::is_node_error(&error)))
     }
 
     /// Like [`Executor::start`], for a `container` task.
@@ -317,7 +354,7 @@ impl ExecExecutor {
     /// same name on this host from touching the first agent's attempts.
     fn owns_cgroups(&mut self) -> bool {
         if self.ownership.is_none() {
-            self.ownership = self.host.cgroups().and_then(Cgroups::lock);
+            self.ownership = self.host.cgroups().and_then(|cgroups| cgroups.lock());
         }
         self.ownership.is_some()
     }
@@ -334,24 +371,67 @@ impl ExecExecutor {
 }
 
 impl Host {
+    /// Probes a host again that has been unusable so far.
+    fn probe_again(&self) {
+        let previous = self.isolation();
+        let isolation = Isolation::probe_again(&self.config, &previous);
+        if let (None, Some(networks)) = (&previous.networks, &isolation.networks) {
+            let slots = self.slots.names();
+            let mut used = std::mem::take(&mut *lock(&self.recovered_networks));
+            used.retain(|slot, _| slots.contains(slot));
+            networks.recover(used);
+        }
+
+        if isolation.unusable.is_none() {
+            tracing::info!(isolation = isolation.detail, "the node can run tasks now");
+        }
+        *lock(&self.isolation) = Arc::new(isolation);
+    }
+
+    /// Reads the records that were unreadable. No task can reach them, so a failure is the node's own.
+    fn read_records_again(&self) -> io::Result<()> {
+        let dirs = lock(&self.unreadable).clone();
+        for dir in dirs {
+            exit::record(&dir)?;
+            recovery::shim_state(&dir)?;
+            lock(&self.unreadable).remove(&dir);
+        }
+        Ok(())
+    }
+
     /// Creates and removes a cgroup, a network and a sandbox, if tasks on this host get them.
     fn self_test(&self) -> Result<(), Error> {
+        self.read_records_again().map_err(Error::Record)?;
+
+        if self.isolation().unusable.is_some() {
+            self.probe_again();
+        }
+        let isolation = self.isolation();
+        match &isolation.unusable {
+            Some(reason) if isolation.is_inconclusive => return Err(Error::Inconclusive(reason.clone())),
+            // The host is in order, but lacks a feature. The executor's health says which.
+            Some(_) => return Ok(()),
+            None => {}
+        }
+
         if let Some(cgroups) = self.cgroups() {
             let limits =
                 cgroups::CgroupLimits { cpu_milli: 100, cpu_max: None, memory_max: None, pids_max: 1 };
+            // An earlier self-test may have failed to remove it.
+            cgroups.remove(SELF_TEST)?;
             cgroups.create(SELF_TEST, &limits)?;
             cgroups.remove(SELF_TEST)?;
         }
 
-        if let Some(networks) = &self.isolation.networks {
+        if let Some(networks) = &isolation.networks {
             networks.acquire(SELF_TEST, "", None)?;
             networks.release(SELF_TEST);
         }
 
-        let probe_cgroup = self.cgroups().and_then(Cgroups::probe_cgroup);
-        let probe = isolation::run_probe(&self.config, probe_cgroup)?;
-        if self.isolation.sandbox && !probe.sandbox {
-            return Err(Error::Sandbox);
+        let probe_cgroup = self.cgroups().and_then(|cgroups| cgroups.probe_cgroup());
+        let (probe, failed_call) = isolation::run_probe(&self.config, probe_cgroup)?;
+        if isolation.sandbox && !probe.sandbox {
+            return Err(Error::Sandbox(failed_call));
         }
         Ok(())
     }
@@ -388,12 +468,16 @@ impl Executor for ExecExecutor {
     }
 
     fn health(&self) -> Health {
-        let mut health = self.health.clone();
-        let problem = self.host.stuck.describe().or_else(|| self.host.launches.describe_slow_starts());
-        if let (Health::Ready { detail, .. }, Some(problem)) = (&mut health, problem) {
-            *detail = format!("{detail}; {problem}");
+        let isolation = self.host.isolation();
+        if let Some(reason) = self.boot_error.as_ref().or(isolation.unusable.as_ref()) {
+            return Health::Unavailable { reason: reason.clone() };
         }
-        health
+
+        let detail = match self.host.stuck.describe().or_else(|| self.host.launches.describe_slow_starts()) {
+            Some(problem) => format!("{}; {problem}", isolation.detail),
+            None => isolation.detail.clone(),
+        };
+        Health::Ready { detail, missing: isolation.missing.clone() }
     }
 
     fn offered_kinds(&self) -> Vec<(Kind, Health)> {
@@ -416,6 +500,10 @@ impl Executor for ExecExecutor {
         Ok(self.host.self_test()?)
     }
 
+    fn needs_self_test(&self) -> bool {
+        self.host.isolation().unusable.is_some() || !lock(&self.host.unreadable).is_empty()
+    }
+
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {
         Some(Arc::new(ExecInspector(Arc::clone(&self.host))))
     }
@@ -424,11 +512,15 @@ impl Executor for ExecExecutor {
         identities::wait_for_tokens(&self.host, launch)
     }
 
-    fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
+    fn recover(&mut self, known: Vec<Launch>) -> io::Result<Vec<Recovered>> {
+        if let Some(reason) = &self.boot_error {
+            return Err(io::Error::other(reason.clone()));
+        }
+
         for launch in &known {
             self.known.insert(launch.attempt, launch.name.clone());
         }
-        let found = recovery::recover(&self.host, &self.watcher, known);
+        let found = recovery::recover(&self.host, &self.watcher, known)?;
         self.remove_unused_slots();
 
         // Release the secrets and devices of the attempts that ended while no agent was running.
@@ -438,7 +530,7 @@ impl Executor for ExecExecutor {
         let names = live.iter().filter_map(|attempt| self.known.get(attempt)).map(String::as_str);
         self.host.config.secrets.retain(Kind::Exec, &names.collect());
         self.host.config.devices.retain(Kind::Exec, &live);
-        found
+        Ok(found)
     }
 
     fn start(&mut self, launch: Launch) {
@@ -451,8 +543,13 @@ impl Executor for ExecExecutor {
     }
 
     fn is_executing(&mut self, _attempt: AttemptHandle, dir: &Path) -> bool {
-        let is_frozen = lost::read::<RunRecord>(dir, RUN_FILE).is_some_and(|run| run.cgroups.is_frozen());
-        !is_frozen && !dir.join(EXIT_FILE).exists()
+        let is_at_rest = || -> io::Result<bool> {
+            let run = RunRecord::find(&dir.join(RUN_FILE))?;
+            Ok(run.map_or(Ok(false), |run| run.cgroups.is_frozen())?
+                || berth_durable::exists(dir.join(EXIT_FILE))?)
+        };
+        // A replacement may start soon, so an attempt that is not known to be at rest must be stopped.
+        !fault::retry_briefly(is_at_rest).unwrap_or(false)
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {
@@ -471,7 +568,7 @@ impl Executor for ExecExecutor {
         let mut known = self.host.slots.names();
         known.extend(self.known.values().cloned());
 
-        let mut names = match self.host.cgroups().map_or(Ok(Vec::new()), Cgroups::names) {
+        let mut names = match self.host.cgroups().map_or(Ok(Vec::new()), |cgroups| cgroups.names()) {
             Ok(names) => names,
             Err(error) => {
                 tracing::error!(%error, "cannot list cgroups");
@@ -519,6 +616,10 @@ impl Drop for ExecExecutor {
             networks::remove_pool(&self.host.config.cgroup_root);
         }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Spawns an executor thread. Called only during construction.

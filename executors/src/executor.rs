@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
@@ -282,6 +283,12 @@ pub trait Executor: Send {
         Ok(())
     }
 
+    /// Returns true if the executor has a problem that only [`Executor::self_test`] can confirm or clear, such as a
+    /// probe of the host that has failed.
+    fn needs_self_test(&self) -> bool {
+        false
+    }
+
     /// Returns the inspector for this executor's attempts, if it supports inspection.
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {
         None
@@ -306,7 +313,10 @@ pub trait Executor: Send {
     /// Recovers attempts after an agent restart and adopts the running ones. `known` lists the attempts of
     /// this kind that the journal records as started and not yet acknowledged. Attempts of which the executor
     /// has no record are omitted from the result.
-    fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered>;
+    ///
+    /// # Errors
+    /// Fails if the records of an attempt stay unreadable. The agent must then exit, because the attempt may be running.
+    fn recover(&mut self, known: Vec<Launch>) -> io::Result<Vec<Recovered>>;
 
     /// Starts an attempt. This emits `Started` followed by `Ended`, or only `Ended`.
     fn start(&mut self, launch: Launch);

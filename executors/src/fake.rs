@@ -9,6 +9,7 @@
 //! their agent, and a new executor on the same world recovers it.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -64,8 +65,8 @@ impl Executor for FakeExecutor {
         Health::Ready { detail: "simulated work".to_owned(), missing: BTreeSet::new() }
     }
 
-    fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
-        self.world.recover(&known)
+    fn recover(&mut self, known: Vec<Launch>) -> io::Result<Vec<Recovered>> {
+        Ok(self.world.recover(&known))
     }
 
     fn start(&mut self, launch: Launch) {

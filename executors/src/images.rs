@@ -49,6 +49,8 @@ pub(crate) enum Error {
     Changed { image: String, digest: String },
     #[error("cannot update the node's cache of images: {0}")]
     Cache(#[from] io::Error),
+    #[error("cannot {what}: {source}")]
+    Host { what: &'static str, source: io::Error },
 }
 
 fn remedy(kind: FailureKind) -> &'static str {
@@ -60,7 +62,7 @@ fn remedy(kind: FailureKind) -> &'static str {
         FailureKind::TooLarge => {
             "; use a smaller image, or ask an operator for more disk space or `image_cache_size`"
         }
-        FailureKind::Unreachable | FailureKind::Abandoned | FailureKind::Other => "",
+        FailureKind::Unreachable | FailureKind::Abandoned | FailureKind::Node | FailureKind::Other => "",
     }
 }
 
@@ -69,15 +71,16 @@ impl Error {
         Error::NotPulled { image: reference.to_string(), failure }
     }
 
-    pub(crate) fn failure_source(&self) -> FailureSource {
+    pub(crate) fn suspect(&self) -> FailureSource {
         match self {
-            Error::Secret(error) => error.failure_source(),
-            Error::Credentials(error) => error.failure_source(),
+            Error::Secret(error) => error.suspect(),
+            Error::Credentials(error) => error.suspect(),
+            Error::NotPulled { failure, .. } if failure.kind == FailureKind::Node => FailureSource::Node,
             Error::Invalid(_) => FailureSource::Task,
             Error::Reserved(_) | Error::Registry { .. } | Error::NotPulled { .. } | Error::Changed { .. } => {
                 FailureSource::MissingProgram
             }
-            Error::Cache(_) => FailureSource::Node,
+            Error::Cache(_) | Error::Host { .. } => FailureSource::Node,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The interface for `berth exec` and for the live resource usage of a running task.
 
 use std::fmt;
+use std::io;
 use std::path::Path;
 
 use berth_shim::cgroup::LiveUsage;
@@ -37,4 +38,12 @@ pub trait Inspector: fmt::Debug + Send + Sync {
 
     /// Returns an attempt's current resource usage, or `None` if it cannot be measured.
     fn usage(&self, attempt: AttemptRef<'_>) -> BoxFuture<'static, Option<LiveUsage>>;
+
+    /// Returns true if the attempt has been frozen, because its disconnect timeout has expired.
+    ///
+    /// # Errors
+    /// Fails if its cgroups cannot be found or read.
+    fn is_frozen(&self, _attempt: AttemptRef<'_>) -> io::Result<bool> {
+        Ok(false)
+    }
 }

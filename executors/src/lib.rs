@@ -12,6 +12,10 @@
 //!
 //! Executors do not use gRPC, make scheduling or retry decisions, or fork inside the agent.
 #![forbid(unsafe_code)]
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")
+)]
 
 pub mod cgroups;
 mod cleanup;

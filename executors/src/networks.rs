@@ -27,6 +27,7 @@ use std::thread;
 use std::time::Duration;
 
 use berth_shim::DEFAULT_PATH;
+use berth_shim::fault;
 use berth_shim::process::Pidfd;
 use berth_shim::sandbox::has_carried_packets;
 use berth_types::assignment::VirtualIp;
@@ -175,7 +176,7 @@ impl Networks {
     pub(crate) fn new(owner: &str, firewall: Arc<Firewall>) -> Result<Networks, Error> {
         firewall.install()?;
         let prefix = prefix(owner);
-        let inherited = BTreeSet::from_iter(pooled_names(&prefix));
+        let inherited = BTreeSet::from_iter(pooled_names(&prefix)?);
         let state = State { inherited, ..State::default() };
         let name_servers = Mutex::new(dns::NameServers::new(&prefix));
         Ok(Networks {
@@ -191,7 +192,7 @@ impl Networks {
     ///
     /// Call this only while a namespace is in use. It may start the DNS relay, which binds to the gateway
     /// address, and only the veth interfaces have that address.
-    pub(crate) fn name_servers(&self) -> Option<PathBuf> {
+    pub(crate) fn name_servers(&self) -> io::Result<Option<PathBuf>> {
         self.name_servers.lock().unwrap_or_else(PoisonError::into_inner).resolv_conf(&self.firewall)
     }
 
@@ -261,14 +262,14 @@ impl Networks {
     fn take_fresh(&self) -> Result<Network, Error> {
         let _creation_guard = self.creation_lock.lock().unwrap_or_else(PoisonError::into_inner);
         // Discard the namespaces whose links another program has removed from `/run/netns`.
-        self.state().fresh.retain(|network| network.path().is_symlink());
+        self.state().fresh.retain(|network| !matches!(berth_durable::is_symlink(network.path()), Ok(false)));
         if let Some(network) = self.state().fresh.pop_front() {
             return Ok(network);
         }
 
         let count = self.state().created_count.clamp(BATCH_MIN, BATCH_MAX);
         let _host_guard = lock()?;
-        for number in allocate_numbers(count) {
+        for number in allocate_numbers(count)? {
             let network = Network::create(&self.prefix, number)?;
             let mut state = self.state();
             state.fresh.push_back(network);
@@ -313,8 +314,8 @@ impl Networks {
         delete(&Vec::from_iter(unused));
 
         // This restarts the DNS relay, if the running tasks depend on it.
-        if has_tasks {
-            self.name_servers();
+        if has_tasks && let Err(error) = fault::retry_briefly(|| self.name_servers()) {
+            tracing::warn!(%error, "cannot relay the DNS queries of running tasks");
         }
     }
 
@@ -335,7 +336,8 @@ pub fn remove(owner: &str) {
 
 /// Removes the namespaces of an agent's `exec` tasks.
 pub(crate) fn remove_pool(owner: &str) {
-    delete(&pooled_names(&prefix(owner)));
+    // The next agent deletes the names that remain.
+    delete(&pooled_names(&prefix(owner)).unwrap_or_default());
     let _ = fs::remove_file(dns::relay_conf(&prefix(owner)));
 }
 
@@ -350,7 +352,12 @@ pub(crate) fn is_host_restored() -> bool {
 }
 
 pub(crate) fn node_hostname() -> String {
-    let text = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    // Once it has been read, a name stays in use for as long as the file is unreadable.
+    static LAST: Mutex<String> = Mutex::new(String::new());
+    let mut text = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Ok(current) = fault::retry_briefly(|| fs::read_to_string("/proc/sys/kernel/hostname")) {
+        *text = current;
+    }
     text.split_whitespace().next().unwrap_or("localhost").to_owned()
 }
 
@@ -369,8 +376,9 @@ fn prefix(owner: &str) -> String {
 }
 
 /// Returns the namespaces of an agent's pool, whose names consist of the prefix and a number.
-fn pooled_names(prefix: &str) -> Vec<String> {
-    names().filter(|name| name.strip_prefix(prefix).is_some_and(|rest| rest.parse::<u32>().is_ok())).collect()
+fn pooled_names(prefix: &str) -> Result<Vec<String>, Error> {
+    let is_pooled = |name: &String| name.strip_prefix(prefix).is_some_and(|rest| rest.parse::<u32>().is_ok());
+    Ok(names()?.into_iter().filter(is_pooled).collect())
 }
 
 fn number_of(name: &str) -> Option<u32> {
@@ -392,19 +400,16 @@ fn veth_name(interface_prefix: &str, number: u32) -> String {
 }
 
 /// Returns the numbers that no namespace or interface on the host has. The caller must hold the [`lock`].
-fn free_numbers() -> impl Iterator<Item = u32> {
+fn free_numbers() -> Result<impl Iterator<Item = u32>, Error> {
     // An interface outlives the name of its namespace. Unlike /sys, this directory follows the caller's namespace.
-    let interfaces = fs::read_dir("/proc/sys/net/ipv4/conf").into_iter().flatten().flatten();
-    let interfaces = interfaces.filter_map(|entry| {
-        let name = entry.file_name();
+    let interfaces = namespaces::list("/proc/sys/net/ipv4/conf")?.into_iter().filter_map(|name| {
         // The agent's tag takes the first four digits; see `interface_prefix`.
-        let name = name.to_str()?;
         let digits = name.strip_prefix(VETH_PREFIX).or(name.strip_prefix(PROBE_VETH_PREFIX))?.get(4..)?;
         u32::from_str_radix(digits, 16).ok()
     });
 
-    let taken: BTreeSet<u32> = names().filter_map(|name| number_of(&name)).chain(interfaces).collect();
-    (1..RANGE.hostmask().to_bits()).filter(move |number| !taken.contains(number))
+    let taken: BTreeSet<u32> = names()?.iter().filter_map(|name| number_of(name)).chain(interfaces).collect();
+    Ok((1..RANGE.hostmask().to_bits()).filter(move |number| !taken.contains(number)))
 }
 
 /// Returns up to `count` free numbers, after deleting the tracked connections of their addresses. The caller must hold the
@@ -412,10 +417,10 @@ fn free_numbers() -> impl Iterator<Item = u32> {
 ///
 /// A leftover connection tracking entry would deliver packets for an address's previous task to its next one.
 /// If the entries cannot be deleted, numbers are reused as late as possible instead.
-fn allocate_numbers(count: usize) -> Vec<u32> {
+fn allocate_numbers(count: usize) -> Result<Vec<u32>, Error> {
     static WARNING: Once = Once::new();
 
-    let numbers: Vec<u32> = free_numbers().take(count).collect();
+    let numbers: Vec<u32> = free_numbers()?.take(count).collect();
     let addresses = numbers.iter().copied().map(address).collect();
     if let Err(error) = conntrack::delete_entries(&addresses) {
         WARNING.call_once(|| {
@@ -423,15 +428,15 @@ fn allocate_numbers(count: usize) -> Vec<u32> {
         });
         return rotate_numbers(count);
     }
-    numbers
+    Ok(numbers)
 }
 
 /// Returns up to `count` free numbers in round-robin order, which gives tracked connections the most time to expire.
-fn rotate_numbers(count: usize) -> Vec<u32> {
+fn rotate_numbers(count: usize) -> Result<Vec<u32>, Error> {
     // The first round starts in the middle, because the lowest numbers may have been used recently.
     let middle = RANGE.hostmask().to_bits() / 2;
     let last: u32 = fs::read_to_string(LAST_NUMBER).unwrap_or_default().parse().unwrap_or(middle);
-    let (earlier, later): (Vec<u32>, Vec<u32>) = free_numbers().partition(|number| *number <= last);
+    let (earlier, later): (Vec<u32>, Vec<u32>) = free_numbers()?.partition(|number| *number <= last);
     let numbers: Vec<u32> = later.into_iter().chain(earlier).take(count).collect();
 
     if let Some(last) = numbers.last()
@@ -439,7 +444,7 @@ fn rotate_numbers(count: usize) -> Vec<u32> {
     {
         tracing::warn!(%error, "cannot write {LAST_NUMBER}");
     }
-    numbers
+    Ok(numbers)
 }
 
 /// Configures an empty namespace for `exec` tasks.
@@ -538,7 +543,7 @@ pub(crate) fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result
 }
 
 /// Returns the networks that the host can reach and its tasks cannot, in CIDR notation.
-pub(crate) fn unreachable_networks() -> Vec<String> {
+pub(crate) fn unreachable_networks() -> io::Result<Vec<String>> {
     // Linux connects to the local host for the unspecified addresses.
     let local = ["0.0.0.0/8", "127.0.0.0/8", "::/127", "fe80::/10", VirtualIp::RANGE].map(str::to_owned);
 
@@ -549,9 +554,9 @@ pub(crate) fn unreachable_networks() -> Vec<String> {
         let parse = |hex| u32::from_str_radix(hex, 16).ok().map(|bits| Ipv4Addr::from(bits.to_ne_bytes()));
         Ipv4Net::with_netmask(parse(subnet)?, parse(mask)?).ok()
     };
-    let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let routes = fault::if_visible(fs::read_to_string("/proc/net/route"))?.unwrap_or_default();
 
     let v4 = routes.lines().filter_map(bridge_subnet).chain([RANGE]).chain(firewall::CLOUD_ENDPOINTS);
     let v6 = firewall::CLOUD_ENDPOINTS_V6.map(|address| IpNet::V6(address.into()));
-    v4.map(IpNet::V4).chain(v6).map(|network| network.to_string()).chain(local).collect()
+    Ok(v4.map(IpNet::V4).chain(v6).map(|network| network.to_string()).chain(local).collect())
 }

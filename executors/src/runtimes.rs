@@ -8,13 +8,16 @@
 //!
 //! For a container, the agent first calls the resolver, which remembers the runtime that it has chosen.
 //! `start` picks up that choice, and later calls for the attempt go to the same runtime. After an agent
-//! restart, the files in an attempt's directory show which runtime has it.
+//! restart, the journal says which attempts are containers, and a record in a container's directory says that the
+//! engine has it.
 
 use std::collections::{BTreeSet, HashSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use berth_shim::cgroup::LiveUsage;
+use berth_shim::fault;
 use berth_types::id::AttemptHandle;
 use berth_types::time::Millis;
 use futures_util::future::BoxFuture;
@@ -24,7 +27,7 @@ use crate::exec::{self, ExecExecutor};
 use crate::executor::{
     BoxError, Eraser, EventSink, Executor, Health, ImageResolver, Kind, Launch, Recovered, Registration,
 };
-use crate::inspect::{AttemptRef, ExecChannels, ExecSpec, Inspector};
+use crate::inspect::{AttemptRef, ExecChannels, ExecSpec, Frame, Inspector};
 use resolver::{Prepared, Resolver};
 
 mod resolver;
@@ -62,7 +65,8 @@ impl Runtimes {
 
         // The images of a node that no longer accepts containers must still be collected and erased.
         let accepts_containers = config.kinds.contains(&Kind::Container);
-        let has_used_engine = config.engine.images.dir.as_deref().is_some_and(Path::exists);
+        let images = config.engine.images.dir.as_deref();
+        let has_used_engine = images.is_some_and(|dir| berth_durable::exists(dir).unwrap_or(true));
         let engine = (accepts_containers || has_used_engine)
             .then(|| DockerExecutor::new(config.engine.clone(), sink.clone()));
         let resolver = match &engine {
@@ -127,7 +131,12 @@ impl Executor for Runtimes {
     }
 
     fn self_test(&mut self) -> Result<(), BoxError> {
-        self.sandbox.self_test()
+        self.sandbox.self_test()?;
+        self.resolver.as_ref().map_or(Ok(()), |resolver| resolver.probe_again(&self.sandbox))
+    }
+
+    fn needs_self_test(&self) -> bool {
+        self.sandbox.needs_self_test() || self.resolver.as_ref().is_some_and(Resolver::is_inconclusive)
     }
 
     fn eraser(&self) -> Option<Arc<dyn Eraser>> {
@@ -147,20 +156,28 @@ impl Executor for Runtimes {
         self.sandbox.wait_for_tokens(launch)
     }
 
-    fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
+    fn recover(&mut self, known: Vec<Launch>) -> io::Result<Vec<Recovered>> {
         let services = known.iter().filter(|launch| launch.params.service.is_some());
         self.services.extend(services.map(|launch| launch.attempt));
         self.config.sandbox.secrets.retain_saved(&self.services);
 
-        let (on_engine, others): (Vec<_>, Vec<_>) =
-            known.into_iter().partition(|launch| docker::has_attempt(&launch.dir));
+        let mut on_engine = Vec::new();
+        let mut others = Vec::new();
+        for launch in known {
+            let is_container = launch.params.program.kind() == Kind::Container;
+            if is_container && fault::retry(|| docker::has_attempt(&launch.dir))? {
+                on_engine.push(launch);
+            } else {
+                others.push(launch);
+            }
+        }
         self.on_engine.extend(on_engine.iter().map(|launch| launch.attempt));
 
-        let mut found = self.sandbox.recover(others);
+        let mut found = self.sandbox.recover(others)?;
         if self.engine.is_some() || !on_engine.is_empty() {
-            found.extend(self.engine().recover(on_engine));
+            found.extend(self.engine().recover(on_engine)?);
         }
-        found
+        Ok(found)
     }
 
     fn start(&mut self, launch: Launch) {
@@ -221,11 +238,11 @@ struct Inspectors {
 }
 
 impl Inspectors {
-    fn of(&self, attempt: AttemptRef<'_>) -> &dyn Inspector {
-        match &self.engine {
-            Some(engine) if docker::has_attempt(attempt.dir) => &**engine,
+    fn of(&self, attempt: AttemptRef<'_>) -> io::Result<&dyn Inspector> {
+        Ok(match &self.engine {
+            Some(engine) if docker::has_attempt(attempt.dir)? => &**engine,
             _ => &*self.sandbox,
-        }
+        })
     }
 }
 
@@ -236,10 +253,23 @@ impl Inspector for Inspectors {
         spec: ExecSpec,
         channels: ExecChannels,
     ) -> BoxFuture<'static, ()> {
-        self.of(attempt).exec(attempt, spec, channels)
+        match self.of(attempt) {
+            Ok(inspector) => inspector.exec(attempt, spec, channels),
+            // Sending fails only if the client has gone.
+            Err(error) => {
+                Box::pin(async move { _ = channels.output.send(Frame::Failed(error.to_string())).await })
+            }
+        }
     }
 
     fn usage(&self, attempt: AttemptRef<'_>) -> BoxFuture<'static, Option<LiveUsage>> {
-        self.of(attempt).usage(attempt)
+        match self.of(attempt) {
+            Ok(inspector) => inspector.usage(attempt),
+            Err(_) => Box::pin(std::future::ready(None)),
+        }
+    }
+
+    fn is_frozen(&self, attempt: AttemptRef<'_>) -> io::Result<bool> {
+        self.of(attempt)?.is_frozen(attempt)
     }
 }

@@ -17,6 +17,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use berth_shim::fault::{self, if_available};
 use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::record::FailureSource;
 use berth_types::assignment::{FileSource, Launch as LaunchParams};
@@ -61,8 +62,12 @@ pub enum SecretError {
     /// No server is currently reachable.
     #[error("cannot fetch the task's secrets from any server: {0}")]
     Unreachable(String),
-    #[error("cannot store secrets in memory on this node: {0}")]
-    NoMemory(String),
+    #[error("cannot store secrets in memory on this node: {cause}")]
+    NoMemory {
+        cause: String,
+        #[source]
+        errno: Option<Errno>,
+    },
     #[error(
         "cannot store the task's secrets: its tenant has used up its share of this node's memory for secrets; use \
          smaller secret files, or run fewer such tasks at once"
@@ -71,11 +76,11 @@ pub enum SecretError {
 }
 
 impl SecretError {
-    pub(crate) fn failure_source(&self) -> FailureSource {
+    pub(crate) fn suspect(&self) -> FailureSource {
         match self {
             SecretError::Refused(_) => FailureSource::Task,
             SecretError::Unreachable(_) => FailureSource::AgentRestart,
-            SecretError::NoMemory(_) | SecretError::OverShare => FailureSource::MissingProgram,
+            SecretError::NoMemory { .. } | SecretError::OverShare => FailureSource::MissingProgram,
         }
     }
 }
@@ -121,10 +126,16 @@ impl Secrets {
     }
 
     fn store(&self, name: &str, charge: Charge, values: &SecretValues) -> Result<SecretDir, SecretError> {
-        let no_memory = |error: io::Error| SecretError::NoMemory(error.to_string());
+        let no_memory = |error: io::Error| SecretError::NoMemory {
+            cause: error.to_string(),
+            errno: fault::errno_of(&error),
+        };
         let mut shares = self.0.shares();
         let tmpfs = self.0.ensure_dir().map_err(no_memory)?;
-        let shares = shares.get_or_insert_with(|| Shares::load(&tmpfs));
+        let shares = match &mut *shares {
+            Some(shares) => shares,
+            unloaded => unloaded.insert(Shares::load(&tmpfs).map_err(no_memory)?),
+        };
         shares.check(&charge)?;
 
         let dir = SecretDir(tmpfs.join(name));
@@ -159,7 +170,9 @@ impl Secrets {
     }
 
     fn saved(&self, attempt: AttemptHandle) -> Option<SecretValues> {
-        SecretDir(self.saved_dir(attempt)?).values().ok()
+        // Without the saved values, a restart waits for the servers, like a first start.
+        let dir = SecretDir(self.saved_dir(attempt)?);
+        fault::retry_briefly(|| dir.values()).ok()
     }
 
     fn saved_dir(&self, attempt: AttemptHandle) -> Option<PathBuf> {
@@ -175,18 +188,18 @@ impl Secrets {
 
     /// Deletes the saved values of all other attempts.
     pub(crate) fn retain_saved(&self, attempts: &HashSet<AttemptHandle>) {
-        let kept: HashSet<PathBuf> = attempts.iter().filter_map(|attempt| self.saved_dir(*attempt)).collect();
+        let kept: HashSet<String> = attempts.iter().copied().map(saved_name).collect();
         for SecretDir(dir) in self.dirs_with_prefix(SAVED_PREFIX) {
-            if !kept.contains(&dir) {
+            if !dir.file_name().and_then(|name| name.to_str()).is_some_and(|name| kept.contains(name)) {
                 self.0.remove(&dir);
             }
         }
     }
 
     /// Returns the secrets of a prepared attempt, which are empty if it uses none.
-    pub(crate) fn get(&self, kind: Kind, name: &str) -> SecretValues {
-        let dir = self.0.existing_dir().map(|dir| SecretDir(dir.join(file_name(kind, name))));
-        dir.and_then(|dir| dir.values().ok()).unwrap_or_default()
+    pub(crate) fn get(&self, kind: Kind, name: &str) -> io::Result<SecretValues> {
+        let Some(dir) = self.0.find_dir()? else { return Ok(SecretValues::default()) };
+        Ok(berth_durable::if_exists(SecretDir(dir.join(file_name(kind, name))).values())?.unwrap_or_default())
     }
 
     /// Returns the directories of all attempts of this kind.
@@ -243,13 +256,25 @@ impl Store {
     }
 
     /// Returns the tmpfs directory, if it already exists.
+    fn find_dir(&self) -> io::Result<Option<PathBuf>> {
+        if is_tmpfs(&self.dir)? {
+            return Ok(Some(self.dir.clone()));
+        }
+
+        let Some(dir) = self.user_dir()? else { return Ok(None) };
+        Ok((is_own_dir(&dir)? && is_tmpfs(&dir)?).then_some(dir))
+    }
+
+    /// Like [`Store::find_dir`], for a cleanup. Whatever one misses is deleted when the agent next starts.
     fn existing_dir(&self) -> Option<PathBuf> {
-        let candidates = [Some(self.dir.clone()), self.user_dir().filter(|dir| is_own_dir(dir))];
-        candidates.into_iter().flatten().find(|dir| is_tmpfs(dir))
+        fault::retry_briefly(|| self.find_dir()).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot find the directory of secrets");
+            None
+        })
     }
 
     fn ensure_dir(&self) -> io::Result<PathBuf> {
-        if let Some(dir) = self.existing_dir() {
+        if let Some(dir) = self.find_dir()? {
             return Ok(dir);
         }
 
@@ -266,23 +291,27 @@ impl Store {
         }
 
         let message = "neither XDG_RUNTIME_DIR nor /dev/shm is a tmpfs that this user can use";
-        let dir = self.user_dir().ok_or_else(|| io::Error::other(message))?;
+        let dir = self.user_dir()?.ok_or_else(|| io::Error::other(message))?;
         berth_durable::create_private_dir(&dir)?;
-        if is_tmpfs(&dir) && is_own_dir(&dir) { Ok(dir) } else { Err(io::Error::other(message)) }
+        if is_tmpfs(&dir)? && is_own_dir(&dir)? { Ok(dir) } else { Err(io::Error::other(message)) }
     }
 
     /// Returns the directory in an existing tmpfs where an agent that cannot mount one stores secrets.
-    fn user_dir(&self) -> Option<PathBuf> {
+    fn user_dir(&self) -> io::Result<Option<PathBuf>> {
         let runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-        let parent = runtime_dir.into_iter().chain([PathBuf::from("/dev/shm")]).find(|dir| is_tmpfs(dir))?;
-        let name = self.dir.to_string_lossy().replace('/', "-");
-        Some(parent.join(format!("berth{name}")))
+        for parent in runtime_dir.into_iter().chain([PathBuf::from("/dev/shm")]) {
+            if is_tmpfs(&parent)? {
+                let name = self.dir.to_string_lossy().replace('/', "-");
+                return Ok(Some(parent.join(format!("berth{name}"))));
+            }
+        }
+        Ok(None)
     }
 }
 
 /// Unmounts an agent's secrets tmpfs. All of its tasks must have finished.
 pub fn unmount(dir: &Path) {
-    if is_tmpfs(dir)
+    if matches!(is_tmpfs(dir), Ok(true))
         && let Err(error) = umount2(dir, MntFlags::MNT_DETACH)
     {
         // The directory may be a part of another tmpfs rather than a mount point.
@@ -319,12 +348,13 @@ fn saved_name(attempt: AttemptHandle) -> String {
 }
 
 /// Any user can create files in `/dev/shm`, so a directory of the right name may be someone else's.
-fn is_own_dir(dir: &Path) -> bool {
-    dir.symlink_metadata().is_ok_and(|found| found.is_dir() && found.uid() == Uid::effective().as_raw())
+fn is_own_dir(dir: &Path) -> io::Result<bool> {
+    let found = if_available(dir.symlink_metadata())?;
+    Ok(found.is_some_and(|found| found.is_dir() && found.uid() == Uid::effective().as_raw()))
 }
 
-fn is_tmpfs(dir: &Path) -> bool {
-    statfs(dir).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC)
+fn is_tmpfs(dir: &Path) -> io::Result<bool> {
+    Ok(if_available(statfs(dir))?.is_some_and(|found| found.filesystem_type() == TMPFS_MAGIC))
 }
 
 pub(crate) fn uses_secrets(params: &LaunchParams) -> bool {

@@ -1,5 +1,6 @@
 //! Stages a task's input files: those that its spec lists, and uploaded directories.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use berth_shim::project::Project;
@@ -18,17 +19,25 @@ pub fn upload_dir(uploads: &Path, name: &str) -> PathBuf {
 }
 
 /// Returns the directory of the launch's upload, unless that has only the pins of Python packages.
-pub(crate) fn project_dir(uploads: &Path, launch: &Launch) -> Option<PathBuf> {
-    let dir = upload_dir(uploads, launch.params.upload.as_ref()?);
-    let has_other_files =
-        || dir.read_dir().into_iter().flatten().flatten().any(|entry| entry.file_name() != PINS_DIR);
-    (!dir.join(PINS_DIR).exists() || has_other_files()).then_some(dir)
+pub(crate) fn project_dir(uploads: &Path, launch: &Launch) -> io::Result<Option<PathBuf>> {
+    let Some(name) = &launch.params.upload else { return Ok(None) };
+    let dir = upload_dir(uploads, name);
+    if !berth_durable::exists(dir.join(PINS_DIR))? {
+        return Ok(Some(dir));
+    }
+
+    for entry in dir.read_dir()? {
+        if entry?.file_name() != PINS_DIR {
+            return Ok(Some(dir));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the project that a container works on, if its job has one.
-pub(crate) fn project(uploads: &Path, launch: &Launch) -> Option<Project> {
+pub(crate) fn project(uploads: &Path, launch: &Launch) -> io::Result<Option<Project>> {
     let files = launch.params.files.iter().map(|file| file.path.as_str()).chain([ABSOLUTE_FILES_DIR]);
-    Some(Project::new(&project_dir(uploads, launch)?, &launch.dir, files))
+    Ok(project_dir(uploads, launch)?.map(|dir| Project::new(&dir, &launch.dir, files)))
 }
 
 /// Returns where a task's file is written, relative to the working directory. An absolute path has a meaning only

@@ -40,7 +40,7 @@ pub(crate) fn open(
     launch: &Launch,
     image_user: Option<Owner>,
 ) -> Result<PathBuf, Error> {
-    let dir = root.join(&volume.dir).join(FILES);
+    let dir = files_dir(root, volume);
     let name = model::Volume::parse_dir_name(&volume.dir)
         .map_or_else(|| volume.dir.clone(), |dir| format!("{}/{}", dir.tenant, dir.name));
     let result =
@@ -52,13 +52,18 @@ pub(crate) fn open(
     }
 }
 
+/// Returns the directory of a volume that tasks see.
+pub(crate) fn files_dir(root: &Path, volume: &Volume) -> PathBuf {
+    root.join(&volume.dir).join(FILES)
+}
+
 /// Checks that deleting a volume's directory would delete its files.
 ///
 /// # Errors
 /// Fails if an operator has moved them elsewhere and left a symlink, which deletions never follow.
 pub fn check_deletable(dir: &Path) -> io::Result<()> {
     for path in [dir.to_owned(), dir.join(FILES)] {
-        if path.is_symlink() {
+        if berth_durable::is_symlink(&path)? {
             let message = format!("{} is a symlink; delete its target, and then the link", path.display());
             return Err(io::Error::other(message));
         }
@@ -75,7 +80,7 @@ fn create(root: &Path, dir: &Path, launch: &Launch, image_user: Option<Owner>) -
     lock.lock()?;
 
     let is_root_agent = launch.user().is_some();
-    if dir.metadata().is_ok_and(|found| !is_root_agent || found.uid() != 0) {
+    if berth_durable::if_exists(dir.metadata())?.is_some_and(|found| !is_root_agent || found.uid() != 0) {
         return Ok(());
     }
     berth_durable::create_private_dir(dir)?;

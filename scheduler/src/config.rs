@@ -104,6 +104,8 @@ pub enum Error {
     /// The node lease is so short that healthy nodes would be declared lost.
     #[error("the node lease must last at least three heartbeat intervals")]
     ShortLease,
+    #[error("cannot read {path}: {cause}")]
+    Unreadable { path: PathBuf, cause: String },
 }
 
 impl Config {
@@ -120,7 +122,9 @@ impl Config {
             Bootstrap::Standalone { .. } => Ok(()),
             Bootstrap::Initial { id, members, .. } => {
                 // On later starts, the list only helps to find members that have moved.
-                let is_new = !self.data_dir.join(INITIALIZED_MARKER).exists();
+                let marker = self.data_dir.join(INITIALIZED_MARKER);
+                let is_new = !berth_durable::exists(&marker)
+                    .map_err(|error| Error::Unreadable { path: marker, cause: error.to_string() })?;
                 if is_new && !matches!(members.len(), 1 | 3 | 5) {
                     return Err(Error::Size(members.len()));
                 }

@@ -9,6 +9,10 @@
 //!   raft_log ──> clock                              proposals, the state machine, views of the state
 //! ```
 //! A module imports only from the rows below it and along the arrows, so there are no cycles.
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")
+)]
 
 pub mod api;
 pub mod auth;

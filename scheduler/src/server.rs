@@ -183,7 +183,7 @@ impl Server {
         let socket = config.socket.as_deref().and_then(Socket::bind);
 
         // In mixed mode, peers without a TLS certificate are still accepted.
-        let mixed = config.insecure || keys.as_ref().is_some_and(|keys| keys.is_mixed());
+        let mixed = config.insecure || keys.as_ref().map_or(Ok(false), |keys| keys.is_mixed())?;
         let mixed = Arc::new(AtomicBool::new(mixed));
 
         let client_address = config.advertise.clone().unwrap_or_else(|| address.to_string());
@@ -384,7 +384,7 @@ impl Server {
 fn open_data_dir(config: &Config) -> Result<DataDir, StartError> {
     // The log contains every tenant's specs, and an existing directory may be readable by others. If it cannot
     // be restricted, `DataDir::open` warns.
-    if config.data_dir.is_dir() {
+    if matches!(berth_durable::is_dir(&config.data_dir), Ok(true)) {
         let _ = fs::set_permissions(&config.data_dir, fs::Permissions::from_mode(0o700));
     }
 

@@ -19,7 +19,7 @@ fn add_entries(dir: &Path, list: &mut String) -> io::Result<()> {
     paths.sort();
 
     for path in paths {
-        if path.is_dir() {
+        if path.metadata()?.is_dir() {
             add_entries(&path, list)?;
         } else if is_embedded(&path) {
             let name = format!("/{}", path.display());

@@ -1,6 +1,7 @@
 //! `cargo xtask`: test, benchmark and packaging automation. See CONTRIBUTING.md.
 //!
 //! This crate only orchestrates other tools. The tests and benchmarks live in their own crates.
+#![allow(clippy::disallowed_methods, reason = "this is not a daemon, and its user sees the outcome")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod bench;
@@ -39,7 +40,7 @@ usage: cargo xtask COMMAND [--install]
                              run the cgroup v2 tests, another test target or PROGRAM in a QEMU guest
   sim [--seeds N] [--seed S] [--seconds T] [--scenario NAME] [--verbose 1]
                              run the simulator; NAME is any, agent-churn, erasure, schedule-churn, standby, wrong-clocks,
-                             slow-disks, services, outages, pipelines, restore, transient or lying-disks;
+                             slow-disks, services, outages, blackouts, pipelines, restore, transient or lying-disks;
                              --verbose prints every event
   sim --explore SECONDS      run random seeds of all scenarios for that long, and print each one
   bench NAME [--short]       run a benchmark on the packaged binaries; without a name, list them

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use berth_daemon::metrics::{Gauge, Registry};
 use berth_executors::images::cache_entries;
-use berth_shim::record::{EXIT_FILE, LAUNCH_SPEC_FILE, LaunchSpec, Record};
+use berth_shim::record::{LAUNCH_SPEC_FILE, LaunchSpec, Record};
 use berth_shim::{TASK_DIR, cache};
 use berth_types::id::AttemptHandle;
 use berth_types::model::{Run, Volume, VolumeDir};
@@ -109,7 +109,8 @@ impl DiskQuotas {
     /// flapping, a healthy disk needs twice the minimum free space, plus room for the emergency reserve file.
     pub(crate) fn missing_bytes(&self) -> u64 {
         let Some(space) = Space::of(&self.data_dir) else { return 0 };
-        let target = if self.reserve.is_released() {
+        let Ok(is_released) = self.reserve.is_released() else { return 0 };
+        let target = if is_released {
             self.reserve_size(space).saturating_add(2 * space.free_min())
         } else if space.free < space.free_min() {
             2 * space.free_min()
@@ -166,7 +167,7 @@ impl DiskQuotas {
         // The cause may be temporary, such as an attempt that just started or a volume that is still in the
         // trash.
         if was_overcommitted && self.was_overcommitted {
-            let is_used_up = self.reserve.is_released() && space.free < space.free_min();
+            let is_used_up = matches!(self.reserve.is_released(), Ok(true)) && space.free < space.free_min();
             actions = quota::relieve_full_disk(&tenants, missing_bytes, is_used_up);
         } else if self.was_overcommitted || !is_complete || stop() {
             // This check is inconclusive, so it unblocks nobody.
@@ -472,7 +473,7 @@ impl DiskQuotas {
         let has_space = space.free + reserved >= size.saturating_add(2 * space.free_min());
 
         if has_space
-            && (reserved != size || self.reserve.is_released())
+            && (reserved != size || matches!(self.reserve.is_released(), Ok(true)))
             && let Err(error) = self.reserve.allocate(size)
         {
             tracing::warn!(%error, "cannot reserve emergency disk space; a single tenant can make this node unavailable by \
@@ -521,7 +522,7 @@ pub(crate) async fn watch(data_dir: PathBuf, on_drop: impl Fn()) {
 /// Returns one running attempt for each Python environment and layer in use, by the name of its cache entry.
 fn cache_users(users: &DiskUsers) -> BTreeMap<OsString, AttemptHandle> {
     let mut found = BTreeMap::new();
-    for (attempt, dir) in users.attempts.iter().filter(|(_, dir)| !dir.join(EXIT_FILE).exists()) {
+    for (attempt, dir) in users.attempts.iter().filter(|(_, dir)| measure::may_be_running(dir)) {
         let Ok(Some(spec)) = LaunchSpec::read(&dir.join(LAUNCH_SPEC_FILE)) else { continue };
         let layers = spec.container().into_iter().flat_map(|container| &container.layers);
         let entries = layers.chain(spec.venv.as_ref().map(|venv| &venv.entry));

@@ -133,7 +133,7 @@ fn sweep(
         }
     }
 
-    if dir.join(TRASH).exists() {
+    if berth_durable::exists(dir.join(TRASH))? {
         with_trash(dir, |trash| trash::empty(trash, stop))?;
     }
     Ok(())

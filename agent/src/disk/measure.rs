@@ -46,10 +46,14 @@ pub(crate) fn log_usage(dir: &Path, per_file: u64, stop: &impl Fn() -> bool) -> 
     // While a container runs, `attempt_usage` counts its writable layer. A layer that still exists after the
     // exit was left by a killed shim (the task's supervising process). It is deleted with the logs, so it
     // counts here.
-    let is_live_layer =
-        |entry: &fs::DirEntry| entry.file_name() == WRITABLE_LAYER_DIR && !dir.join(EXIT_FILE).exists();
+    let is_live_layer = |entry: &fs::DirEntry| entry.file_name() == WRITABLE_LAYER_DIR && may_be_running(dir);
     let own = entries.filter(|entry| entry.file_name() != TASK_DIR && !is_live_layer(entry));
     own.map(|entry| charged_bytes(&entry.path(), per_file, stop)).fold(per_file, u64::saturating_add)
+}
+
+/// Returns false only if the attempt in `dir` is known to have exited.
+pub(crate) fn may_be_running(dir: &Path) -> bool {
+    !matches!(berth_durable::exists(dir.join(EXIT_FILE)), Ok(true))
 }
 
 /// Returns the total size of a directory tree in bytes.

@@ -39,8 +39,8 @@ impl Reserve {
         fs::metadata(&self.file).map_or(0, |file| file.len())
     }
 
-    pub(crate) fn is_released(&self) -> bool {
-        self.released.exists()
+    pub(crate) fn is_released(&self) -> io::Result<bool> {
+        berth_durable::exists(&self.released)
     }
 
     /// Preallocates `bytes` of disk space, replacing any existing reserve file.
@@ -65,8 +65,8 @@ impl Reserve {
 
     /// Returns the tenants that must not use the released space, with the reason.
     pub(crate) fn blocked(&self) -> BTreeMap<String, String> {
-        let text =
-            log_failure(fs::read_to_string(&self.released), "read", &self.released).unwrap_or_default();
+        let text = berth_shim::fault::retry_briefly(|| fs::read_to_string(&self.released));
+        let text = log_failure(text, "read", &self.released).unwrap_or_default();
         text.lines()
             .filter_map(|line| line.split_once(' '))
             .map(|(tenant, reason)| (tenant.into(), reason.into()))
@@ -89,7 +89,7 @@ impl InodeReserve {
         let file = |number: u64| self.0.join(number.to_string());
 
         // The files are created in order, so the last one shows that all exist.
-        if count == 0 || file(count).exists() {
+        if count == 0 || !matches!(berth_durable::exists(file(count)), Ok(false)) {
             return;
         }
         if space.free_inodes < 2 * count || space.free_inodes >= INODES_PLENTY {

@@ -22,15 +22,22 @@ pub(crate) struct Space {
 
 impl Space {
     /// Queries the file system that contains `dir`. Returns `None` if it does not report a size.
-    pub(crate) fn of(dir: &Path) -> Option<Space> {
-        let disk = statvfs(dir).ok().filter(|disk| disk.blocks() > 0)?;
+    pub(crate) fn read(dir: &Path) -> std::io::Result<Option<Space>> {
+        let disk = berth_shim::fault::if_available(statvfs(dir))?.filter(|disk| disk.blocks() > 0);
+        let Some(disk) = disk else { return Ok(None) };
+
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        Some(Space {
+        Ok(Some(Space {
             bytes: bytes(disk.blocks()),
             free: bytes(disk.blocks_available()),
             inodes: disk.files(),
             free_inodes: disk.files_available(),
-        })
+        }))
+    }
+
+    /// Like [`Space::read`], for a periodic cleanup, which does nothing while the space is unknown.
+    pub(crate) fn of(dir: &Path) -> Option<Space> {
+        Space::read(dir).ok()?
     }
 
     /// Returns the free space threshold, in bytes, below which the disk counts as full.

@@ -12,6 +12,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use berth_durable::if_exists;
 use berth_proto::time;
 use berth_proto::v1::file_part::Part;
 use berth_proto::v1::{FileEntry, FileKind, ReadFilesRequest as Wanted};
@@ -59,7 +60,7 @@ pub enum Error {
     )]
     NameNotUtf8(String),
     #[error("cannot read `{0}`: {1}")]
-    Read(String, io::Error),
+    Read(String, #[source] io::Error),
 }
 
 /// Streams the requested listing or file contents to `emit`, until it returns false. May block on the disk or
@@ -134,7 +135,10 @@ impl Roots {
 
 fn list_roots(roots: &Roots, request: &Wanted, emit: &mut impl FnMut(Part) -> bool) -> Result<(), Error> {
     for (name, parent, dir) in roots.all() {
-        let Ok(root) = Root::open(name, parent, dir) else { continue };
+        let root = match Root::open(name, parent, dir) {
+            Err(error) if !berth_shim::fault::is_node_error(&error) => continue,
+            root => root?,
+        };
         let found = root.dir.metadata().map_err(|error| Error::Read(name.to_owned(), error))?;
         if !emit(Part::Entry(entry(name.to_owned(), &found))) {
             return Ok(());
@@ -215,10 +219,11 @@ impl Root {
             };
 
             for (name, dir_entry) in found.sorted_entries(&display_path)? {
-                // Does not follow symlinks.
-                let Ok(metadata) = dir_entry.metadata() else { continue };
                 let relative = relative.join(&name);
                 let display_path = join(&display_path, &name.to_string_lossy());
+                let read = |error| Error::Read(display_path.clone(), error);
+                // Does not follow symlinks.
+                let Some(metadata) = if_exists(dir_entry.metadata()).map_err(read)? else { continue };
 
                 // Paths in a response must be UTF-8. A listing shows invalid bytes as U+FFFD, but a download
                 // fails, because two files could otherwise be saved under the same name.
@@ -229,8 +234,9 @@ impl Root {
 
                 let mut entry = entry(display_path.clone(), &metadata);
                 if metadata.is_symlink() {
-                    entry.target =
-                        fs::read_link(dir_entry.path()).unwrap_or_default().to_string_lossy().into_owned();
+                    let target =
+                        berth_shim::fault::if_available(fs::read_link(dir_entry.path())).map_err(read)?;
+                    entry.target = target.unwrap_or_default().to_string_lossy().into_owned();
                 }
                 if !emit(Part::Entry(entry)) {
                     return Ok(());

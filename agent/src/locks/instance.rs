@@ -184,7 +184,7 @@ impl Instance {
         servers: &Connections<'_>,
         holder: Option<u64>,
     ) -> Result<Option<FenceGuard>, Error> {
-        if holder.is_none() && !self.fence().await?.exists() {
+        if holder.is_none() && !self.fence().await?.exists()? {
             return Ok(None);
         }
 

@@ -134,7 +134,7 @@ impl Servers {
                 None => None,
             };
             let addresses = servers_in(&dir)?;
-            let epoch = dir.parent().map(load_signed_epoch).unwrap_or_default();
+            let epoch = dir.parent().map(load_signed_epoch).transpose()?.unwrap_or_default();
             io::Result::Ok((addresses, keys, epoch))
         };
         let (addresses, keys, epoch) = spawn_blocking(read).await??;

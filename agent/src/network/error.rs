@@ -16,6 +16,8 @@ pub(super) enum Error {
     SaveServers(#[source] io::Error),
     #[error("cannot write {}: {source}", path.display())]
     HostsFile { path: PathBuf, source: io::Error },
+    #[error("cannot read /etc/hosts: {0}")]
+    HostEntries(#[source] io::Error),
     #[error("cannot restore the firewall rules for tasks: {0}")]
     Firewall(#[source] networks::Error),
     #[error(

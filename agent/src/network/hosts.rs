@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use berth_executors::networks::task_hostname;
+use berth_shim::fault;
 use berth_types::assignment::VirtualIp;
 use nix::fcntl::OFlag;
 
@@ -54,8 +55,8 @@ pub(super) enum HostsFile<'a> {
 #[derive(Debug)]
 pub(super) struct HostsFiles {
     dir: PathBuf,
-    /// The content of [`HOST_FILE`].
-    host_entries: String,
+    /// The content of [`HOST_FILE`], or `None` until it has been read.
+    host_entries: Option<String>,
     routes: Option<Arc<Routes>>,
     files: BTreeMap<PathBuf, Scope>,
     /// The lines for the hostnames of the tasks that have used each shared file. They stay while the file is in use, because
@@ -71,7 +72,7 @@ impl HostsFiles {
     pub(super) fn new(data_dir: &Path) -> HostsFiles {
         HostsFiles {
             dir: data_dir.join(DIR),
-            host_entries: host_entries().unwrap_or_default(),
+            host_entries: None,
             routes: None,
             files: BTreeMap::new(),
             task_entries: BTreeMap::new(),
@@ -80,7 +81,8 @@ impl HostsFiles {
         }
     }
 
-    /// Returns the path of an attempt's file, and keeps it up to date until [`HostsFiles::release`].
+    /// Returns the path of an attempt's file, and keeps it up to date until [`HostsFiles::release`]. That also holds
+    /// after an error, because the attempt may be running already.
     pub(super) fn acquire(
         &mut self,
         attempt: &str,
@@ -100,13 +102,18 @@ impl HostsFiles {
             }
         }
 
-        if !self.files.contains_key(&path) || self.outdated.contains(&path) {
-            self.write(&path, scope)?;
-            self.outdated.remove(&path);
+        self.users.insert(attempt.to_owned(), path.clone());
+        if !self.files.contains_key(&path) {
             self.files.insert(path.clone(), scope.clone());
+            self.outdated.insert(path.clone());
         }
 
-        self.users.insert(attempt.to_owned(), path.clone());
+        if self.host_entries.is_none() {
+            self.read_host_entries()?;
+        }
+        if self.outdated.contains(&path) && self.write(&path, scope)?.is_some() {
+            self.outdated.remove(&path);
+        }
         Ok(path)
     }
 
@@ -128,7 +135,19 @@ impl HostsFiles {
     pub(super) fn update(&mut self, routes: Option<Arc<Routes>>) -> Result<(), Error> {
         self.forget_unused();
         self.mark_outdated(routes);
+        self.read_host_entries()?;
         self.write_outdated()
+    }
+
+    /// Takes on the host's current entries, and marks all files if they have changed.
+    fn read_host_entries(&mut self) -> Result<(), Error> {
+        let text = File::open(HOST_FILE).and_then(|file| read(&file, BYTES_MAX));
+        let current = Some(fault::if_available(text).map_err(Error::HostEntries)?.unwrap_or_default());
+        if current != self.host_entries {
+            self.host_entries = current;
+            self.outdated.extend(self.files.keys().cloned());
+        }
+        Ok(())
     }
 
     fn forget_unused(&mut self) {
@@ -145,15 +164,8 @@ impl HostsFiles {
         self.task_entries.retain(|path, _| used.contains(path));
     }
 
-    /// Takes on `routes` and the host's current entries, and marks the files that they change.
+    /// Takes on `routes`, and marks the files that they change.
     fn mark_outdated(&mut self, routes: Option<Arc<Routes>>) {
-        if let Some(current) = host_entries()
-            && current != self.host_entries
-        {
-            self.host_entries = current;
-            self.outdated.extend(self.files.keys().cloned());
-        }
-
         // Each update from the servers is a new `Arc`, so equal pointers mean that nothing has changed.
         // Otherwise, a scope is affected if the tenant-wide names (run `None`) or those of its run differ.
         if self.routes.as_ref().map(Arc::as_ptr) != routes.as_ref().map(Arc::as_ptr) {
@@ -225,7 +237,7 @@ impl HostsFiles {
         let bytes_max = if is_shared { BYTES_MAX } else { CONTAINER_BYTES_MAX + name_bytes };
         let old = read(&file, bytes_max)?;
 
-        let base = if is_shared { &self.host_entries } else { &old };
+        let base = if is_shared { self.host_entries.as_deref().unwrap_or_default() } else { &old };
         let mut lines = match &names {
             Some(names) => entries(base, names),
             // Keep the names from the previous agent process while the servers are unreachable.
@@ -239,10 +251,6 @@ impl HostsFiles {
         file.set_len(new.len() as u64)?;
         Ok(names.as_ref().map_or(0, Names::len))
     }
-}
-
-fn host_entries() -> Option<String> {
-    read(&File::open(HOST_FILE).ok()?, BYTES_MAX).ok()
 }
 
 /// Reads the lines that end within `limit` bytes.

@@ -81,8 +81,9 @@ impl ProxyProcess {
         request(&self.client()).map_err(Error::Unreachable)
     }
 
-    pub(super) fn has_saved_state(&self) -> bool {
-        self.dir.exists()
+    /// Also returns true if that is unknown, because a proxy that is not needed is stopped again.
+    pub(super) fn may_have_saved_state(&self) -> bool {
+        berth_durable::exists(&self.dir).unwrap_or(true)
     }
 
     /// Returns the address at which other nodes reach the proxy.
@@ -115,7 +116,7 @@ impl ProxyProcess {
 
     fn adopt_or_start(&mut self) -> io::Result<Running> {
         let found = self.client().status().ok();
-        let wanted = self.proxy_config(found.as_ref());
+        let wanted = self.proxy_config(found.as_ref())?;
         let status = match found {
             Some(status) if status.config == wanted => status,
             // If the replacement fails, adopt the old proxy. It still forwards traffic and identifies callers
@@ -137,17 +138,24 @@ impl ProxyProcess {
         })
     }
 
-    fn proxy_config(&self, running: Option<&Status>) -> berth_proxy::Config {
+    fn proxy_config(&self, running: Option<&Status>) -> io::Result<berth_proxy::Config> {
         let config = &self.config;
         let has_names = geteuid().is_root()
-            && route_virtual_ips()
-                .inspect_err(|error| tracing::warn!(%error, "tasks cannot reach services by name"))
-                .is_ok();
+            && match route_virtual_ips() {
+                Ok(()) => true,
+                Err(error) if berth_shim::fault::is_node_error(&error) => {
+                    return Err(io::Error::other(error));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "tasks cannot reach services by name");
+                    false
+                }
+            };
 
         let current = running.and_then(|status| status.config.peer_listen);
         let peer_listen = config.peer_listen.map(|listen| choose_peer_listen(listen, current));
 
-        berth_proxy::Config {
+        Ok(berth_proxy::Config {
             dir: self.dir.clone(),
             node: config.node.clone(),
             release: self.release.clone(),
@@ -159,7 +167,7 @@ impl ProxyProcess {
             connections_per_tenant: config.connections_per_tenant,
             memory_bytes: (config.reserved_memory / 2).max(MEMORY_BYTES_MIN),
             exit_with_stdin: config.ends_with_agent,
-        }
+        })
     }
 
     /// Starts a proxy, which takes over from a running one, and waits until it answers.

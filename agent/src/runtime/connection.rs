@@ -23,6 +23,7 @@ use berth_types::time::Millis;
 use inspect::InspectHandler;
 use log_upload::UploadChannel;
 use renewal::Renewer;
+use rustls::CertificateError;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -123,7 +124,9 @@ async fn run_session(
     let server = match connect(&address, context.dialer.clone()).await {
         Ok(channel) => InterceptedService::new(channel, context.bearer.clone()),
         Err(error) => {
-            tracing::debug!(address, error = root_cause(&error), "cannot connect to the server");
+            let error = explain(&error);
+            tracing::debug!(address, error, "cannot connect to the server");
+            context.handle.input(Input::ConnectFailed(format!("{address}: {error}"))).await;
             return;
         }
     };
@@ -144,6 +147,8 @@ async fn run_session(
         }
         Err(status) => {
             tracing::debug!(address, code = ?status.code(), reason = status.message(), "cannot open a session");
+            let error = status.source().map_or_else(|| status.message().to_owned(), explain);
+            context.handle.input(Input::ConnectFailed(format!("{address}: {error}"))).await;
             return;
         }
     };
@@ -275,15 +280,26 @@ async fn connect(address: &str, dialer: Dialer) -> Result<Channel, tonic::transp
     }
 }
 
-/// Returns the innermost error in the chain, which is the OS error.
-fn root_cause(error: &tonic::transport::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(next) = cause {
-        text = next.to_string();
-        cause = next.source();
+/// Describes a connection error by its innermost cause, and points to the clock if that may be the reason.
+fn explain(error: &(dyn std::error::Error + 'static)) -> String {
+    // The `source` of an `io::Error` skips the error that it wraps.
+    if let Some(wrapped) = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+        return explain(wrapped);
     }
-    text
+    if let Some(cause) = error.source() {
+        return explain(cause);
+    }
+
+    let Some(rustls::Error::InvalidCertificate(problem)) = error.downcast_ref() else {
+        return error.to_string();
+    };
+    if matches!(problem, CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }) {
+        return format!("{error}; this host's clock is probably behind the server's");
+    }
+    if matches!(problem, CertificateError::Expired | CertificateError::ExpiredContext { .. }) {
+        return format!("{error}; check that this host's clock is not ahead of the server's");
+    }
+    error.to_string()
 }
 
 #[derive(Debug)]
@@ -302,4 +318,18 @@ pub(super) struct ConnectionContext {
     pub(super) run_dirs: RunDirs,
     pub(super) inspect_handler: InspectHandler,
     pub(super) tasks: Tasks,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn certificate_that_is_not_valid_yet_points_to_the_clock() {
+        let explained = |problem| explain(&io::Error::other(rustls::Error::InvalidCertificate(problem)));
+        assert!(explained(CertificateError::NotValidYet).ends_with("clock is probably behind the server's"));
+        assert!(!explained(CertificateError::UnknownIssuer).contains("clock"));
+    }
 }

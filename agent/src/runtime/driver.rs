@@ -263,10 +263,10 @@ impl Driver {
                 }
             }
             Output::Contact(contact) => {
-                self.deps.contact.write(&contact);
                 if let Some(network) = &self.deps.config.network {
                     network.set_servers(self.deps.supervisor.servers());
                 }
+                return self.deps.contact.write(&contact);
             }
             Output::StartChecks(attempt) => self.deps.monitors.start(attempt, &self.deps.supervisor),
             Output::StopChecks(attempt) => self.deps.monitors.stop(attempt),

@@ -12,7 +12,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use berth_executors::executor::{Executor, Health};
+use berth_shim::fault;
 use berth_types::job_spec::ExecutorKind;
+use berth_types::model::NodeFacts;
 
 use crate::disk::FsDisk;
 use crate::effect::Effect;
@@ -40,6 +42,8 @@ pub(super) struct EffectThread {
     /// The executors that accept new work. The others only finish their existing attempts.
     pub(super) enabled: BTreeSet<ExecutorKind>,
     pub(super) inventory: Inventory,
+    /// The result of the latest inspection that succeeded.
+    pub(super) last_facts: NodeFacts,
     pub(super) network: Option<Arc<ServiceNetwork>>,
 }
 
@@ -76,6 +80,10 @@ impl EffectThread {
                     probe_at = Instant::now();
                 }
                 offers = current_offers;
+
+                if self.effect_runner.executors().any(|executor| executor.needs_self_test()) {
+                    self.send(Request::Input(Box::new(Input::SelfTestWanted)));
+                }
             }
 
             if let Some(network) = &self.network {
@@ -122,7 +130,12 @@ impl EffectThread {
     fn probe(&mut self) -> bool {
         let ready = self.executors().all(|executor| matches!(executor.health(), Health::Ready { .. }));
         let offers = self.offers();
-        let mut facts = Box::new(self.inventory.facts(offers.into_iter()));
+        match fault::retry_briefly(|| self.inventory.facts(offers.iter().cloned())) {
+            Ok(facts) => self.last_facts = facts,
+            Err(error) => self.last_facts.unhealthy = Some(format!("cannot inspect the host: {error}")),
+        }
+
+        let mut facts = Box::new(self.last_facts.clone());
         if facts.unhealthy.is_none()
             && let Some(network) = &self.network
         {

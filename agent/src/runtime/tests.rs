@@ -462,8 +462,8 @@ impl Executor for BlockingExecutor {
         Health::Ready { detail: String::new(), missing: BTreeSet::new() }
     }
 
-    fn recover(&mut self, _known: Vec<Launch>) -> Vec<Recovered> {
-        Vec::new()
+    fn recover(&mut self, _known: Vec<Launch>) -> io::Result<Vec<Recovered>> {
+        Ok(Vec::new())
     }
 
     fn start(&mut self, launch: Launch) {

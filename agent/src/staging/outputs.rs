@@ -14,6 +14,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use berth_executors::executor::AttemptResult;
+use berth_shim::fault;
 use berth_shim::record::fsync::{OUTPUT_MAX, open_output};
 use berth_types::blob::{BLOB_BYTES_MAX, Digest};
 use berth_types::id::AttemptHandle;
@@ -116,7 +117,7 @@ fn open_batch(dir: &Path, paths: &[String]) -> Result<Vec<Content>, Error> {
     let mut contents = Vec::new();
     let mut bytes = 0;
     for path in paths {
-        let file = task_files::open(dir, path).map_err(|error| Error::Refused(describe(&error)))?;
+        let file = task_files::open(dir, path).map_err(open_error)?;
         let size = file.metadata()?.len();
         let limit = BLOB_BYTES_MAX >> 30;
         if size > BLOB_BYTES_MAX {
@@ -134,12 +135,16 @@ fn open_batch(dir: &Path, paths: &[String]) -> Result<Vec<Content>, Error> {
     Ok(contents)
 }
 
-fn describe(error: &task_files::Error) -> String {
-    if let task_files::Error::NotFound(path) = error {
+fn open_error(error: task_files::Error) -> Error {
+    if fault::is_node_error(&error) {
+        return Error::Io(io::Error::other(error));
+    }
+
+    Error::Refused(if let task_files::Error::NotFound(path) = error {
         format!("`{path}` does not exist; in a container with its own working directory, write it to /tmp")
     } else {
         format!("{error}; output a regular file in the working directory or in /tmp")
-    }
+    })
 }
 
 /// Returns the distinct paths of the `KEY<PATH` lines.

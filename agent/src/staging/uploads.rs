@@ -63,14 +63,14 @@ impl Cache {
     }
 
     /// Returns true if an upload is complete, and then marks it as recently used.
-    pub(super) fn touch(&self, name: &str) -> bool {
-        let is_complete = parse_name(name).is_some() && self.layout.marker(name).exists();
+    pub(super) fn touch(&self, name: &str) -> io::Result<bool> {
+        let is_complete = parse_name(name).is_some() && berth_durable::exists(self.layout.marker(name))?;
         if is_complete {
             // The time only decides what is evicted first.
             let _ =
                 File::open(self.layout.root.join(name)).and_then(|dir| dir.set_modified(SystemTime::now()));
         }
-        is_complete
+        Ok(is_complete)
     }
 
     /// Downloads an attempt's upload unless it is complete. A download takes one of the tenant's `slots`.
@@ -255,7 +255,14 @@ impl Download {
 
 /// Creates a directory and its parents. The mode is explicit, because the agent's umask could exclude task users.
 fn create_public_dir(path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|dir| !dir.exists()).collect();
+    let mut missing = Vec::new();
+    for dir in path.ancestors() {
+        if berth_durable::exists(dir)? {
+            break;
+        }
+        missing.push(dir);
+    }
+
     for dir in missing.into_iter().rev() {
         fs::create_dir(dir)?;
         fs::set_permissions(dir, Permissions::from_mode(0o755))?;
@@ -302,11 +309,11 @@ mod tests {
         let name = upload::name("acme", Digest::of(b""));
         let cache = Cache::new(home.path(), "first");
         fs::create_dir_all(upload_dir(&cache.layout.root, &name)).unwrap();
-        assert!(!cache.touch(&name), "the download was interrupted");
+        assert!(!cache.touch(&name).unwrap(), "the download was interrupted");
         fs::write(cache.layout.marker(&name), "").unwrap();
         File::open(cache.layout.root.join(&name)).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         assert_eq!(stale(home.path()), [name.as_str()]);
-        assert!(cache.touch(&name) && stale(home.path()).is_empty());
-        assert!(!Cache::new(home.path(), "second").touch(&name));
+        assert!(cache.touch(&name).unwrap() && stale(home.path()).is_empty());
+        assert!(!Cache::new(home.path(), "second").touch(&name).unwrap());
     }
 }

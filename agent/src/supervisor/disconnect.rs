@@ -166,6 +166,7 @@ impl Supervisor {
         if let Some(written) = &self.contact
             && at_ms.checked_sub(written.at_ms).is_some_and(|age| age < CONTACT_WRITE_INTERVAL.0)
             && written.expired == expired
+            && self.contact_problem.is_none()
         {
             return;
         }

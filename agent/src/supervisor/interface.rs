@@ -48,6 +48,12 @@ pub enum Input {
     Message(SessionId, ToAgent),
     /// A connection closed or failed.
     Disconnected(SessionId),
+    /// Why a connection or its session could not be established. It precedes `Disconnected`.
+    ConnectFailed(String),
+    /// Why [`Output::Contact`] has begun to fail, or `None` once it succeeds again.
+    ContactProblem(Option<String>),
+    /// An executor has a problem that only a self-test can confirm or clear.
+    SelfTestWanted,
     Executor(Event),
     EffectResult(EffectResult),
     /// The health of a service's attempt has changed.

@@ -144,6 +144,8 @@ impl<D: Disk> Recovery<D> {
             orphans: Orphans::default(),
             health: NodeHealth::default(),
             host_problem: None,
+            contact_problem: None,
+            connect_error: None,
             failed_removals: 0,
             last_warning: BootTime::default(),
             rejection: None,

@@ -118,7 +118,7 @@ impl Harness {
         let config = Config { boot_id: self.boot_id.clone(), ..config() };
         let paths = config.paths.clone();
         let opened = Recovery::open(config, disk)?;
-        let found = executor.recover(opened.launches(ExecutorKind::Fake));
+        let found = executor.recover(opened.launches(ExecutorKind::Fake)).unwrap();
         let (supervisor, journal) = opened.resume(found, self.world.contact(), self.now());
         self.supervisor = Some(supervisor);
         self.runner = Some(EffectRunner::new(journal, vec![Box::new(executor)], paths));

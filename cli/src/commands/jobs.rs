@@ -1,4 +1,5 @@
 //! Subcommands that define jobs: specs, services, schedules, batches, trigger events and imports.
+#![allow(clippy::disallowed_methods, reason = "this is not a daemon, and its user sees the outcome")]
 
 pub(crate) mod batch;
 pub(crate) mod calendar;

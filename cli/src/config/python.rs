@@ -65,7 +65,8 @@ impl Python {
             Some(("agent.python.extra_indexes", "must be HTTP or HTTPS URLs"))
         } else if !self.find_links.iter().all(|link| is_url(link) || link.starts_with('/')) {
             Some(("agent.python.find_links", "must be absolute paths, or HTTP or HTTPS URLs"))
-        } else if self.ca_file.as_ref().is_some_and(|path| !path.is_file()) {
+        } else if self.ca_file.as_ref().is_some_and(|path| matches!(berth_durable::is_file(path), Ok(false)))
+        {
             Some(("agent.python.ca_file", "the file does not exist"))
         } else {
             None

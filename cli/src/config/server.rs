@@ -1,7 +1,7 @@
 //! The `[server]` section.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use berth_logstore::index;
 use berth_logstore::limits::Limits;
@@ -93,13 +93,19 @@ impl Server {
         // Listing the members, or joining by the cluster's ID, forms a cluster without TLS.
         let joins_by_id = self.join.as_deref().is_some_and(|join| JoinToken::parse(join).is_none());
         let gets_certificates = self.members.is_empty() && !joins_by_id;
-        self.init_tls || gets_certificates || self.data_dir.join(KEYS).exists()
+        self.init_tls || gets_certificates || self.may_have_file(KEYS)
+    }
+
+    /// Returns false only if the data directory is known to lack a file. A configuration is not refused on a
+    /// guess, and the server reads the directory again when it starts.
+    pub(crate) fn may_have_file(&self, name: impl AsRef<Path>) -> bool {
+        berth_durable::exists(self.data_dir.join(name)).unwrap_or(true)
     }
 
     /// Returns true if the server has joined its cluster with a token, or will do so at startup.
     pub(crate) fn joins_with_token(&self) -> bool {
         self.join.as_deref().and_then(JoinToken::parse).is_some()
-            || self.data_dir.join(KEYS).join(MEMBER).exists()
+            || self.may_have_file(Path::new(KEYS).join(MEMBER))
     }
 
     /// The Raft settings. Fails if `election_timeout` is out of range.
@@ -175,7 +181,7 @@ pub(crate) fn members(server: &Server) -> Result<Vec<(u64, String)>, String> {
     }
 
     let members = listed_members(server)?;
-    if server.data_dir.join(INITIALIZED_MARKER).exists() || server.join.is_some() {
+    if server.may_have_file(INITIALIZED_MARKER) || server.join.is_some() {
         return Ok(members);
     }
 

@@ -52,6 +52,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         proxies(nodes, &mut findings);
         firewalls(nodes, &mut findings);
         executors(nodes, &mut findings);
+        findings.extend(work_without_executor(survey, nodes));
     }
 
     if let Some(status) = survey.newest() {
@@ -447,6 +448,26 @@ fn executors(nodes: &[NodeView], findings: &mut Vec<Finding>) {
         let Some(names) = format_names("node", nodes.into_iter().map(|(node, _)| node)) else { continue };
         findings.push(Finding::note(check, format!("`{kind}` {problem} on {names}"), remedy));
     }
+}
+
+/// Reports tasks that wait while `exec`, which most tasks need, is unavailable on every node that offers it.
+fn work_without_executor(survey: &Survey, nodes: &[NodeView]) -> Option<Finding> {
+    let waiting = survey.newest()?.tasks_waiting;
+    let offers = nodes.iter().filter(|node| is_ready(node)).filter_map(|node| {
+        let status =
+            node.facts.as_ref()?.executors.iter().find(|status| status.kind() == ExecutorKind::Exec)?;
+        Some((node, status))
+    });
+    let offers: Vec<_> = offers.collect();
+    if waiting == 0 || offers.iter().any(|(_, status)| status.ready) {
+        return None;
+    }
+
+    // The other nodes are reported as having no executor at all.
+    let (node, status) = offers.into_iter().find(|(node, _)| !can_run_nothing(node))?;
+    let text = "tasks are waiting, and `exec` is unavailable on every node";
+    let remedy = format!("fix the cause on a node; `berth node show {}` lists its executors", node.name);
+    Some(Finding::problem("work_without_executor", text, remedy).with_cause(&status.detail))
 }
 
 /// Returns the name of the check that a degraded executor fails, and a description of the problem.

@@ -1,4 +1,5 @@
 //! The Unix sockets on which servers accept local users.
+#![allow(clippy::disallowed_methods, reason = "this is not a daemon, and its user sees the outcome")]
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -27,7 +27,7 @@ fn broken_links(page: &Page, pages: &[Page]) -> Vec<String> {
             let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
             pages.iter().any(|page| page.path == path && (anchor.is_empty() || page.has_anchor(anchor)))
         }
-        Target::Repository(path) => Path::new("../..").join(path).exists(),
+        Target::Repository(path) => Path::new("../..").join(path).try_exists().unwrap(),
         Target::Web(_) => true,
     };
     let broken =

@@ -245,13 +245,15 @@ fn open(file: File) -> parquet::errors::Result<Reader> {
 }
 
 fn find_files(path: &Path, into: &mut Vec<PathBuf>) -> io::Result<()> {
-    if path.is_dir() {
+    let found = match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        found => found?,
+    };
+    if found.is_dir() {
         return fs::read_dir(path)?.try_for_each(|entry| find_files(&entry?.path(), into));
     }
 
-    if path.exists() {
-        into.push(path.to_owned());
-    }
+    into.push(path.to_owned());
     Ok(())
 }
 

@@ -37,7 +37,7 @@ impl Lease {
             };
             dir.lock_shared()?;
             let inode = dir.metadata()?.ino();
-            if fs::metadata(entry).is_ok_and(|current| current.ino() == inode) {
+            if berth_durable::if_exists(fs::metadata(entry))?.is_some_and(|current| current.ino() == inode) {
                 return Ok(Lease { entry: entry.to_owned(), dir });
             }
         }

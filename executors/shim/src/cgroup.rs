@@ -15,6 +15,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
+use crate::fault;
 use crate::process::read_small;
 
 #[cfg(test)]
@@ -137,16 +138,19 @@ impl CgroupSet {
     }
 
     /// Returns true if the cgroup has been told to freeze.
-    pub fn is_frozen(&self) -> bool {
+    ///
+    /// # Errors
+    /// Returns an error if the cgroup cannot be read. A removed cgroup counts as thawed.
+    pub fn is_frozen(&self) -> io::Result<bool> {
         let (file, thawed) = match (&self.unified, self.v1.get("freezer")) {
             (Some(unified), _) => (unified.join("cgroup.freeze"), "0"),
             (None, Some(freezer)) => (freezer.join("freezer.state"), "THAWED"),
-            (None, None) => return false,
+            (None, None) => return Ok(false),
         };
-        read_small(&file).is_ok_and(|state| state.trim() != thawed)
+        Ok(read_control_file(&file)?.is_some_and(|state| state.trim() != thawed))
     }
 
-    /// Reads the counters. Unreadable counters are reported as zero.
+    /// Reads the counters for display. Unreadable counters are reported as zero, so nothing may be decided by them.
     pub fn usage(&self) -> Usage {
         let memory = self.memory();
         Usage {
@@ -154,7 +158,7 @@ impl CgroupSet {
             memory_peak: self.memory_peak().max(memory),
             cpu_us: self.cpu_us(),
             pids: read_number(&self.file("pids", "pids.current", "pids.current")),
-            oom_kills: self.oom_kills(),
+            oom_kills: self.oom_kills().unwrap_or(0),
         }
     }
 
@@ -184,8 +188,12 @@ impl CgroupSet {
     }
 
     /// Returns the number of processes killed by the OOM killer.
-    pub fn oom_kills(&self) -> u64 {
-        read_counter(&self.file("memory", "memory.events", "memory.oom_control"), "oom_kill")
+    ///
+    /// # Errors
+    /// Returns an error if the cgroup cannot be read. A removed cgroup has none.
+    pub fn oom_kills(&self) -> io::Result<u64> {
+        let events = read_control_file(&self.file("memory", "memory.events", "memory.oom_control"))?;
+        Ok(events.and_then(|text| parse_counter(&text, "oom_kill")).unwrap_or(0))
     }
 
     /// Returns the path of a control file. Without a cgroup, the path is empty, so its counter reads as zero.
@@ -223,7 +231,7 @@ impl CgroupSet {
     /// Freezes the cgroup to prevent forks, then kills its processes one by one. On v1, the signals take
     /// effect after the thaw.
     fn kill_each(&self) -> io::Result<()> {
-        let frozen = self.freeze(true).is_ok();
+        let frozen = fault::if_available(self.freeze(true))?.is_some();
         let killed = self.pids().map(|pids| {
             for pid in pids {
                 // The process may already have exited.
@@ -246,6 +254,14 @@ pub fn unreclaimable_memory(counter: impl Fn(&str) -> Option<u64>) -> Option<u64
 /// file.
 fn is_removed(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(libc::ENODEV)
+}
+
+/// Returns `None` if the cgroup was removed, or the kernel lacks the file.
+fn read_control_file(path: &Path) -> io::Result<Option<String>> {
+    match read_small(path) {
+        Err(error) if is_removed(&error) => Ok(None),
+        text => text.map(Some),
+    }
 }
 
 fn read_number(path: &Path) -> u64 {

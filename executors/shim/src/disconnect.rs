@@ -19,8 +19,8 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::cgroup::CgroupSet;
-use crate::clock;
 use crate::record::{Contact, DisconnectSpec, Record};
+use crate::{clock, fault};
 
 pub mod containers;
 pub(crate) mod watchdog;
@@ -60,6 +60,8 @@ pub(crate) struct DisconnectTimeout {
     is_frozen: bool,
     /// The time until which the task may run, in milliseconds since boot.
     deadline_ms: u64,
+    /// True until the deadline is known, if the first read of the contact file has failed.
+    is_assumed: bool,
     /// Number of consecutive failed reads.
     failed_reads: u32,
     next_check: Instant,
@@ -67,10 +69,11 @@ pub(crate) struct DisconnectTimeout {
 
 impl DisconnectTimeout {
     /// Creates a timeout that counts from the last contact with the servers, not from now, because the launch
-    /// may have been queued for a long time. If the contact file is unreadable, counts from now.
+    /// may have been queued for a long time. While the contact file is unreadable, counts from now.
     pub(crate) fn new(spec: DisconnectSpec, boot_id: String, cgroups: CgroupSet) -> DisconnectTimeout {
-        let deadline_ms =
-            read_deadline(&spec, &boot_id).unwrap_or_else(|| spec.deadline_after(clock::boot_ms()));
+        let found = read_deadline(&spec, &boot_id);
+        let is_assumed = found.is_err();
+        let deadline_ms = found.ok().flatten().unwrap_or_else(|| spec.deadline_after(clock::boot_ms()));
         let next_check = Instant::now();
         DisconnectTimeout {
             spec,
@@ -78,6 +81,7 @@ impl DisconnectTimeout {
             cgroups,
             is_frozen: false,
             deadline_ms,
+            is_assumed,
             failed_reads: 0,
             next_check,
         }
@@ -86,7 +90,8 @@ impl DisconnectTimeout {
     /// Like [`DisconnectTimeout::new`], for a task that another process may have frozen.
     pub(crate) fn take_over(spec: DisconnectSpec, boot_id: String, cgroups: CgroupSet) -> DisconnectTimeout {
         let mut timeout = DisconnectTimeout::new(spec, boot_id, cgroups);
-        if timeout.cgroups.is_frozen() {
+        // Thawing a task that is not frozen does no harm.
+        if fault::retry_briefly(|| timeout.cgroups.is_frozen()).unwrap_or(true) {
             timeout.is_frozen = true;
             // An unreadable contact file must not thaw the task.
             timeout.deadline_ms = clock::boot_ms();
@@ -128,17 +133,19 @@ impl DisconnectTimeout {
         // The deadline is more than a whole timeout away only if the contact time is in the future. Only then
         // can it move backward, so otherwise the file need not be read before the deadline.
         let is_in_maintenance = self.deadline_ms > self.spec.deadline_after(now_ms);
-        if self.deadline_ms <= now_ms || is_in_maintenance {
+        if self.deadline_ms <= now_ms || is_in_maintenance || self.is_assumed {
             match read_deadline(&self.spec, &self.boot_id) {
-                Some(deadline_ms) => {
+                Ok(Some(deadline_ms)) => {
                     self.deadline_ms = deadline_ms;
+                    self.is_assumed = false;
                     self.failed_reads = 0;
                 }
-                None if self.failed_reads < READ_RETRIES => {
+                Ok(None) | Err(_) if self.failed_reads < READ_RETRIES => {
                     self.failed_reads += 1;
                     return Some(READ_RETRY_DELAY);
                 }
-                None => {}
+                // Contact that cannot be shown does not count.
+                Ok(None) | Err(_) => {}
             }
         }
 
@@ -157,17 +164,17 @@ impl DisconnectTimeout {
     fn set_frozen(&mut self, is_frozen: bool) -> io::Result<()> {
         // Freezing is repeated, in case a container engine has thawed the cgroup.
         if is_frozen || self.is_frozen {
-            self.cgroups.freeze(is_frozen)?;
+            fault::retry_briefly(|| self.cgroups.freeze(is_frozen))?;
             self.is_frozen = is_frozen;
         }
         Ok(())
     }
 }
 
-/// Returns `None` if the contact file is unreadable, or is from another boot.
-fn read_deadline(spec: &DisconnectSpec, boot_id: &str) -> Option<u64> {
-    let contact = Contact::read(&spec.contact).ok().flatten()?;
-    (contact.boot_id == boot_id).then(|| spec.deadline_ms(&contact))
+/// Returns `None` if the contact file is missing, incomplete or from another boot.
+fn read_deadline(spec: &DisconnectSpec, boot_id: &str) -> io::Result<Option<u64>> {
+    let contact = Contact::find(&spec.contact)?.filter(|contact| contact.boot_id == boot_id);
+    Ok(contact.map(|contact| spec.deadline_ms(&contact)))
 }
 
 #[cfg(test)]
@@ -213,7 +220,7 @@ mod tests {
         let v2 = CgroupSet { unified: Some(dir.path().into()), ..CgroupSet::default() };
         for cgroups in [v1, v2] {
             let mut timeout = freezing(&file, cgroups.clone());
-            let mut is_frozen_at = |now_ms| timeout.enforce_at(now_ms).map(|_| cgroups.is_frozen());
+            let mut is_frozen_at = |now_ms| timeout.enforce_at(now_ms).map(|_| cgroups.is_frozen().unwrap());
             assert_eq!(is_frozen_at(5_999), Some(false));
             assert_eq!(is_frozen_at(6_000), Some(true));
 
@@ -227,7 +234,7 @@ mod tests {
 
             assert_eq!(is_frozen_at(85_999), Some(true));
             assert_eq!(is_frozen_at(86_000), None);
-            assert!(cgroups.is_frozen());
+            assert!(cgroups.is_frozen().unwrap());
             assert_eq!(timeout.grace(), Duration::ZERO);
         }
     }

@@ -16,14 +16,15 @@ use crate::sandbox::probe::Probe;
 use crate::sandbox::seccomp;
 use crate::supervisor::fork_server::{self, FORK_SERVER_FLAG};
 use crate::supervisor::lifecycle::run_shim;
-use crate::{EngineMount, SHIM, exec, fence, image, sys};
+use crate::{EngineMount, SHIM, exec, fault, fence, image, sys};
 
 /// Runs the shim as a probe that tests which isolation features are available. Passed instead of the usual
 /// attempt directory argument, and followed by an empty directory for task root file systems and, optionally,
-/// a v2 cgroup to test with. The exit code encodes a [`Probe`].
+/// a v2 cgroup to test with. The exit code encodes a [`Probe`], and stderr names the call that failed, if any.
 pub const PROBE: &str = "--probe";
 /// Runs the shim as a helper that creates an ID-mapped mount of a volume for a container engine. Passed
-/// instead of the usual attempt directory argument, and followed by an [`EngineMount`] as JSON.
+/// instead of the usual attempt directory argument, and followed by an [`EngineMount`] as JSON. After a
+/// failed system call, the exit code is its error number.
 pub const VOLUME: &str = "--volume";
 /// The exit code for missing or malformed arguments.
 const USAGE_ERROR: u8 = 2;
@@ -43,7 +44,13 @@ pub fn main(args: &[OsString]) -> ExitCode {
     let Some(flag_or_dir) = args.get(2) else { return ExitCode::from(USAGE_ERROR) };
     if flag_or_dir == PROBE {
         let Some(root) = args.get(3) else { return ExitCode::from(USAGE_ERROR) };
-        return Probe::run(Path::new(root), args.get(4).map(Path::new)).exit_code();
+        return match Probe::run(Path::new(root), args.get(4).map(Path::new)) {
+            Ok(probe) => probe.exit_code(),
+            Err(error) => {
+                let _ = writeln!(io::stderr(), "{error}");
+                ExitCode::FAILURE
+            }
+        };
     }
     if flag_or_dir == FORK_SERVER_FLAG {
         // Compile the seccomp filter once here, so that every forked shim inherits it.
@@ -90,7 +97,7 @@ fn mount_volume(args: &[OsString]) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(io::stderr(), "{error}");
-            ExitCode::FAILURE
+            fault::errno_of(&error).map_or(ExitCode::FAILURE, |errno| ExitCode::from(errno as u8))
         }
     }
 }

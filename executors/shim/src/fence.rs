@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::process::{Pidfd, Process, boot_id};
 use crate::record::Record;
-use crate::{SHIM, clock};
+use crate::{SHIM, clock, fault};
 
 /// Runs the shim as a watchdog. Followed by the directory of a fence.
 pub(crate) const WATCHDOG_FLAG: &str = "--fence";
@@ -80,8 +80,8 @@ impl Fence {
     }
 
     /// Returns false if the fence was never locked, and so has no deadline.
-    pub fn exists(&self) -> bool {
-        self.dir().exists()
+    pub fn exists(&self) -> io::Result<bool> {
+        berth_durable::exists(self.dir())
     }
 
     /// Starts the watchdog unless it is running. Returns `None` if someone else has the guard.
@@ -105,13 +105,12 @@ impl Fence {
 
     /// Returns an error of the kind `QuotaExceeded` if the fence needs a watchdog, and its tenant may have no more.
     pub fn check_share(&self) -> io::Result<()> {
-        if self.exists() {
+        if self.exists()? {
             return Ok(());
         }
 
-        let entries = fs::read_dir(ROOT).into_iter().flatten().flatten();
         let fences: Vec<String> =
-            entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+            list_fences()?.iter().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
         let owners = fences.iter().map(String::as_str).map(berth_shares::name_in);
         if berth_shares::has_room(berth_shares::name_in(&self.tenant), owners, FENCES_PER_TENANT_MAX) {
             return Ok(());
@@ -164,8 +163,8 @@ pub fn recover() -> io::Result<()> {
     };
 
     // One failure must not leave the other fences unenforced.
-    for entry in fs::read_dir(ROOT).into_iter().flatten().flatten() {
-        if let Err(error) = FenceRecord::load(&entry.path()).and_then(adopt)
+    for entry in fault::retry_briefly(list_fences)? {
+        if let Err(error) = fault::retry_briefly(|| FenceRecord::load(&entry.path()).and_then(adopt))
             && error.kind() != io::ErrorKind::NotFound
         {
             result = Err(error);
@@ -174,9 +173,13 @@ pub fn recover() -> io::Result<()> {
     result
 }
 
+fn list_fences() -> io::Result<Vec<fs::DirEntry>> {
+    fault::if_visible(fs::read_dir(ROOT))?.into_iter().flatten().collect()
+}
+
 pub(crate) fn run_watchdog(dir: &Path) -> io::Result<()> {
-    let record = FenceRecord::load(dir)?;
-    record.enforce(&record.fence.open()?);
+    let record = fault::retry(|| FenceRecord::load(dir))?;
+    record.enforce(&fault::retry(|| record.fence.open())?);
     Ok(())
 }
 
@@ -245,7 +248,7 @@ impl FenceRecord {
 /// Fails if the attempt's directory cannot be read.
 pub fn was_fenced(attempt_dir: &Path) -> io::Result<bool> {
     // A user who cannot read the fallback directory cannot have written a marker there either.
-    if fallback_marker(attempt_dir).exists() {
+    if fault::if_visible(fallback_marker(attempt_dir).metadata())?.is_some() {
         return Ok(true);
     }
     attempt_dir.join(FENCED_FILE).try_exists()

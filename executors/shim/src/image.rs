@@ -17,6 +17,7 @@ use std::process::ExitCode;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
+use crate::fault;
 use crate::launch::download::hex_digest;
 use crate::sandbox::ids::LargeIds;
 use crate::{launch, sandbox};
@@ -159,6 +160,8 @@ pub enum FailureKind {
     TooLarge,
     /// The helper that unpacks the layer stopped reading it.
     Abandoned,
+    /// A system call failed with a node error; see [`crate::fault`].
+    Node,
     Other,
 }
 
@@ -176,7 +179,8 @@ impl Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
-        error.downcast().unwrap_or_else(Failure::other)
+        let kind = if fault::is_node_error(&error) { FailureKind::Node } else { FailureKind::Other };
+        error.downcast().unwrap_or_else(|error| Failure::new(kind, error))
     }
 }
 
@@ -197,7 +201,7 @@ pub(crate) fn serve() -> ExitCode {
     let Ok(request) = serde_json::from_str(&text) else { return ExitCode::from(2) };
 
     // The agent comes first if CPU time or memory is short.
-    launch::reset_inherited_limits(None);
+    let _ = launch::reset_inherited_limits(None);
     let _ = rustix::process::nice(NICENESS);
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
 
@@ -254,7 +258,10 @@ fn copy_verified(blob: impl Read, layer: &Layer) -> Result<(), Failure> {
 
     while let count @ 1.. = blob.read(&mut buffer).map_err(interrupted)? {
         hasher.update(&buffer[..count]);
-        output.write_all(&buffer[..count]).map_err(|error| Failure::new(FailureKind::Abandoned, error))?;
+        output.write_all(&buffer[..count]).map_err(|error| match error.kind() {
+            io::ErrorKind::BrokenPipe => Failure::new(FailureKind::Abandoned, error),
+            _ => error.into(),
+        })?;
     }
 
     if format_digest(hasher) != layer.digest {

@@ -43,6 +43,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cgroup::CgroupSet;
 use crate::disconnect::DisconnectTimeout;
+use crate::fault;
 use crate::record::{FailureSource, FileSpec, LaunchSpec};
 use crate::sandbox::container::{Reservation, ports};
 use crate::sandbox::{self, Sandbox, Step};
@@ -102,8 +103,6 @@ pub(crate) enum Error {
     /// A volume could not be set up. The inner error already has a complete message.
     #[error("{0}")]
     Volume(#[source] io::Error),
-    #[error("cannot mount the task's volumes (their paths must not contain symlinks): {0}")]
-    Root(#[source] Errno),
     #[error("cannot publish the container's ports: {0}")]
     Ports(#[source] io::Error),
     #[error("cannot write the task's files: {0}")]
@@ -112,6 +111,8 @@ pub(crate) enum Error {
     VenvCache(#[source] io::Error),
     #[error("cannot build the Python environment: {0}")]
     VenvBuild(String),
+    #[error("cannot build the Python environment: cannot add it to the cache: {0}")]
+    VenvPublish(#[source] io::Error),
     #[error("cannot preload: {0}")]
     Preload(String),
     #[error("cannot read the task's secrets: {0}")]
@@ -129,8 +130,9 @@ pub(crate) enum Error {
         #[source]
         errno: Errno,
     },
+    /// The error number is no source, because it is the task's own cgroup that has run out.
     #[error("cannot start a process; the task may have reached its limit on processes or memory: {0}")]
-    TaskLimit(#[source] Errno),
+    TaskLimit(Errno),
     #[error("cannot {what}: {errno}")]
     Child {
         what: &'static str,
@@ -140,7 +142,7 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    fn prepare(what: &'static str) -> impl Fn(io::Error) -> Error {
+    pub(crate) fn prepare(what: &'static str) -> impl Fn(io::Error) -> Error {
         move |source| Error::Prepare { what, source }
     }
 
@@ -153,11 +155,7 @@ impl Error {
             Step::Fork => "fork in the new namespace",
             Step::WorkDir => "enter the working directory",
             Step::Exec => return Error::Exec { program: spec.command[0].clone(), errno },
-            // A volume is the likely cause, so waiting for the node to recover would not help.
-            Step::Root if spec.sandbox.iter().any(|sandbox| !sandbox.volumes.is_empty()) => {
-                return Error::Root(errno);
-            }
-            Step::Root => "build the task's root file system",
+            Step::Root => "enter the task's namespaces",
             Step::User => "switch to the task's user",
             Step::Seccomp => "install the seccomp filter",
             Step::Session | Step::WithMessage => "prepare the task's process",
@@ -165,34 +163,31 @@ impl Error {
         Error::Child { what, errno }
     }
 
-    /// Returns what to blame: `Task` if it would fail on any node, `Node` if this node may be unable to run
-    /// any task, and `MissingProgram` if this node lacks anything that another may have.
     pub(crate) fn failure_source(&self) -> FailureSource {
+        fault::blame(self, self.suspect())
+    }
+
+    /// Returns `Task` if the step would fail on any node, `Node` if this node may be unable to run any task, and
+    /// `MissingProgram` if this node lacks anything that another may have.
+    fn suspect(&self) -> FailureSource {
         match self {
-            Error::NotInPath { .. }
-            | Error::NotVisible(_)
-            | Error::Volume(_)
-            | Error::Root(_)
-            | Error::Ports(_) => FailureSource::MissingProgram,
-            Error::Explained(failure) if failure.retry_elsewhere => FailureSource::MissingProgram,
-            Error::Explained(_)
+            Error::NotInPath { .. } | Error::NotVisible(_) | Error::Volume(_) | Error::Ports(_) => {
+                FailureSource::MissingProgram
+            }
+            Error::Explained(failure) => failure.source,
+            // These errors also occur for a script whose interpreter is missing, and for a binary of another
+            // architecture.
+            Error::Exec {
+                errno: Errno::ENOENT | Errno::ENOTDIR | Errno::EACCES | Errno::ENOEXEC, ..
+            } => FailureSource::MissingProgram,
+            Error::Exec { .. }
             | Error::RunDir(run_dir::Error::Gone(_))
             | Error::VenvBuild(_)
+            | Error::VenvPublish(_)
             | Error::Preload(_)
             | Error::TaskLimit(_)
             | Error::Nul(_) => FailureSource::Task,
-            Error::Exec { errno, .. } => match errno {
-                // These errors also occur for a script whose interpreter is missing, and for a binary of
-                // another architecture.
-                Errno::ENOENT | Errno::ENOTDIR | Errno::EACCES | Errno::ENOEXEC => {
-                    FailureSource::MissingProgram
-                }
-                Errno::ENOMEM | Errno::ENFILE | Errno::EMFILE | Errno::EAGAIN | Errno::EIO => {
-                    FailureSource::Node
-                }
-                _ => FailureSource::Task,
-            },
-            Error::Files(error) => FailureSource::of_file_error(error),
+            Error::Files(error) => fault::suspect_for_files(error),
             Error::RunDir(run_dir::Error::Create { .. })
             | Error::Secrets(_)
             | Error::VenvCache(_)
@@ -362,10 +357,12 @@ fn start_child(
     if let Some(reason) = wait_for_files(&failure, spec, control) {
         let _ = kill(child, Signal::SIGKILL);
         let _ = waitpid(child, None);
-        return Err(Error::Explained(download::Failure { text: reason.to_owned(), retry_elsewhere: true }));
+        let source = FailureSource::MissingProgram;
+        return Err(Error::Explained(download::Failure { text: reason.to_owned(), source }));
     }
     if let Some(error) = read_failure(failure, spec) {
-        // This does not block for long, because the child exits right after reporting its failure.
+        // The child exits right after reporting its failure, but it is the report that may have been unreadable.
+        let _ = kill(child, Signal::SIGKILL);
         let _ = waitpid(child, None);
         return Err(error);
     }
@@ -422,12 +419,20 @@ impl Prepared<'_> {
         }
 
         self.redirect_streams().map_err(|error| (Step::Session, error))?;
+        reset_inherited_limits(self.open_files).map_err(|error| (Step::Session, errno(&error)))?;
         match (&self.sandbox, &self.role) {
-            (Some(sandbox), _) => sandbox.enter_root().map_err(|error| (Step::Root, error))?,
-            (None, Role::Init(_)) => sandbox::prepare_mounts(),
+            (Some(sandbox), _) => {
+                sandbox.enter_namespaces().map_err(|error| (Step::Root, errno(&error)))?;
+                if let Err(error) = sandbox.enter_root() {
+                    self.explain(&error.to_string(), error.failure_source());
+                    return Ok(EXIT_NOT_STARTED);
+                }
+            }
+            (None, Role::Init(_)) => {
+                sandbox::prepare_mounts().map_err(|error| (Step::Root, errno(&error)))?
+            }
             (None, Role::Program { .. }) => {}
         }
-        reset_inherited_limits(self.open_files);
 
         // A program with a sandbox is a container. Other sandboxed tasks are started by `Role::Init`.
         if let (Role::Program { args, .. }, Some(sandbox)) = (&self.role, &self.sandbox) {
@@ -462,12 +467,8 @@ impl Prepared<'_> {
         }
     }
 
-    /// Mounts the image, and replaces this process with the container's init. Returns only on failure.
+    /// Replaces this process with the container's init. Returns only on failure.
     fn exec_container(&self, sandbox: &Sandbox, args: &ExecArgs) -> Result<i32, (Step, Errno)> {
-        if let Err(error) = sandbox.enter_image() {
-            self.explain(&error.to_string(), error.depends_on_node());
-            return Ok(EXIT_NOT_STARTED);
-        }
         sandbox::enter(&args.work_dir, Some(sandbox.security()))?;
 
         // Changing the user has cleared the parent-death signal.
@@ -503,11 +504,11 @@ impl Prepared<'_> {
             let _ = set_pdeathsig(Signal::SIGKILL);
             sys::set_variables(&self.proxies);
             let Err(failure) = download::download_all(&self.downloads) else { return 0 };
-            self.explain(&failure.text, failure.retry_elsewhere);
+            self.explain(&failure.text, failure.source);
             1
         });
 
-        let child = child.map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO)));
+        let child = child.map_err(|error| errno(&error));
         match child.and_then(|child| waitpid(Pid::from_raw(child), None)) {
             Ok(WaitStatus::Exited(_, code)) => code == 0,
             Err(errno) => {
@@ -516,19 +517,24 @@ impl Prepared<'_> {
             }
             // The download process was killed, possibly for exceeding the task's memory limit.
             Ok(_) => {
-                self.explain("the process that downloads the task's files was killed", false);
+                self.explain("the process that downloads the task's files was killed", FailureSource::Task);
                 false
             }
         }
     }
 
-    /// Reports a failure with a message for the user. The error number only encodes `retry_elsewhere`.
-    fn explain(&self, message: &str, retry_elsewhere: bool) {
-        self.report(Step::WithMessage, if retry_elsewhere { Errno::EAGAIN } else { Errno::EINVAL });
+    /// Reports a failure with a message for the user. The error number only encodes `source`.
+    fn explain(&self, message: &str, source: FailureSource) {
+        let errno = match source {
+            FailureSource::Task => Errno::EINVAL,
+            FailureSource::MissingProgram => Errno::ENOENT,
+            FailureSource::Node | FailureSource::AgentRestart => Errno::EIO,
+        };
+        self.report(Step::WithMessage, errno);
 
         // The shim reads no more than this, and a longer write could block.
         let length = message.len().min(FAILURE_TEXT_MAX.into());
-        let _ = write(&self.failure, &message.as_bytes()[..length]);
+        let _ = fault::retry(|| write(&self.failure, &message.as_bytes()[..length]));
     }
 
     /// Sends a failure to [`read_failure`], as two 32-bit numbers. The write fails only if the shim has died.
@@ -536,7 +542,7 @@ impl Prepared<'_> {
         let mut bytes = [0; 8];
         bytes[..4].copy_from_slice(&(step as i32).to_le_bytes());
         bytes[4..].copy_from_slice(&(errno as i32).to_le_bytes());
-        let _ = write(&self.failure, &bytes);
+        let _ = fault::retry(|| write(&self.failure, &bytes));
     }
 
     /// Returns true if the shim died before `PR_SET_PDEATHSIG` took effect, which leaves the failure pipe
@@ -549,14 +555,18 @@ impl Prepared<'_> {
 
 /// Drops two privileges inherited from the agent: the raised `RLIMIT_NOFILE` and protection from the OOM
 /// killer.
-pub(crate) fn reset_inherited_limits(open_files: Option<u64>) {
+pub(crate) fn reset_inherited_limits(open_files: Option<u64>) -> io::Result<()> {
     if let (Some(soft), Ok((_, hard))) = (open_files, getrlimit(Resource::RLIMIT_NOFILE)) {
         // On failure, the task just keeps a higher limit than it expects.
         let _ = setrlimit(Resource::RLIMIT_NOFILE, soft.min(hard), hard);
     }
-    if let Ok(file) = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty()) {
-        let _ = write(&file, TASK_OOM_SCORE_ADJ);
-    }
+    let file = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty());
+    fault::if_available(file.and_then(|file| write(&file, TASK_OOM_SCORE_ADJ))).map(drop)
+}
+
+/// Returns the number with which a child reports an error to the shim.
+pub(crate) fn errno(error: &io::Error) -> Errno {
+    fault::errno_of(error).unwrap_or(Errno::EINVAL)
 }
 
 /// Waits until the child reports a failure or calls exec. Downloading files or filling a volume can be slow,
@@ -598,8 +608,14 @@ fn wait_for_files(failure: &OwnedFd, spec: &LaunchSpec, control: &mut Server) ->
 fn read_failure(failure: OwnedFd, spec: &LaunchSpec) -> Option<Error> {
     let mut bytes = [0; 8];
     let mut failure = File::from(failure);
-    if failure.read_exact(&mut bytes).is_err() {
-        return None;
+    match fault::retry(|| failure.read_exact(&mut bytes)) {
+        Ok(()) => {}
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return None,
+        Err(error) => {
+            // The command may be running, so this start must not be repeated for free.
+            let text = format!("cannot learn whether the task has started: {error}");
+            return Some(Error::Explained(download::Failure { text, source: FailureSource::Task }));
+        }
     }
 
     let number = |at: usize| i32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
@@ -612,7 +628,12 @@ fn read_failure(failure: OwnedFd, spec: &LaunchSpec) -> Option<Error> {
     let mut text = Vec::new();
     let _ = failure.take(FAILURE_TEXT_MAX.into()).read_to_end(&mut text);
     let text = String::from_utf8_lossy(&text).into_owned();
-    Some(Error::Explained(download::Failure { text, retry_elsewhere: errno == Errno::EAGAIN }))
+    let source = match errno {
+        Errno::EINVAL => FailureSource::Task,
+        Errno::ENOENT => FailureSource::MissingProgram,
+        _ => FailureSource::Node,
+    };
+    Some(Error::Explained(download::Failure { text, source }))
 }
 
 /// Returns true for variables such as `https_proxy`.

@@ -25,6 +25,10 @@
 //! process that runs with the task's isolation.
 
 #![deny(unsafe_code)]
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")
+)]
 
 pub mod cache;
 pub mod cgroup;
@@ -32,8 +36,10 @@ pub mod clock;
 pub mod disconnect;
 mod entry;
 pub mod exec;
+pub mod fault;
 pub mod fence;
 pub mod image;
+pub mod lasting;
 pub mod launch;
 pub mod log;
 pub mod process;

@@ -60,7 +60,10 @@ impl Process {
         // cannot have been reused before the pidfd was opened.
         match Process::from_pid(self.pid) {
             Ok(now) if now == self => Ok(Pidfd(fd)),
-            _ => Err(gone()),
+            Ok(_) => Err(gone()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(gone()),
+            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Err(gone()),
+            Err(error) => Err(error),
         }
     }
 }

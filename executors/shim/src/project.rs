@@ -22,6 +22,7 @@ use std::time::{Duration, SystemTime};
 
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, openat, openat2, unlinkat};
 
+use crate::fault::{self, if_available, with_context};
 use crate::record::fsync::open_output;
 use crate::{OUTPUT_FILE, SANDBOX_DIR, WORK_DIR};
 pub use spare::SPARE_COPIES_DIR;
@@ -163,10 +164,7 @@ impl Project {
                 }
 
                 let mut copy = File::create_new(target).map_err(|error| {
-                    io::Error::new(
-                        error.kind(),
-                        format!("cannot copy the uploaded file `{}`: {error}", path.display()),
-                    )
+                    with_context(format!("cannot copy the uploaded file `{}`", path.display()), error)
                 })?;
                 // On XFS and Btrfs, this shares the blocks instead of copying them (copy_file_range(2)).
                 io::copy(&mut File::open(entry.path())?, &mut copy)?;
@@ -180,9 +178,12 @@ impl Project {
 
     /// Compares the working directory with the project.
     pub fn compare(self) -> Comparison {
-        let work_dir = File::open(&self.attempt_dir).ok().and_then(|attempt| {
-            Path::new(WORK_DIR).iter().try_fold(attempt, |dir, name| open_dir(&dir, name))
-        });
+        let open = || {
+            Path::new(WORK_DIR)
+                .iter()
+                .try_fold(File::open(&self.attempt_dir)?, |dir, name| open_dir(&dir, name))
+        };
+        let work_dir = fault::retry(open).ok();
         let mut found = Comparison {
             project: self,
             work_dir: None,
@@ -201,13 +202,15 @@ impl Project {
     }
 
     /// Returns the entries of one of the project's directories that are copied.
-    fn originals(&self, dir: &Path) -> BTreeMap<OsString, Metadata> {
-        let Ok(entries) = fs::read_dir(self.source.join(dir)) else { return BTreeMap::new() };
-        entries
-            .flatten()
-            .filter(|entry| !self.skipped.contains(&dir.join(entry.file_name())))
-            .filter_map(|entry| Some((entry.file_name(), entry.metadata().ok()?)))
-            .collect()
+    fn originals(&self, dir: &Path) -> io::Result<BTreeMap<OsString, Metadata>> {
+        let mut originals = BTreeMap::new();
+        for entry in fs::read_dir(self.source.join(dir))? {
+            let entry = entry?;
+            if !self.skipped.contains(&dir.join(entry.file_name())) {
+                originals.insert(entry.file_name(), entry.metadata()?);
+            }
+        }
+        Ok(originals)
     }
 }
 
@@ -234,9 +237,9 @@ fn belongs_to_tool(path: &Path) -> bool {
     path.ends_with(PYCACHE) || TOOL_ENTRIES.iter().any(|entry| path.starts_with(entry))
 }
 
-fn open_dir(parent: &File, name: &OsStr) -> Option<File> {
+fn open_dir(parent: &File, name: &OsStr) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    openat(parent, name, flags, Mode::empty()).ok().map(File::from)
+    Ok(openat(parent, name, flags, Mode::empty())?.into())
 }
 
 /// Opens the entry of `parent` whose path from the working directory is `path`, unless that is too deep.
@@ -244,12 +247,15 @@ fn descend(parent: &File, path: &Path) -> Option<File> {
     if path.iter().count() > DEPTH_MAX {
         return None;
     }
-    open_dir(parent, path.file_name()?)
+    open_dir(parent, path.file_name()?).ok()
 }
 
-fn entry_metadata(parent: &File, name: &OsStr) -> Option<Metadata> {
+/// Returns `None` if the task has removed the entry, or has made it inaccessible.
+fn entry_metadata(parent: &File, name: &OsStr) -> io::Result<Option<Metadata>> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    File::from(openat(parent, name, flags, Mode::empty()).ok()?).metadata().ok()
+    if_available(openat(parent, name, flags, Mode::empty()))?
+        .map(|entry| File::from(entry).metadata())
+        .transpose()
 }
 
 impl Comparison {
@@ -285,29 +291,43 @@ impl Comparison {
     fn add_output(&mut self, work_dir: &File, path: &Path) {
         let inode = |flags: OFlags, resolve: ResolveFlags| {
             let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
-            let file = openat2(work_dir, path, flags, Mode::empty(), resolve | ResolveFlags::BENEATH).ok()?;
-            File::from(file).metadata().ok().map(|metadata| metadata.ino())
+            let file = openat2(work_dir, path, flags, Mode::empty(), resolve | ResolveFlags::BENEATH);
+            if_available(file)?.map(|file| File::from(file).metadata().map(|found| found.ino())).transpose()
+        };
+        let find_all = || -> io::Result<_> {
+            Ok([
+                inode(OFlags::empty(), ResolveFlags::NO_SYMLINKS)?,
+                inode(OFlags::empty(), ResolveFlags::NO_MAGICLINKS)?,
+                inode(OFlags::NOFOLLOW, ResolveFlags::NO_MAGICLINKS)?,
+            ])
+        };
+        let Ok([direct, target, link]): io::Result<[Option<u64>; 3]> = find_all() else {
+            self.needs_copies = true;
+            return;
         };
 
         // A path through a symlink or `..` could stop resolving if other entries were deleted, so all copies
         // must stay in that case.
-        let is_direct = inode(OFlags::empty(), ResolveFlags::NO_SYMLINKS).is_some()
-            && path.components().all(|part| part != Component::ParentDir);
+        let is_direct = direct.is_some() && path.components().all(|part| part != Component::ParentDir);
         self.needs_copies |= path.is_relative() && !is_direct;
 
-        self.outputs.extend(inode(OFlags::empty(), ResolveFlags::NO_MAGICLINKS));
-        self.outputs.extend(inode(OFlags::NOFOLLOW, ResolveFlags::NO_MAGICLINKS));
+        self.outputs.extend(target.into_iter().chain(link));
     }
 
     fn compare_dir(&mut self, dir: &File, dir_path: &Path) {
-        let originals = self.project.originals(dir_path);
+        // A directory that the task has created has no originals.
+        let Ok(originals) = berth_durable::if_exists(self.project.originals(dir_path)) else {
+            return self.add(Difference::Unchecked, &Path::new(".").join(dir_path));
+        };
+        let originals = originals.unwrap_or_default();
         for (name, original) in &originals {
             let path = dir_path.join(name);
             match entry_metadata(dir, name) {
-                None => self.add(Difference::Deleted, &path),
-                Some(copy) if copy.is_dir() && original.is_dir() => self.compare_subdir(dir, &path),
-                Some(copy) if is_untouched(&path, &copy, original) => {}
-                Some(_) => self.add(Difference::Changed, &path),
+                Err(_) => self.add(Difference::Unchecked, &path),
+                Ok(None) => self.add(Difference::Deleted, &path),
+                Ok(Some(copy)) if copy.is_dir() && original.is_dir() => self.compare_subdir(dir, &path),
+                Ok(Some(copy)) if is_untouched(&path, &copy, original) => {}
+                Ok(Some(_)) => self.add(Difference::Changed, &path),
             }
         }
 
@@ -331,9 +351,10 @@ impl Comparison {
             }
 
             match entry_metadata(dir, name) {
-                Some(new) if new.is_dir() => self.compare_subdir(dir, &path),
-                Some(new) if !self.outputs.contains(&new.ino()) => self.add(Difference::Created, &path),
-                Some(_) | None => {}
+                Err(_) => self.add(Difference::Unchecked, &path),
+                Ok(Some(new)) if new.is_dir() => self.compare_subdir(dir, &path),
+                Ok(Some(new)) if !self.outputs.contains(&new.ino()) => self.add(Difference::Created, &path),
+                Ok(Some(_) | None) => {}
             }
         }
     }
@@ -416,7 +437,8 @@ impl Comparison {
     }
 
     fn remove_in(&self, dir: &File, dir_path: &Path) {
-        for (name, original) in self.project.originals(dir_path) {
+        // Whatever cannot be examined stays.
+        for (name, original) in self.project.originals(dir_path).unwrap_or_default() {
             let path = dir_path.join(&name);
             let is_unused =
                 |copy: Metadata| is_untouched(&path, &copy, &original) && !self.outputs.contains(&copy.ino());
@@ -426,7 +448,7 @@ impl Comparison {
                 self.remove_in(&subdir, &path);
                 // A directory stays if the task has left something in it.
                 let _ = unlinkat(dir, &name, AtFlags::REMOVEDIR);
-            } else if entry_metadata(dir, &name).is_some_and(is_unused) {
+            } else if entry_metadata(dir, &name).is_ok_and(|copy| copy.is_some_and(is_unused)) {
                 let _ = unlinkat(dir, &name, AtFlags::empty());
             }
         }

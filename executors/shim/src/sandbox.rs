@@ -8,7 +8,7 @@
 //!
 //! For an ordinary task, privileges are dropped in stages:
 //!
-//! 1. The cloned child enters the network and the root file system (`enter_root`).
+//! 1. The cloned child enters the network (`enter_namespaces`) and the root file system (`enter_root`).
 //! 2. It becomes the init, installs the seccomp filter, and keeps only the capabilities that it needs to run
 //!    tasks (`confine_init`).
 //! 3. Each task that it forks switches to the task's user before exec (`enter_as_user`).
@@ -29,7 +29,8 @@ use nix::unistd::{Gid, chdir, getegid, geteuid, setgroups, setsid, write};
 use seccompiler::BpfProgramRef;
 use serde::{Deserialize, Serialize};
 
-use crate::record::{LaunchSpec, SandboxSpec};
+use crate::fault::{self, if_available};
+use crate::record::{FailureSource, LaunchSpec, SandboxSpec};
 use crate::sys::{self, Namespaces};
 use container::{ContainerRoot, Credentials, Reservation};
 use ids::Owner;
@@ -61,7 +62,7 @@ pub(crate) enum Step {
     Root,
     User,
     Seccomp,
-    /// A download or the setup of a container. A message for the user follows the errno.
+    /// A download or the setup of a root file system. A message for the user follows the errno.
     WithMessage,
 }
 
@@ -80,6 +81,29 @@ impl Step {
 
     pub(crate) fn from_number(number: i32) -> Option<Step> {
         Step::ALL.into_iter().find(|step| *step as i32 == number)
+    }
+}
+
+/// A failure to enter a root file system. The message is shown to the user.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("cannot build the task's root file system: {source}")]
+    Root { source: rootfs::Error, has_volumes: bool },
+    #[error("cannot mount the task's volumes (their paths must not contain symlinks): {0}")]
+    Symlink(#[source] rootfs::Error),
+    #[error("{0}")]
+    Container(#[from] container::Error),
+}
+
+impl Error {
+    pub(crate) fn failure_source(&self) -> FailureSource {
+        let suspect = match self {
+            // The task has chosen the paths of its volumes, which may fit the host paths of another node.
+            Error::Root { has_volumes: true, .. } | Error::Symlink(_) => FailureSource::MissingProgram,
+            Error::Root { has_volumes: false, .. } => FailureSource::Node,
+            Error::Container(error) => error.suspect(),
+        };
+        fault::blame(self, suspect)
     }
 }
 
@@ -168,14 +192,14 @@ impl Sandbox {
         }
     }
 
-    /// Moves this process, and thus its future children, into the sandbox's root file system and network.
-    pub(crate) fn enter_root(&self) -> Result<(), Errno> {
+    /// Moves this process, and thus its future children, into the sandbox's network and its other namespaces.
+    pub(crate) fn enter_namespaces(&self) -> io::Result<()> {
         if let Some(id_maps) = &self.id_maps {
             id_maps.write()?;
         }
 
         // Without a cgroup namespace, the only downside is that the task can see its cgroup's path.
-        let _ = unshare(CloneFlags::CLONE_NEWCGROUP);
+        if_available(unshare(CloneFlags::CLONE_NEWCGROUP).map_err(namespace_error))?;
 
         if let Some(network) = &self.network {
             setns(network, CloneFlags::CLONE_NEWNET)?;
@@ -187,22 +211,36 @@ impl Sandbox {
             unshare(CloneFlags::CLONE_NEWNET)?;
             sys::bring_up_loopback()?;
             // The network still works without this, for example where `/proc/sys` is read-only.
-            let _ = allow_low_ports();
+            if_available(allow_low_ports())?;
         }
+        Ok(())
+    }
 
+    /// Builds the root file system, from the host's directories or from an image, and pivots into it.
+    pub(crate) fn enter_root(&self) -> Result<(), Error> {
         match &self.root {
-            RootDir::Private(root) => root.enter(),
-            RootDir::Container(_) => Ok(()),
+            RootDir::Private(root) => root.enter().map_err(|source| match root.has_volumes() {
+                true if source.errno == Errno::ELOOP => Error::Symlink(source),
+                has_volumes => Error::Root { source, has_volumes },
+            }),
+            RootDir::Container(root) => {
+                Ok(root.enter(self.security.container.as_ref().expect("a container has credentials"))?)
+            }
         }
     }
+}
 
-    /// Completes [`Sandbox::enter_root`] for a task that runs an image. Unlike that step, it allocates memory.
-    pub(crate) fn enter_image(&self) -> Result<(), container::Error> {
-        match (&self.root, &self.security.container) {
-            (RootDir::Container(root), Some(credentials)) => root.enter(credentials),
-            _ => Ok(()),
-        }
+/// Converts an error from creating a namespace. `ENOSPC` is how a host denies that, by setting a limit in
+/// `/proc/sys/user` to zero, so it is not a node error here. See namespaces(7).
+fn namespace_error(error: impl Into<io::Error>) -> io::Error {
+    let error = error.into();
+    if error.raw_os_error() != Some(libc::ENOSPC) {
+        return error;
     }
+    io::Error::new(
+        io::ErrorKind::Unsupported,
+        format!("a limit in /proc/sys/user allows no namespace: {error}"),
+    )
 }
 
 /// Lets every user listen on the ports below 1024 in this thread's network namespace, as Docker does.
@@ -321,13 +359,11 @@ impl SecurityContext {
 }
 
 /// Makes the new mount namespace private and mounts a `/proc` that shows only the task's processes. Runs once
-/// per namespace, in the init. If mounting fails, the task sees the host's `/proc`.
-pub(crate) fn prepare_mounts() {
-    let none: Option<&CStr> = None;
-    if rootfs::make_mounts_private().is_ok() {
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-        let _ = mount(Some(c"proc"), c"/proc", Some(c"proc"), flags, none);
-    }
+/// per namespace, in the init. If the host denies that, the task sees the host's `/proc`.
+pub(crate) fn prepare_mounts() -> io::Result<()> {
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let mount_proc = |()| mount(Some(c"proc"), c"/proc", Some(c"proc"), flags, None::<&CStr>);
+    if_available(rootfs::make_mounts_private().and_then(mount_proc)).map(drop)
 }
 
 /// Gives a process that is not a child of the init the restrictions and the user of the task.

@@ -26,9 +26,10 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::disconnect::DisconnectTimeout;
 use crate::disconnect::watchdog::Watchdog;
+use crate::fault;
 use crate::launch::{self, Init, Task};
 use crate::log::{Stream, Writer};
-use crate::process::{Pidfd, Process};
+use crate::process::Pidfd;
 use crate::progress::socket::ProgressSocket;
 use crate::project::{Project, SPARE_COPIES_DIR, SpareCopy};
 use crate::record::{LaunchSpec, LogEnds, Outcome};
@@ -180,7 +181,7 @@ impl<'a> Supervisor<'a> {
             buffer: vec![0; INITIAL_BUFFER_BYTES],
         };
 
-        match spec.stop_with.map(Process::open) {
+        match spec.stop_with.map(|owner| fault::retry(|| owner.open())) {
             Some(Ok(process)) => supervisor.stop_with = Some(process),
             Some(Err(_)) => supervisor.termination.stop(ORPHAN_GRACE),
             None => {}
@@ -222,7 +223,7 @@ impl<'a> Supervisor<'a> {
         }
 
         // The kernel's counter cannot be reset, so the next task would be blamed for an OOM kill.
-        self.spec.cgroups.oom_kills() == 0
+        matches!(self.spec.cgroups.oom_kills(), Ok(0))
     }
 
     /// Returns what the next task can use. Also joins the watchdog, because the shim must have one thread when it forks.
@@ -233,9 +234,9 @@ impl<'a> Supervisor<'a> {
     /// Checks for OOM kills and binds the control socket if necessary. A failed bind is retried later.
     pub(crate) fn periodic_check(&mut self) -> io::Result<()> {
         // On OOM, cgroup v2 kills the whole task, but v1 kills only one process and would let the rest
-        // continue.
+        // continue. If the counter is unreadable, the next check reads it again.
         let is_v1 = !self.spec.cgroups.v1.is_empty();
-        if is_v1 && self.spec.cgroups.oom_kills() > 0 {
+        if is_v1 && matches!(self.spec.cgroups.oom_kills(), Ok(1..)) {
             self.kill_all();
         }
 
@@ -327,7 +328,7 @@ impl<'a> Supervisor<'a> {
         self.event_loop(None);
 
         if self.frozen_since.is_some() && !self.termination.is_stopping() {
-            if self.spec.cgroups.is_frozen() {
+            if fault::retry(|| self.spec.cgroups.is_frozen()).unwrap_or(true) {
                 // A frozen task cannot exit by itself, so it was killed from outside. Report the
                 // disconnection instead of a failure of the task.
                 self.disconnected = true;
@@ -351,9 +352,11 @@ impl<'a> Supervisor<'a> {
         if !has_survivors && !self.is_preparing {
             self.check_project(&outcome);
         }
-        let were_discarded = self.discard_outputs_with_tokens();
-        if were_discarded && outcome == Outcome::Exited(0) {
-            outcome = Outcome::Exited(1);
+        if let Err(error) = self.discard_outputs_with_tokens()
+            && outcome == Outcome::Exited(0)
+        {
+            outcome =
+                Outcome::Failed { cause: format!("cannot check the task's outputs for tokens: {error}") };
         }
 
         for output in &mut self.outputs {
@@ -366,11 +369,10 @@ impl<'a> Supervisor<'a> {
         TaskResult { outcome, exit, log_lost, has_survivors, stopped, log_ends: LogEnds { stdout, stderr } }
     }
 
-    /// Deletes the task's outputs if they may contain one of its tokens, and returns true in that case.
-    fn discard_outputs_with_tokens(&mut self) -> bool {
-        let Err(error) = crate::tokens::check_output(Path::new("."), self.spec.secrets.as_ref()) else {
-            return false;
-        };
+    /// Keeps the task's tokens out of its outputs. If they cannot be checked, deletes them and returns the cause.
+    fn discard_outputs_with_tokens(&mut self) -> io::Result<()> {
+        let check = || crate::tokens::check_output(Path::new("."), self.spec.secrets.as_ref());
+        let Err(error) = fault::retry(check) else { return Ok(()) };
 
         self.log(&format!("error: the outputs are discarded, because they may contain a token: {error}"));
         if let Err(error) = std::fs::remove_file(crate::OUTPUT_FILE)
@@ -378,7 +380,7 @@ impl<'a> Supervisor<'a> {
         {
             self.log(&format!("error: cannot delete the outputs: {error}"));
         }
-        true
+        Err(error)
     }
 
     /// Copies the rest of the output, until both pipes are closed or [`DRAIN_TIMEOUT`] has passed.
@@ -537,6 +539,8 @@ impl<'a> Supervisor<'a> {
                 }
                 Err(error)
                     if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+                // Closing the pipe would kill the task with SIGPIPE.
+                Err(error) if fault::is_node_error(&error) => thread::sleep(POLL_ERROR_DELAY),
                 Err(_) => output.pipe = None,
             }
         }
@@ -558,7 +562,7 @@ impl<'a> Supervisor<'a> {
             return true;
         }
         if !self.spec.cgroups.is_empty() {
-            return self.spec.cgroups.kill(KILL_TIMEOUT).unwrap_or(false);
+            return fault::retry(|| self.spec.cgroups.kill(KILL_TIMEOUT)).unwrap_or(false);
         }
 
         if !self.spec.namespaces {

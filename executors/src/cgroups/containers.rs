@@ -19,13 +19,13 @@ const SLICE: &str = "berth_containers.slice";
 
 /// Returns the limit for all containers. Added to the half that a tenant's `exec` tasks get, it leaves an
 /// eighth of the host's PIDs.
-fn total_pids_max() -> u64 {
-    host_pids() / 8 * 3
+fn total_pids_max() -> Result<u64, Error> {
+    Ok(host_pids()? / 8 * 3)
 }
 
 /// Returns the most processes and threads that one container can have.
-pub(crate) fn pids_max() -> u64 {
-    total_pids_max() / 2
+pub(crate) fn pids_max() -> Result<u64, Error> {
+    Ok(total_pids_max()? / 2)
 }
 
 /// Limits the parent for the engine's `cgroupfs` driver, and returns its name for the engine. Requires root.
@@ -37,13 +37,13 @@ pub(crate) fn limit_cgroup() -> Result<String, Error> {
     };
     let group = root.expect("the controller is required in every mode").join(CGROUP);
     fs::create_dir_all(&group).map_err(|source| Error::Create { path: group.clone(), source })?;
-    controllers::limit_pids(&group, total_pids_max())?;
+    controllers::limit_pids(&group, total_pids_max()?)?;
     Ok(format!("/{CGROUP}"))
 }
 
 /// Like [`limit_cgroup`], for the `systemd` driver. systemd would overwrite a limit that it did not set.
 pub(crate) fn limit_slice() -> Result<String, Error> {
-    let limit = format!("TasksMax={}", total_pids_max());
+    let limit = format!("TasksMax={}", total_pids_max()?);
     run_tool("systemctl", &["set-property", "--runtime", SLICE, &limit], "").map_err(Error::Systemctl)?;
     Ok(SLICE.to_owned())
 }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use berth_shim::cgroup::CgroupSet;
+use berth_shim::fault;
 use cgroups_rs::fs::MaxValue;
 use cgroups_rs::fs::blkio::BlkIoController;
 use cgroups_rs::fs::cpu::CpuController;
@@ -61,8 +62,8 @@ pub(super) fn set_v2_weights(path: &Path, cpu_milli: u64) -> Result<(), Error> {
 }
 
 /// Returns the CPU request that a v2 cgroup's weight stands for, or 0 if it has no weight.
-pub(super) fn v2_cpu_milli(path: &Path) -> u64 {
-    read_limit(path, "cpu.weight").unwrap_or(0).saturating_mul(MILLICORES_PER_WEIGHT)
+pub(super) fn v2_cpu_milli(path: &Path) -> Result<u64, Error> {
+    Ok(read_limit(path, "cpu.weight")?.unwrap_or(0).saturating_mul(MILLICORES_PER_WEIGHT))
 }
 
 /// The directory of a cgroup in one hierarchy.
@@ -90,7 +91,7 @@ impl Cgroup<'_> {
             (max.saturating_mul(CPU_PERIOD_US) / 1000).clamp(*CPU_QUOTA_US.start(), *CPU_QUOTA_US.end());
 
         // Cgroup v1 rejects a quota above an ancestor's, which limits the task anyway.
-        if !self.v2 && self.inherited_v1_quota().is_some_and(|inherited| inherited <= quota) {
+        if !self.v2 && self.inherited_v1_quota()?.is_some_and(|inherited| inherited <= quota) {
             return Ok(());
         }
 
@@ -99,12 +100,16 @@ impl Cgroup<'_> {
     }
 
     /// Returns the lowest CFS quota of the ancestors, in microseconds per [`CPU_PERIOD_US`].
-    fn inherited_v1_quota(&self) -> Option<u64> {
-        let quota = |group: &Path| {
-            let scaled = read_limit(group, "cpu.cfs_quota_us")?.saturating_mul(CPU_PERIOD_US);
-            scaled.checked_div(read_limit(group, "cpu.cfs_period_us")?)
-        };
-        self.path.ancestors().skip(1).filter_map(quota).min()
+    fn inherited_v1_quota(&self) -> Result<Option<u64>, Error> {
+        let mut quotas = Vec::new();
+        for group in self.path.ancestors().skip(1) {
+            if let Some(quota) = read_limit(group, "cpu.cfs_quota_us")?
+                && let Some(period) = read_limit(group, "cpu.cfs_period_us")?
+            {
+                quotas.extend(quota.saturating_mul(CPU_PERIOD_US).checked_div(period));
+            }
+        }
+        Ok(quotas.into_iter().min())
     }
 
     fn limit_memory(&self, limits: &CgroupLimits) -> Result<(), Error> {
@@ -151,7 +156,7 @@ impl Cgroup<'_> {
 
     /// Ignores a failed write if the kernel does not provide `file`. Other failures are returned.
     fn if_supported(&self, file: &str, result: Result<(), Error>) -> Result<(), Error> {
-        if result.is_err() && !self.path.join(file).exists() {
+        if result.is_err() && matches!(berth_durable::exists(self.path.join(file)), Ok(false)) {
             return Ok(());
         }
         result
@@ -167,8 +172,16 @@ impl Cgroup<'_> {
 }
 
 /// Reads a number from a control file. Returns `None` if the file is missing or says "unlimited".
-pub(super) fn read_limit(dir: &Path, file: &str) -> Option<u64> {
-    fs::read_to_string(dir.join(file)).ok()?.trim().parse().ok()
+pub(super) fn read_limit(dir: &Path, file: &str) -> Result<Option<u64>, Error> {
+    Ok(read(dir, file)?.trim().parse().ok())
+}
+
+/// Reads a control file, which counts as empty if the kernel lacks it or the host hides it.
+pub(super) fn read(dir: &Path, file: &str) -> Result<String, Error> {
+    let path = dir.join(file);
+    let text =
+        fault::if_available(fs::read_to_string(&path)).map_err(|source| Error::Read { path, source })?;
+    Ok(text.unwrap_or_default())
 }
 
 /// Converts a `cgroups-rs` error to an I/O error with the underlying errno, which the library shows only in
@@ -189,9 +202,12 @@ pub(super) fn enable_for_tasks(path: &Path) -> Result<(), Error> {
     enable_in_subtree(path, &REQUIRED_CONTROLLERS)?;
 
     // The kernel may lack the `io` controller, or the service manager may not have delegated it.
-    let offered = fs::read_to_string(path.join("cgroup.controllers")).unwrap_or_default();
-    if offered.split_whitespace().any(|controller| controller == "io") {
-        let _ = enable_in_subtree(path, &["io"]);
+    let offered = read(path, "cgroup.controllers")?;
+    if offered.split_whitespace().any(|controller| controller == "io")
+        && let Err(error) = enable_in_subtree(path, &["io"])
+        && fault::is_node_error(&error)
+    {
+        return Err(error);
     }
     Ok(())
 }
@@ -199,7 +215,7 @@ pub(super) fn enable_for_tasks(path: &Path) -> Result<(), Error> {
 /// Enables controllers for the children of `path`, unless they are already enabled.
 fn enable_in_subtree(path: &Path, wanted: &[&str]) -> Result<(), Error> {
     let file = path.join("cgroup.subtree_control");
-    let enabled = fs::read_to_string(&file).unwrap_or_default();
+    let enabled = read(path, "cgroup.subtree_control")?;
     if wanted.iter().all(|wanted| enabled.split_whitespace().any(|controller| controller == *wanted)) {
         return Ok(());
     }
@@ -212,6 +228,6 @@ fn enable_in_subtree(path: &Path, wanted: &[&str]) -> Result<(), Error> {
         } else {
             ""
         };
-        Error::Unavailable(format!("cannot enable cgroup controllers in {}: {error}{hint}", path.display()))
+        Error::Enable { path: path.to_owned(), source: error, hint }
     })
 }

@@ -31,7 +31,7 @@ impl Mounts {
 
         let mut mounts = Mounts::parse(&text);
         if let Some(unified) = &mounts.unified {
-            let available = fs::read_to_string(unified.join("cgroup.controllers")).unwrap_or_default();
+            let available = super::controllers::read(unified, "cgroup.controllers")?;
             mounts.unified_controllers = available.split_whitespace().map(str::to_owned).collect();
         }
         Ok(mounts)

@@ -14,9 +14,9 @@
 //! each gets as much as the single one-core task of another tenant.
 
 use std::collections::HashMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
 
 use super::controllers::{self, read_limit};
 use super::{Error, create_dir};
@@ -49,14 +49,16 @@ struct Member {
 impl TenantGroups {
     /// Limits the processes under `parent`, the cgroup of all tasks.
     pub(super) fn new(parent: PathBuf, is_v2: bool) -> Result<TenantGroups, Error> {
-        let inherited = parent.ancestors().skip(1).map(|group| read_limit(group, "pids.max"));
-        let pids = inherited.flatten().fold(host_pids(), u64::min);
+        let mut pids = host_pids()?;
+        for group in parent.ancestors().skip(1) {
+            pids = pids.min(read_limit(group, "pids.max")?.unwrap_or(u64::MAX));
+        }
         let pids_of_all_tasks = pids / 4 * 3;
         let pids_per_tenant = pids / 2;
         controllers::limit_pids(&parent, pids_of_all_tasks)?;
 
         let groups = TenantGroups { parent, is_v2, pids_max: pids_per_tenant, members: Mutex::default() };
-        groups.discover(&mut groups.members());
+        groups.discover(&mut groups.members())?;
         Ok(groups)
     }
 
@@ -93,8 +95,14 @@ impl TenantGroups {
     /// Returns the cgroup of an attempt's tenant, or `None` if the attempt is in none.
     pub(super) fn find(&self, name: &str) -> Option<PathBuf> {
         let mut members = self.members();
-        if !members.contains_key(name) && self.groups().any(|group| group.join(name).exists()) {
-            self.discover(&mut members);
+        // The cgroups of this agent and of its predecessors are known already, so an error hides at most those that
+        // another process has created since.
+        let is_in = |group: &PathBuf| matches!(berth_durable::exists(group.join(name)), Ok(true));
+        if !members.contains_key(name)
+            && self.groups().is_ok_and(|groups| groups.iter().any(is_in))
+            && let Err(error) = self.discover(&mut members)
+        {
+            tracing::warn!(%error, "cannot list the tenants' cgroups");
         }
         members.get(name).map(|member| member.group.clone())
     }
@@ -108,8 +116,8 @@ impl TenantGroups {
     }
 
     /// Lists the tenants' cgroups, each after those that it contains.
-    pub(super) fn groups(&self) -> impl Iterator<Item = PathBuf> {
-        groups_below(&self.parent).into_iter()
+    pub(super) fn groups(&self) -> Result<Vec<PathBuf>, Error> {
+        groups_below(&self.parent)
     }
 
     /// Adjusts a tenant's weight to its attempts, or removes its cgroup if it has none. Errors are ignored,
@@ -129,14 +137,15 @@ impl TenantGroups {
     }
 
     /// Adds the attempts whose cgroups another process created, such as the previous agent.
-    fn discover(&self, members: &mut HashMap<String, Member>) {
-        for group in self.groups() {
-            for attempt in subdirs(&group).filter(|entry| !is_tenant(entry)) {
+    fn discover(&self, members: &mut HashMap<String, Member>) -> Result<(), Error> {
+        for group in self.groups()? {
+            for attempt in subdirs(&group)?.into_iter().filter(|entry| !is_tenant(entry)) {
                 let name = attempt.file_name().to_string_lossy().into_owned();
-                let cpu_milli = controllers::v2_cpu_milli(&attempt.path());
+                let cpu_milli = controllers::v2_cpu_milli(&attempt.path())?;
                 members.entry(name).or_insert_with(|| Member { group: group.clone(), cpu_milli });
             }
         }
+        Ok(())
     }
 
     fn members(&self) -> MutexGuard<'_, HashMap<String, Member>> {
@@ -145,25 +154,34 @@ impl TenantGroups {
 }
 
 /// Returns how many processes and threads the kernel allows.
-pub(super) fn host_pids() -> u64 {
-    let limits = ["pid_max", "threads-max"].map(|file| read_limit(Path::new("/proc/sys/kernel"), file));
-    limits.into_iter().flatten().min().unwrap_or(DEFAULT_PID_MAX)
+pub(super) fn host_pids() -> Result<u64, Error> {
+    let read = |file| read_limit(Path::new("/proc/sys/kernel"), file);
+    Ok(read("pid_max")?.into_iter().chain(read("threads-max")?).min().unwrap_or(DEFAULT_PID_MAX))
 }
 
-fn groups_below(dir: &Path) -> Vec<PathBuf> {
+fn groups_below(dir: &Path) -> Result<Vec<PathBuf>, Error> {
     let mut groups = Vec::new();
-    for entry in subdirs(dir).filter(is_tenant) {
-        groups.extend(groups_below(&entry.path()));
+    for entry in subdirs(dir)?.into_iter().filter(is_tenant) {
+        groups.extend(groups_below(&entry.path())?);
         groups.push(entry.path());
     }
-    groups
+    Ok(groups)
 }
 
 fn is_tenant(entry: &fs::DirEntry) -> bool {
     entry.file_name().to_string_lossy().starts_with(PREFIX)
 }
 
-fn subdirs(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+fn subdirs(dir: &Path) -> Result<Vec<fs::DirEntry>, Error> {
+    let list = || -> io::Result<_> {
+        let mut dirs = Vec::new();
+        for entry in berth_durable::if_exists(fs::read_dir(dir))?.into_iter().flatten() {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                dirs.push(entry);
+            }
+        }
+        Ok(dirs)
+    };
+    list().map_err(|source| Error::List { path: dir.to_owned(), source })
 }

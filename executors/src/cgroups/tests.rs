@@ -155,7 +155,7 @@ fn v1_cpu_quota_above_that_of_an_ancestor_is_not_written() {
         let v1 = REQUIRED_CONTROLLERS.map(|controller| (controller.to_owned(), task.clone())).into();
         let limits = CgroupLimits { cpu_max: Some(cpu_max), ..LIMITS };
         controllers::limit(&CgroupSet { unified: None, v1 }, &limits).unwrap();
-        assert_eq!(controllers::read_limit(&task, "cpu.cfs_quota_us"), expected, "{cpu_max}");
+        assert_eq!(controllers::read_limit(&task, "cpu.cfs_quota_us").unwrap(), expected, "{cpu_max}");
     }
 }
 

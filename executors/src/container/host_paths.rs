@@ -1,7 +1,10 @@
 //! Selects the read-only host paths of the node's policy that a container gets.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
+
+use berth_shim::fault::if_visible;
 
 /// Container directories that host paths must not be mounted over. Only the image and the runtime provide
 /// their contents.
@@ -12,15 +15,24 @@ const SYSTEM_DIRS: [&str; 12] = [
 /// Returns the `paths` to mount. Skips any path that would shadow a system directory, the image's
 /// `work_dir` or an `occupied` mount point, or that would expose the agent's data directory (which contains
 /// `dir`). Can block on an unresponsive mount.
-pub(crate) fn select(paths: &[PathBuf], dir: &Path, work_dir: &Path, occupied: &[PathBuf]) -> Vec<PathBuf> {
-    let Ok(dir) = dir.canonicalize() else { return Vec::new() };
+pub(crate) fn select(
+    paths: &[PathBuf],
+    dir: &Path,
+    work_dir: &Path,
+    occupied: &[PathBuf],
+) -> io::Result<Vec<PathBuf>> {
+    let dir = dir.canonicalize()?;
     let shadows = |path: &PathBuf| {
         let is_system = |system: &&str| path.starts_with(system) || Path::new(system).starts_with(path);
         SYSTEM_DIRS.iter().any(is_system) || work_dir.starts_with(path) || occupied.contains(path)
     };
-    let is_safe =
-        |path: &&PathBuf| !shadows(path) && path.canonicalize().is_ok_and(|real| !dir.starts_with(real));
-    BTreeSet::from_iter(paths).into_iter().filter(is_safe).cloned().collect()
+    let mut selected = Vec::new();
+    for path in BTreeSet::from_iter(paths).into_iter().filter(|path| !shadows(path)) {
+        if if_visible(path.canonicalize())?.is_some_and(|real| !dir.starts_with(real)) {
+            selected.push(path.clone());
+        }
+    }
+    Ok(selected)
 }
 
 #[cfg(test)]
@@ -50,6 +62,6 @@ mod tests {
             &"/absent".into(),
         ];
         let mounted = select(&all.map(PathBuf::clone), &link.join("attempt"), &app.join("bin"), &[volume]);
-        assert_eq!(mounted, [scripts]);
+        assert_eq!(mounted.unwrap(), [scripts]);
     }
 }

@@ -1,9 +1,12 @@
 //! Chooses the host's ports for those that a container publishes.
 
+use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
+use berth_shim::fault;
 use berth_shim::record::PortForward;
 use berth_types::job_spec::Port;
+use nix::errno::Errno;
 
 use crate::executor::{Launch, PublishedPort};
 use crate::policy::Policy;
@@ -20,6 +23,8 @@ pub(crate) enum Error {
     NotAllowed(u16),
     #[error("cannot publish host port {0}: it is reserved for Berth; choose another port")]
     Reserved(u16),
+    #[error("cannot look for a free port: {0}")]
+    Bind(#[source] Errno),
     #[error("cannot publish a port: this node has no free one")]
     Exhausted,
     #[error("cannot publish `ports` for a container without a network")]
@@ -50,23 +55,30 @@ fn host_port(port: &Port, policy: &Policy, tenant: &str) -> Result<u16, Error> {
         Some(wanted) if policy.is_static_port(wanted, tenant) => Ok(wanted),
         Some(wanted) => Err(Error::NotAllowed(wanted)),
         None => {
-            let mut unused = (0..DRAWS_MAX).filter_map(|_| unused_port(port));
-            unused
-                .find(|port| !policy.is_berth_port(*port) && !policy.is_port_of_others(*port, tenant))
-                .ok_or(Error::Exhausted)
+            for _ in 0..DRAWS_MAX {
+                let drawn = unused_port(port)
+                    .map_err(|error| Error::Bind(fault::errno_of(&error).unwrap_or(Errno::EIO)))?;
+                if let Some(drawn) = drawn
+                    && !policy.is_berth_port(drawn)
+                    && !policy.is_port_of_others(drawn, tenant)
+                {
+                    return Ok(drawn);
+                }
+            }
+            Err(Error::Exhausted)
         }
     }
 }
 
 /// Returns a port from the kernel's ephemeral range that is currently unused for the protocol of `port`.
-fn unused_port(port: &Port) -> Option<u16> {
+fn unused_port(port: &Port) -> io::Result<Option<u16>> {
     let any = (Ipv4Addr::UNSPECIFIED, 0);
     let address = if port.udp {
         UdpSocket::bind(any).and_then(|socket| socket.local_addr())
     } else {
         TcpListener::bind(any).and_then(|listener| listener.local_addr())
     };
-    address.ok().map(|address| address.port())
+    Ok(fault::if_available(address)?.map(|address| address.port()))
 }
 
 /// Returns the variable that tells a container one of its host ports, such as `BERTH_PORT_HTTP`.

@@ -47,7 +47,7 @@ pub fn freezes_thaws_and_kills(harness: &dyn Harness) {
     wait_for("the second freeze", || is_frozen(&patient) == Some(true));
 
     let mut run = Fixture::new(harness);
-    let found = run.executor.recover(vec![patient.clone(), limited.clone()]);
+    let found = run.executor.recover(vec![patient.clone(), limited.clone()]).expect("recovery succeeds");
     let end = match found.into_iter().find(|found| found.attempt() == limited.attempt) {
         Some(Recovered::Ended { end, .. }) => end,
         Some(Recovered::Running { .. }) | None => run.wait_ended(&limited),
@@ -86,7 +86,7 @@ fn is_frozen(launch: &Launch) -> Option<bool> {
         .find_map(|process| fs::read_to_string(process.join("cgroup")).ok())?;
 
     let mounts = Mounts::read().expect("/proc is mounted");
-    Some(memberships.lines().any(|line| find_freezer(&mounts, line, "").is_frozen()))
+    Some(memberships.lines().any(|line| find_freezer(&mounts, line, "").is_frozen().unwrap_or(false)))
 }
 
 fn wait_for(what: &str, condition: impl Fn() -> bool) {

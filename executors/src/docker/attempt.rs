@@ -3,7 +3,7 @@
 //!
 //! An attempt is one execution of a task, here as a Docker container. Once that has started, or a restarted
 //! agent has recovered it, `watch` copies its output, carries out stop requests, and waits for its exit. It
-//! then writes the result to disk, and only afterward reports it to the agent.
+//! then syncs the task's files, writes the result to disk, and only afterward reports it to the agent.
 //!
 //! The engine can hang or restart at any time, so signals are repeated until it confirms them, and only an
 //! inspection decides whether the container has exited. A container that went down with the engine ends as
@@ -15,15 +15,18 @@ mod start_error;
 pub(super) mod usage;
 
 use std::future::pending;
+use std::io;
 use std::os::unix::net::UnixDatagram;
+use std::path::PathBuf;
 use std::sync::mpsc::TrySendError;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use berth_shim::disconnect::containers::DISCONNECTED_FILE;
+use berth_shim::lasting::LastingDirs;
 use berth_shim::project::{Comparison, Project};
 use berth_shim::record::{ExitRecord, FailureSource, Outcome};
-use berth_shim::{TASK_DIR, clock};
+use berth_shim::{TASK_DIR, clock, fault};
 use berth_types::time::{Millis, Timestamp};
 use tokio::select;
 use tokio::sync::watch;
@@ -36,7 +39,7 @@ use super::output_log::OutputLog;
 use super::ownership::{self, Owners};
 use super::{Shared, engine, storage};
 use crate::executor::{AttemptResult, Event, Kind, Launch, PublishedPort, Registration, exit};
-use crate::staging;
+use crate::{staging, volumes};
 use record::ContainerRecord;
 use usage::Usage;
 
@@ -90,10 +93,19 @@ impl Attempt {
     /// time, if known. A missing container counts as killed if `started_at` is set, and as never started
     /// otherwise.
     pub(super) async fn watch(mut self, started_at: Option<Timestamp>) -> Result<(), SinkClosed> {
+        let (shared, launch) = (Arc::clone(&self.shared), self.launch.clone());
+        // The directories are opened in the background, because a hung mount must not keep a stop from the container.
+        let lasting = spawn_blocking(move || fault::retry(|| open_lasting_dirs(&shared, &launch)));
+
         let mut log = OutputLog::resume(&self.launch.dir, self.shared.config.log);
-        log.mask(self.shared.config.secrets.get(Kind::Container, &self.launch.name));
+        let secrets =
+            fault::retry_briefly(|| self.shared.config.secrets.get(Kind::Container, &self.launch.name));
         let mut usage = Usage::default();
         let socket = self.socket.take();
+        match secrets {
+            Ok(secrets) => log.mask(secrets),
+            Err(error) => tracing::warn!(%error, "cannot read the secrets to mask in the task's progress"),
+        }
 
         // Copy the output and sample the usage for as long as the container runs.
         let phase = {
@@ -108,17 +120,17 @@ impl Attempt {
 
         let end = match phase {
             Some(Phase::Exited(mut exited)) => {
-                if !self.stopped
-                    && is_lost_with_engine(&exited, Ending::of(&self.launch.dir), self.missed_engine)
-                {
-                    tracing::warn!(
-                        container = self.container,
-                        "container was stopped by the Docker engine or lost with it"
-                    );
-                    exited.outcome = Outcome::Disconnected;
+                match self.is_lost(&exited).await {
+                    Ok(false) => {}
+                    Ok(true) => exited.outcome = Outcome::Disconnected,
+                    Err(error) => {
+                        let cause =
+                            format!("cannot check whether the container was stopped from outside: {error}");
+                        exited.outcome = Outcome::Failed { cause };
+                    }
                 }
-                record_exit(&self.shared, &self.launch, &self.container, log, exited, usage, self.stopped)
-                    .await
+                let lasting = lasting.await.expect("the blocking task does not panic");
+                self.record_exit(log, exited, usage, lasting).await
             }
             Some(Phase::NotStarted(_)) => {
                 self.force_remove().await;
@@ -130,6 +142,69 @@ impl Attempt {
             }
         };
         self.report_end(end).await
+    }
+
+    /// Returns true if the container was ended by its disconnect timeout or by the engine, whatever its exit code is.
+    async fn is_lost(&self, exited: &Exit) -> io::Result<bool> {
+        let dir = self.launch.dir.clone();
+        let read = move || {
+            fault::retry(|| {
+                io::Result::Ok((Ending::of(&dir)?, berth_durable::exists(dir.join(DISCONNECTED_FILE))?))
+            })
+        };
+        let (ending, is_disconnected) =
+            spawn_blocking(read).await.expect("the blocking task does not panic")?;
+
+        if !self.stopped && is_lost_with_engine(exited, ending, self.missed_engine) {
+            tracing::warn!(
+                container = self.container,
+                "container was stopped by the Docker engine or lost with it"
+            );
+            return Ok(true);
+        }
+        Ok(is_disconnected)
+    }
+
+    /// Drains the log of an exited container and records its result.
+    async fn record_exit(
+        &self,
+        mut log: OutputLog,
+        exited: Exit,
+        usage: Usage,
+        lasting: io::Result<LastingDirs>,
+    ) -> AttemptResult {
+        let Attempt { shared, launch, .. } = self;
+        log.drain(&shared.engine, &self.container).await;
+        ownership::restore_ownership(&shared.engine, &launch.dir.join(TASK_DIR), Owners::All).await;
+        if let Some(run_dir) = &launch.params.run_dir {
+            ownership::restore_ownership(&shared.engine, run_dir.as_ref(), Owners::Root).await;
+        }
+
+        // The comparison only leads to a warning, so a task goes without it if its upload stays unreadable.
+        let project =
+            fault::retry_briefly(|| staging::project(&shared.config.uploads, launch)).ok().flatten();
+        let comparing = spawn_blocking(move || project.map(Project::compare));
+        let comparison = comparing.await.expect("the blocking task does not panic");
+        if let Some(warning) = comparison.as_ref().and_then(Comparison::warning) {
+            log.append_message(&warning);
+        }
+
+        let record = ExitRecord {
+            outcome: exited.outcome,
+            oom: exited.oom,
+            started_ms: Some(exited.started.0),
+            finished_ms: exited.finished.0,
+            ran_ms: exited.finished.since(exited.started).0,
+            memory_peak: usage.memory_peak,
+            cpu_ms: usage.cpu_ms,
+            log_lost: log.lost(),
+            has_survivors: false,
+            stopped: self.stopped,
+            log_ends: log.ends(),
+        };
+        let launch = launch.clone();
+        let writing = spawn_blocking(move || write_result(&launch, record, comparison, lasting));
+        writing.await.expect("the blocking task does not panic")
     }
 
     /// Removes the container, retrying until it succeeds. This prevents a late start if the engine is still
@@ -275,58 +350,39 @@ fn is_lost_with_engine(exit: &Exit, ending: Ending, missed_engine: bool) -> bool
     }
 }
 
-/// Drains the log of an exited container and records its result.
-async fn record_exit(
-    shared: &Shared,
+fn open_lasting_dirs(shared: &Shared, launch: &Launch) -> io::Result<LastingDirs> {
+    let writable = launch.params.volumes.iter().filter(|volume| !volume.read_only);
+    let volumes: Vec<PathBuf> =
+        writable.map(|volume| volumes::files_dir(&shared.config.volumes.dir, volume)).collect();
+    LastingDirs::open(launch.params.run_dir.as_ref().map(AsRef::as_ref), volumes.iter().map(PathBuf::as_path))
+}
+
+/// Makes the task's files and then its exit record durable, and returns its result. Blocks.
+fn write_result(
     launch: &Launch,
-    container: &str,
-    mut log: OutputLog,
-    exited: Exit,
-    usage: Usage,
-    stopped: bool,
+    mut record: ExitRecord,
+    comparison: Option<Comparison>,
+    lasting: io::Result<LastingDirs>,
 ) -> AttemptResult {
-    log.drain(&shared.engine, container).await;
-    ownership::restore_ownership(&shared.engine, &launch.dir.join(TASK_DIR), Owners::All).await;
-    if let Some(run_dir) = &launch.params.run_dir {
-        ownership::restore_ownership(&shared.engine, run_dir.as_ref(), Owners::Root).await;
-    }
-
-    let project = staging::project(&shared.config.uploads, launch);
-    let comparing = spawn_blocking(move || project.map(Project::compare));
-    let comparison = comparing.await.expect("the blocking task does not panic");
-    if let Some(warning) = comparison.as_ref().and_then(Comparison::warning) {
-        log.append_message(&warning);
-    }
-
-    let outcome =
-        if launch.dir.join(DISCONNECTED_FILE).exists() { Outcome::Disconnected } else { exited.outcome };
-    let record = ExitRecord {
-        outcome,
-        oom: exited.oom,
-        started_ms: Some(exited.started.0),
-        finished_ms: exited.finished.0,
-        ran_ms: exited.finished.since(exited.started).0,
-        memory_peak: usage.memory_peak,
-        cpu_ms: usage.cpu_ms,
-        log_lost: log.lost(),
-        has_survivors: false,
-        stopped,
-        log_ends: log.ends(),
-    };
     if record.outcome == Outcome::Exited(0)
         && let Some(comparison) = &comparison
         && let Err(error) = comparison.add_to_outputs(&launch.dir)
     {
         tracing::warn!(attempt = launch.name, %error, "cannot report the files that the task left behind");
     }
+
+    match lasting {
+        Ok(lasting) => lasting.sync_before(&mut record, &launch.dir),
+        Err(error) => LastingDirs::fail(&mut record, &error),
+    }
     exit::write(&launch.dir, &record);
 
     // Delete the copies only after writing the result. A restarted agent that finds no result compares the files again,
     // and would report them as deleted by the task.
     if let Some(comparison) = comparison {
-        spawn_blocking(|| comparison.remove_unchanged()).await.expect("the blocking task does not panic");
+        comparison.remove_unchanged();
     }
-    exit::end(&launch.dir, record)
+    exit::wait_for_end(&launch.dir, &record)
 }
 
 /// Records the result of an attempt whose container no longer exists, which is `outcome` if it had started.
@@ -357,7 +413,7 @@ pub(super) fn record_removed(
         ..ExitRecord::new(outcome, finished_ms)
     };
     exit::write(&launch.dir, &record);
-    exit::end(&launch.dir, record)
+    exit::wait_for_end(&launch.dir, &record)
 }
 
 /// Outcome of sending a signal to a container.
@@ -374,7 +430,7 @@ enum SignalOutcome {
 /// would thaw all of its processes after signaling only the init.
 async fn signal(shared: &Shared, container: &str, signal: &str) -> SignalOutcome {
     if let Some(timeouts) = &shared.config.disconnect_timeouts
-        && let Some(cgroups) = timeouts.frozen_cgroups(container)
+        && let Ok(Some(cgroups)) = fault::retry_briefly(|| timeouts.frozen_cgroups(container))
         && cgroups.kill(Duration::ZERO).is_ok()
     {
         return SignalOutcome::Delivered;

@@ -19,8 +19,6 @@ use bollard::models::{
 };
 
 use super::Config;
-use super::attempt::record::ContainerRecord;
-use crate::cgroups;
 use crate::container::init::PATH_IN_CONTAINER;
 use crate::container::{Command, DEFAULT_CAPABILITIES, users};
 use crate::executor::{Launch, Program};
@@ -67,13 +65,8 @@ pub(super) fn attempt_labels(config: &Config, launch: &Launch) -> Vec<String> {
     labels
 }
 
-/// Returns the container name of an attempt that may have started. Uses the recorded name if there is one,
-/// and otherwise derives the name from the current configuration.
-pub(super) fn resolve_name(config: &Config, launch: &Launch) -> String {
-    if let Some(record) = ContainerRecord::find(&launch.dir).flatten() {
-        return record.container;
-    }
-
+/// Returns the name of the container that a launch creates.
+pub(super) fn name_of(config: &Config, launch: &Launch) -> String {
     match launch.restarts {
         0 => name(config, &launch.name),
         // The engine may not have removed the previous container yet.
@@ -210,7 +203,7 @@ fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>)
         tmpfs: Some(tmpfs.collect()),
         shm_size: launch.params.container.shared_memory.map(saturating_i64),
         init: Some(false),
-        pids_limit: Some(saturating_i64(limits.pids.min(cgroups::containers::pids_max()))),
+        pids_limit: Some(saturating_i64(limits.pids)),
         cpu_shares: Some(saturating_i64(shares.clamp(SHARES_RANGE.0, SHARES_RANGE.1))),
         memory,
         // Setting the memory-plus-swap limit to the memory limit disables swap.

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use berth_shim::cgroup::CgroupSet;
 use berth_shim::disconnect::containers::{self, MONITOR_FLAG};
+use berth_shim::fault;
 use berth_shim::process::Process;
 use berth_shim::record::{ContainerTimeout, Record};
 
@@ -45,9 +46,11 @@ impl DisconnectConfig {
     }
 
     /// Returns a container's cgroups if it is frozen.
-    pub(super) fn frozen_cgroups(&self, container: &str) -> Option<CgroupSet> {
-        let record = ContainerTimeout::read(&containers::timeout_file(&self.dir, container)).ok()??;
-        record.cgroups.is_frozen().then_some(record.cgroups)
+    pub(super) fn frozen_cgroups(&self, container: &str) -> io::Result<Option<CgroupSet>> {
+        let Some(record) = ContainerTimeout::find(&containers::timeout_file(&self.dir, container))? else {
+            return Ok(None);
+        };
+        Ok(record.cgroups.is_frozen()?.then_some(record.cgroups))
     }
 
     /// Removes the timeout record of an exited container.
@@ -59,9 +62,10 @@ impl DisconnectConfig {
 }
 
 /// Returns the cgroups through which the running container `id` can be frozen. They are empty if it cannot be.
-pub(super) fn freezer_of(id: &str, init: Process) -> CgroupSet {
-    let memberships = fs::read_to_string(format!("/proc/{}/cgroup", init.pid)).unwrap_or_default();
-    find_freezer(&Mounts::read().unwrap_or_default(), &memberships, id)
+pub(super) fn freezer_of(id: &str, init: Process) -> io::Result<CgroupSet> {
+    let memberships = fault::if_available(fs::read_to_string(format!("/proc/{}/cgroup", init.pid)))?;
+    let mounts = fault::if_available(Mounts::read().map_err(io::Error::other))?;
+    Ok(find_freezer(&mounts.unwrap_or_default(), &memberships.unwrap_or_default(), id))
 }
 
 /// Handle to the process that enforces disconnect timeouts.

@@ -48,10 +48,10 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    pub(crate) fn failure_source(&self) -> FailureSource {
+    pub(crate) fn suspect(&self) -> FailureSource {
         match self {
-            Error::Engine(error) => error.failure_source(),
-            Error::Image(error) => error.failure_source(),
+            Error::Engine(error) => error.suspect(),
+            Error::Image(error) => error.suspect(),
             Error::Export(_) => FailureSource::Node,
         }
     }

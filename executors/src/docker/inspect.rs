@@ -2,6 +2,8 @@
 //! APIs.
 
 use std::fs;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shim::cgroup::{LiveUsage, Usage, unreclaimable_memory};
@@ -15,6 +17,7 @@ use nix::unistd::Pid;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
+use super::Shared;
 use super::attempt::record::ContainerRecord;
 use super::container::init;
 use super::engine::{Engine, Error};
@@ -28,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const EXIT_CODE_KILLED: i32 = 128 + Signal::SIGKILL as i32;
 
 #[derive(Debug)]
-pub(super) struct DockerInspector(pub(super) Engine);
+pub(super) struct DockerInspector(pub(super) Arc<Shared>);
 
 impl Inspector for DockerInspector {
     fn exec(
@@ -37,13 +40,14 @@ impl Inspector for DockerInspector {
         spec: ExecSpec,
         channels: ExecChannels,
     ) -> BoxFuture<'static, ()> {
-        let engine = self.0.clone();
-        let record = ContainerRecord::find(attempt.dir).flatten();
+        let engine = self.0.engine.clone();
+        let record = ContainerRecord::load(attempt.dir);
         Box::pin(async move {
             let output = channels.output.clone();
             let last = match record {
-                None => Frame::Failed("the task has no container yet".to_owned()),
-                Some(record) => match run_exec(&engine, &record.container, spec, channels).await {
+                Err(error) => Frame::Failed(error.to_string()),
+                Ok(None) => Frame::Failed("the task has no container yet".to_owned()),
+                Ok(Some(record)) => match run_exec(&engine, &record.container, spec, channels).await {
                     Ok(code) => Frame::Exited(code),
                     Err(error) => Frame::Failed(error.to_string()),
                 },
@@ -54,11 +58,15 @@ impl Inspector for DockerInspector {
         })
     }
 
+    fn is_frozen(&self, attempt: AttemptRef<'_>) -> io::Result<bool> {
+        self.0.is_frozen(attempt.dir)
+    }
+
     fn usage(&self, attempt: AttemptRef<'_>) -> BoxFuture<'static, Option<LiveUsage>> {
-        let engine = self.0.clone();
-        let record = ContainerRecord::find(attempt.dir).flatten();
+        let engine = self.0.engine.clone();
+        let record = ContainerRecord::load(attempt.dir);
         Box::pin(async move {
-            let container = record?.container;
+            let container = record.ok()??.container;
             match engine.stats(&container).await {
                 Ok(stats) => Some(live_usage(&stats)),
                 Err(error) => {

@@ -29,7 +29,7 @@ use super::attempt::record::ContainerRecord;
 use super::disconnect::DisconnectEnforcer;
 use super::engine::{self, Connection};
 use super::ownership::{self, Owners};
-use super::recovery::{self, Recovery};
+use super::recovery::{self, Known, Recovery};
 use super::{Shared, container, orphans};
 use crate::executor::{Event, Health, Launch, Recovered, Registration, exit};
 
@@ -60,7 +60,7 @@ pub(super) enum Request {
     /// The agent has registered with a cluster.
     Registered(Registration),
     /// Determines the state of these attempts after a restart.
-    Recover { known: Vec<Launch>, reply: SyncSender<Vec<Recovered>> },
+    Recover { known: Vec<Known>, reply: SyncSender<Vec<Recovered>> },
 }
 
 #[derive(Debug)]
@@ -298,7 +298,8 @@ impl Monitor {
         let starting = Arc::clone(&self.starting);
         let handle = launch.attempt;
         let span = launch.span();
-        let attempt = self.register_attempt(launch);
+        let container = container::name_of(&self.shared.config, &launch);
+        let attempt = self.register_attempt(launch, container, None);
         self.tasks.spawn(async move {
             // An error means that the event receiver was dropped, so there is nothing left to do.
             let _ = Box::pin(attempt.start(starting)).instrument(span).await;
@@ -307,14 +308,17 @@ impl Monitor {
     }
 
     /// Registers an attempt. Its container is retained until the result is acknowledged.
-    fn register_attempt(&mut self, launch: Launch) -> Attempt {
-        let container = container::resolve_name(&self.shared.config, &launch);
+    fn register_attempt(
+        &mut self,
+        launch: Launch,
+        container: String,
+        record: Option<ContainerRecord>,
+    ) -> Attempt {
         let (sender, stop_request) = watch::channel(None);
         self.attempts.insert(launch.attempt, sender);
         self.containers.insert(launch.name.clone(), container.clone());
 
         // Only a recovered attempt has a record already.
-        let record = ContainerRecord::find(&launch.dir).flatten();
         let stopped = record.as_ref().is_some_and(|record| record.stopped);
         let ports = record.map(|record| record.ports).unwrap_or_default();
 
@@ -331,16 +335,15 @@ impl Monitor {
         }
     }
 
-    async fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
+    async fn recover(&mut self, known: Vec<Known>) -> Vec<Recovered> {
         let results = recovery::recover_all(&self.shared, &known, RECOVERY_BUDGET).await;
         let mut found = Vec::with_capacity(known.len());
-        for (launch, Recovery { found: state, started_at }) in known.into_iter().zip(results) {
+        for (known, Recovery { found: state, started_at }) in known.into_iter().zip(results) {
             match state {
                 None => continue,
-                Some(Recovered::Running { attempt, .. }) => self.adopt(launch, started_at, attempt),
+                Some(Recovered::Running { attempt, .. }) => self.adopt(known, started_at, attempt),
                 Some(Recovered::Ended { .. }) => {
-                    let container = container::resolve_name(&self.shared.config, &launch);
-                    self.containers.insert(launch.name, container);
+                    self.containers.insert(known.launch.name, known.container);
                 }
             }
             found.extend(state);
@@ -366,9 +369,9 @@ impl Monitor {
         });
     }
 
-    fn adopt(&mut self, launch: Launch, started_at: Option<Timestamp>, handle: AttemptHandle) {
-        let span = launch.span();
-        let attempt = self.register_attempt(launch);
+    fn adopt(&mut self, known: Known, started_at: Option<Timestamp>, handle: AttemptHandle) {
+        let span = known.launch.span();
+        let attempt = self.register_attempt(known.launch, known.container, known.record);
         self.tasks.spawn(async move {
             let _ = attempt.watch(started_at).instrument(span).await;
             TaskOutcome::Attempt(handle)

@@ -15,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use berth_shim::fault;
 use berth_shim::launch::secrets::SecretValues;
 use berth_shim::log::{LOG_DIR, Stream, Writer};
 use berth_shim::progress::{MarkerScanner, Tracker};
@@ -60,11 +61,12 @@ impl OutputLog {
     /// Resumes from the saved cursor. If the log directory cannot be created, output is discarded.
     pub(super) fn resume(dir: &Path, sizes: LogSizes) -> OutputLog {
         let cursor_path = dir.join(LOG_DIR).join(CURSOR_FILE);
-        if let Err(error) = fs::create_dir_all(dir.join(LOG_DIR)) {
+        if let Err(error) = fault::retry_briefly(|| fs::create_dir_all(dir.join(LOG_DIR))) {
             tracing::error!(dir = %dir.display(), %error, "cannot create log directory");
         }
 
-        let Cursor(positions) = Cursor::read(&cursor_path).ok().flatten().unwrap_or_default();
+        let Cursor(positions) =
+            fault::retry_briefly(|| Cursor::find(&cursor_path)).ok().flatten().unwrap_or_default();
         let track = |stream, position| StreamState::new(dir, stream, sizes, position);
         let [stdout, stderr] = positions;
         let streams = [track(Stream::Stdout, stdout), track(Stream::Stderr, stderr)];

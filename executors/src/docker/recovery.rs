@@ -21,6 +21,7 @@
 //! earlier boot.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 use berth_shim::clock;
@@ -34,7 +35,7 @@ use super::attempt::record::ContainerRecord;
 use super::attempt::{KILLED, record_removed};
 use super::engine::phase::{Phase, parse_phase};
 use super::output_log::OutputLog;
-use super::{Shared, container};
+use super::{Config, Shared, container};
 use crate::executor::{AttemptResult, Launch, Recovered, exit};
 
 /// The recovery outcome of one attempt.
@@ -46,7 +47,51 @@ pub(super) struct Recovery {
     pub(super) started_at: Option<Timestamp>,
 }
 
+/// An attempt of the agent's journal, with everything that its directory says about it.
+#[derive(Debug, Clone)]
+pub(super) struct Known {
+    pub(super) launch: Launch,
+    pub(super) container: String,
+    pub(super) record: Option<ContainerRecord>,
+    state: RecordedState,
+}
+
+impl Known {
+    pub(super) fn read(config: &Config, launch: Launch, boot_id: Option<&str>) -> io::Result<Known> {
+        let derived_name = container::name_of(config, &launch);
+        Known::read_dir(launch, derived_name, boot_id)
+    }
+
+    /// `derived_name` stands for the container unless its record has one, which holds whatever the configuration is now.
+    fn read_dir(launch: Launch, derived_name: String, boot_id: Option<&str>) -> io::Result<Known> {
+        let record = ContainerRecord::load(&launch.dir)?;
+        let state = match (exit::recorded(&launch.dir)?, &record) {
+            (Some(end), _) => RecordedState::Finished(end),
+            (None, Some(record)) if is_from_other_boot(record, boot_id) => {
+                RecordedState::Finished(AttemptResult {
+                    started: record.started,
+                    ..exit::not_started(EndReason::NodeLost, FailureSource::Task)
+                })
+            }
+            (None, Some(record)) => RecordedState::Started { started: record.started },
+            (None, None) if ContainerRecord::exists(&launch.dir)? => {
+                tracing::warn!(dir = %launch.dir.display(), "the container record is incomplete");
+                RecordedState::Started { started: None }
+            }
+            (None, None) => RecordedState::Absent,
+        };
+
+        let container = record.as_ref().map_or(derived_name, |record| record.container.clone());
+        Ok(Known { launch, container, record, state })
+    }
+
+    pub(super) fn may_be_running(&self, boot_id: Option<&str>) -> bool {
+        boot_id == Some(&self.launch.boot_id) && !matches!(self.state, RecordedState::Finished(_))
+    }
+}
+
 /// The state recorded in an attempt's directory.
+#[derive(Debug, Clone)]
 enum RecordedState {
     Finished(AttemptResult),
     Started { started: Option<Timestamp> },
@@ -69,59 +114,28 @@ impl Listing {
     }
 }
 
-/// Recovers the given attempts and returns the outcomes in the same order. Takes at most `within`, plus the
-/// time to read their directories.
-pub(super) async fn recover_all(shared: &Shared, known: &[Launch], within: Duration) -> Vec<Recovery> {
+/// Recovers the given attempts and returns the outcomes in the same order. Waits for the engine for at most `within`.
+pub(super) async fn recover_all(shared: &Shared, known: &[Known], within: Duration) -> Vec<Recovery> {
     let deadline = Instant::now() + within;
-    let recorded: Vec<RecordedState> =
-        known.iter().map(|launch| recorded(launch, shared.boot_id.as_deref())).collect();
-
-    let all_finished = recorded.iter().all(|recorded| matches!(recorded, RecordedState::Finished(_)));
+    let all_finished = known.iter().all(|known| matches!(known.state, RecordedState::Finished(_)));
     let listed = if all_finished { None } else { list(shared, deadline).await };
 
     let mut outcomes = Vec::with_capacity(known.len());
-    for (launch, recorded) in known.iter().zip(recorded) {
-        outcomes.push(match (recorded, &listed) {
-            (RecordedState::Finished(end), _) => ended(launch, end),
-            (RecordedState::Absent, None) => without_record(launch, shared.boot_id.as_deref()),
-            (RecordedState::Started { started }, None) => assume_running(launch, started),
-            (recorded, Some(listed)) => {
-                let state = listed.get(&container::resolve_name(&shared.config, launch)).copied();
-                reconcile(shared, launch, recorded, state, deadline).await
-            }
+    for known in known {
+        outcomes.push(match &listed {
+            Some(listed) => reconcile(shared, known, listed.get(&known.container).copied(), deadline).await,
+            None => without_engine(known, shared.boot_id.as_deref()),
         });
     }
     outcomes
 }
 
 /// Recovers an attempt using only the files in its directory, without contacting the engine.
-pub(super) fn without_engine(launch: &Launch, boot_id: Option<&str>) -> Recovery {
-    match recorded(launch, boot_id) {
-        RecordedState::Finished(end) => ended(launch, end),
-        RecordedState::Started { started } => assume_running(launch, started),
-        RecordedState::Absent => without_record(launch, boot_id),
-    }
-}
-
-fn recorded(launch: &Launch, boot_id: Option<&str>) -> RecordedState {
-    if let Some(end) = exit::recorded(&launch.dir) {
-        return RecordedState::Finished(end);
-    }
-
-    match ContainerRecord::find(&launch.dir) {
-        Some(Some(record)) if is_from_other_boot(&record, boot_id) => {
-            let end = AttemptResult {
-                started: record.started,
-                ..exit::not_started(EndReason::NodeLost, FailureSource::Task)
-            };
-            RecordedState::Finished(end)
-        }
-        Some(Some(record)) => RecordedState::Started { started: record.started },
-        Some(None) => {
-            tracing::warn!(dir = %launch.dir.display(), "the container record is incomplete or unreadable");
-            RecordedState::Started { started: None }
-        }
-        None => RecordedState::Absent,
+pub(super) fn without_engine(known: &Known, boot_id: Option<&str>) -> Recovery {
+    match &known.state {
+        RecordedState::Finished(end) => ended(&known.launch, end.clone()),
+        RecordedState::Started { started } => assume_running(known, *started),
+        RecordedState::Absent => without_record(&known.launch, boot_id),
     }
 }
 
@@ -155,56 +169,51 @@ async fn list(shared: &Shared, deadline: Instant) -> Option<BTreeMap<String, Lis
 }
 
 /// Reconciles the recorded state with the engine's listing. `state` is `None` if the container is not listed.
-async fn reconcile(
-    shared: &Shared,
-    launch: &Launch,
-    recorded: RecordedState,
-    state: Option<Listing>,
-    deadline: Instant,
-) -> Recovery {
-    let started = match (recorded, state) {
-        (RecordedState::Finished(end), _) => return ended(launch, end),
-        (RecordedState::Absent, None) => return without_record(launch, shared.boot_id.as_deref()),
+async fn reconcile(shared: &Shared, known: &Known, state: Option<Listing>, deadline: Instant) -> Recovery {
+    let started = match (&known.state, state) {
+        (RecordedState::Finished(_), _) | (RecordedState::Absent, None) => {
+            return without_engine(known, shared.boot_id.as_deref());
+        }
         (RecordedState::Absent, Some(_)) => None,
-        (RecordedState::Started { started }, _) => started,
+        (RecordedState::Started { started }, _) => *started,
     };
 
     // Report an exited container as running for now, because recovery must not wait for its log to be
     // copied, which can take a long time.
     if started.is_some() && state == Some(Listing::Started) {
-        return assume_running(launch, started);
+        return assume_running(known, started);
     }
 
-    let inspect = inspect(shared, launch, started);
-    timeout_at(deadline, inspect).await.unwrap_or_else(|_| assume_running(launch, started))
+    let inspect = inspect(shared, known, started);
+    timeout_at(deadline, inspect).await.unwrap_or_else(|_| assume_running(known, started))
 }
 
 /// Inspects a single container.
-async fn inspect(shared: &Shared, launch: &Launch, recorded: Option<Timestamp>) -> Recovery {
-    let name = container::resolve_name(&shared.config, launch);
+async fn inspect(shared: &Shared, known: &Known, recorded: Option<Timestamp>) -> Recovery {
+    let Known { launch, container: name, .. } = known;
     let log = || OutputLog::resume(&launch.dir, shared.config.log);
 
-    let end = match shared.engine.inspect(&name).await {
+    let end = match shared.engine.inspect(name).await {
         Ok(response) => match parse_phase(response) {
-            Phase::Running { started, .. } => return assume_running(launch, Some(started)),
-            Phase::Exited(exit) => return assume_running(launch, Some(exit.started)),
+            Phase::Running { started, .. } => return assume_running(known, Some(started)),
+            Phase::Exited(exit) => return assume_running(known, Some(exit.started)),
             Phase::NotStarted(_) => {
                 // Remove the container, because the engine may still be processing a start request from a
                 // previous agent process.
-                if let Err(error) = shared.engine.remove(&name).await {
+                if let Err(error) = shared.engine.remove(name).await {
                     tracing::debug!(container = name, %error, "cannot remove a container that was never started");
-                    return assume_running(launch, None);
+                    return assume_running(known, None);
                 }
 
                 let cause = "the agent exited before starting the container";
                 exit::record_not_started(&launch.dir, cause, FailureSource::AgentRestart);
-                exit::recorded(&launch.dir).unwrap_or_else(|| record_removed(launch, None, KILLED, log()))
+                exit::not_started(EndReason::StartFailed(cause.into()), FailureSource::AgentRestart)
             }
         },
         Err(error) if error.is_not_found() => record_removed(launch, recorded, KILLED, log()),
         Err(error) => {
             tracing::warn!(container = name, %error, "cannot inspect container; assuming that it is running until the engine responds");
-            return assume_running(launch, recorded);
+            return assume_running(known, recorded);
         }
     };
     ended(launch, end)
@@ -221,10 +230,10 @@ fn ended(launch: &Launch, end: AttemptResult) -> Recovery {
 }
 
 /// Returns the outcome for an attempt that is assumed to be running because its actual state is unknown.
-fn assume_running(launch: &Launch, started_at: Option<Timestamp>) -> Recovery {
+fn assume_running(known: &Known, started_at: Option<Timestamp>) -> Recovery {
     let started = started_at.unwrap_or(Timestamp(clock::wall_ms()));
-    let ports = ContainerRecord::find(&launch.dir).flatten().map(|record| record.ports).unwrap_or_default();
-    Recovery { found: Some(Recovered::Running { attempt: launch.attempt, started, ports }), started_at }
+    let ports = known.record.as_ref().map(|record| record.ports.clone()).unwrap_or_default();
+    Recovery { found: Some(Recovered::Running { attempt: known.launch.attempt, started, ports }), started_at }
 }
 
 #[cfg(test)]
@@ -263,15 +272,19 @@ mod tests {
             ports: vec![PublishedPort { name: "http".to_owned(), port: 80 }],
         };
         record.create(dir).unwrap();
-        assert_eq!(ContainerRecord::find(dir), Some(Some(record)), "the record round-trips");
+        assert_eq!(ContainerRecord::load(dir).unwrap(), Some(record), "the record round-trips");
         launch
+    }
+
+    fn recover(launch: &Launch, boot_id: Option<&str>) -> Recovery {
+        without_engine(&Known::read_dir(launch.clone(), String::new(), boot_id).unwrap(), boot_id)
     }
 
     #[test]
     fn attempt_from_earlier_boot_is_node_lost() {
         let home = tempfile::tempdir().unwrap();
         let launch = started_launch(home.path(), Some("before"));
-        match without_engine(&launch, Some("now")).found {
+        match recover(&launch, Some("now")).found {
             Some(Recovered::Ended { end, .. }) => {
                 assert_eq!((end.reason, end.started), (EndReason::NodeLost, Some(Timestamp(5))));
             }
@@ -285,7 +298,7 @@ mod tests {
         let launch = started_launch(home.path(), Some("before"));
         let record = ExitRecord { started_ms: Some(5), ..ExitRecord::new(Outcome::Exited(3), 6) };
         record.write(&home.path().join(EXIT_FILE)).unwrap();
-        match without_engine(&launch, Some("now")).found {
+        match recover(&launch, Some("now")).found {
             Some(Recovered::Ended { end, .. }) => assert_eq!(end.reason, EndReason::FailedExit(3)),
             other => panic!("{other:?}"),
         }
@@ -296,11 +309,11 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         for (recorded, now) in [(Some("now"), Some("now")), (None, Some("now")), (Some("before"), None)] {
             let launch = started_launch(&home.path().join(format!("{recorded:?}{now:?}")), recorded);
-            let response = without_engine(&launch, now);
+            let response = recover(&launch, now);
             assert!(matches!(response.found, Some(Recovered::Running { .. })), "{recorded:?} {now:?}");
             assert_eq!(response.started_at, Some(Timestamp(5)));
         }
         let without_record = launch(&home.path().join("untouched"));
-        assert_eq!(without_engine(&without_record, Some("now")).found, None);
+        assert_eq!(recover(&without_record, Some("now")).found, None);
     }
 }

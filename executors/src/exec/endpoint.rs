@@ -20,7 +20,7 @@ pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Res
     // On a node without network namespaces, all tasks use the host's network, where their declared ports
     // could collide. They get unused ports instead, unless they have explicitly asked for the host's network.
     let shares_ports =
-        host.isolation.networks.is_none() && launch.params.runtime.network != Some(Network::Host);
+        host.isolation().networks.is_none() && launch.params.runtime.network != Some(Network::Host);
     let ports = if shares_ports { launch.unused_ports()? } else { launch.declared_ports() };
     for port in launch.service_ports() {
         let variable = port.env_name();
@@ -78,8 +78,9 @@ pub(super) fn recover(host: &Host, running: &[(&Launch, LaunchSpec)]) {
         }
     }
 
-    if let Some(networks) = &host.isolation.networks {
-        networks.recover(used);
+    match &host.isolation().networks {
+        Some(networks) => networks.recover(used),
+        None => *super::lock(&host.recovered_networks) = used,
     }
 }
 

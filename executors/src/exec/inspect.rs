@@ -53,6 +53,10 @@ impl Inspector for ExecInspector {
         });
         Box::pin(std::future::ready(usage))
     }
+
+    fn is_frozen(&self, attempt: AttemptRef<'_>) -> io::Result<bool> {
+        self.0.groups_of(attempt.name).map_or(Ok(false), |groups| groups.is_frozen())
+    }
 }
 
 /// Starts the helper process, and relays frames between it and the client until either side ends.

@@ -1,12 +1,13 @@
 //! Detects the isolation that this host and user support.
 //!
-//! The `exec` executor calls `Isolation::probe` once, when it is created. The probe looks for writable
+//! The `exec` executor calls `Isolation::probe` when it is created. The probe looks for writable
 //! cgroups, and then runs the shim (the binary that supervises tasks) in a mode that tests the kernel's
 //! features and reports them in its exit code. A root agent also sets up per-task networks.
 //!
 //! A missing feature usually just weakens the isolation. The host is *unusable* if the shim cannot run or the
 //! kernel is too old, or if a root agent lacks cgroups, the sandbox or task networks and has not been
-//! configured to do without them.
+//! configured to do without them. It is also unusable while the probe is *inconclusive*, because it has met a node
+//! error. Each self-test probes an unusable host again (ADR 211).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,13 +15,16 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::{fs, io};
 
-use berth_shim::{KERNEL_MIN, Probe};
+use berth_shim::{KERNEL_MIN, Probe, fault};
 use nix::unistd::geteuid;
 
 use super::{Config, IsolationChoice};
 use crate::cgroups::{self, Cgroups};
 use crate::executor::Isolation as Missing;
 use crate::networks::Networks;
+
+/// How often the first probe is tried, so that one failed call does not delay the node's first tasks.
+const FIRST_PROBE_TRIES: usize = 3;
 
 /// The reason why the shim could not probe the host's features.
 #[derive(Debug, thiserror::Error)]
@@ -31,35 +35,55 @@ pub(super) enum Error {
     Spawn { program: PathBuf, source: io::Error },
     #[error("shim binary {program} failed: {status}")]
     Failed { program: PathBuf, status: ExitStatus },
+    #[error("cannot test the sandbox: {0}")]
+    Inconclusive(String),
+    #[error("cannot create the sandbox root directory {dir}: {source}")]
+    RootDir { dir: PathBuf, source: io::Error },
 }
 
 /// The isolation applied to tasks.
 #[derive(Debug)]
 pub(super) struct Isolation {
-    pub(super) cgroups: Option<Cgroups>,
+    pub(super) cgroups: Option<Arc<Cgroups>>,
     /// Each task has its own PID namespace.
     pub(super) namespaces: bool,
     /// Each task has its own root file system and user.
     pub(super) sandbox: bool,
     /// The pool of task network namespaces, if available.
-    pub(super) networks: Option<Networks>,
+    pub(super) networks: Option<Arc<Networks>>,
     /// Isolation features that are unavailable.
     pub(super) missing: BTreeSet<Missing>,
     /// Human-readable summary: `cgroup v2, sandbox`, or what is missing and why.
     pub(super) detail: String,
     /// The reason why tasks cannot run on this host, if any.
     pub(super) unusable: Option<String>,
+    /// True if the host is unusable only because the probe has no result.
+    pub(super) is_inconclusive: bool,
 }
 
 impl Isolation {
     /// Detects the isolation features that this host supports, which takes a few milliseconds.
     pub(super) fn probe(config: &Config) -> Isolation {
-        if config.isolation == IsolationChoice::Best
-            && let Err(error) = fs::create_dir_all(&config.root_dir)
-        {
-            tracing::warn!(dir = %config.root_dir.display(), %error, "cannot create the sandbox root directory; sandboxing is unavailable");
+        let mut isolation = Isolation::probe_once(config, None);
+        for _ in 1..FIRST_PROBE_TRIES {
+            if isolation.is_inconclusive {
+                isolation = Isolation::probe_again(config, &isolation);
+            }
         }
+        isolation
+    }
 
+    /// Probes an unusable host again. Tasks of an earlier agent may be running in the `previous` cgroups and networks.
+    pub(super) fn probe_again(config: &Config, previous: &Isolation) -> Isolation {
+        let mut isolation = Isolation::probe_once(config, previous.networks.clone());
+        if isolation.unusable.is_some() {
+            isolation.cgroups = isolation.cgroups.or(previous.cgroups.clone());
+            isolation.networks = isolation.networks.or(previous.networks.clone());
+        }
+        isolation
+    }
+
+    fn probe_once(config: &Config, networks: Option<Arc<Networks>>) -> Isolation {
         let found = match config.isolation {
             IsolationChoice::Best => Some(cgroups::detect(&config.cgroup_root)),
             IsolationChoice::Plain => None,
@@ -68,42 +92,49 @@ impl Isolation {
             Some(Ok(cgroups)) => cgroups.probe_cgroup(),
             Some(Err(_)) | None => None,
         };
-        let probe = run_probe(config, probe_cgroup);
-        let mut isolation = Isolation::from_probe(found, probe);
+        let probed = create_root_dir(config).and_then(|()| run_probe(config, probe_cgroup));
+        let failed_call = probed.as_ref().map(|(_, failed_call)| failed_call.clone()).unwrap_or_default();
+        let mut isolation = Isolation::from_probe(found, probed.map(|(probe, _)| probe));
         if !geteuid().is_root() {
             return isolation;
         }
 
         if isolation.sandbox {
-            isolation.add_networks(config);
+            isolation.add_networks(config, networks);
         }
         let requires_sandbox = config.isolation == IsolationChoice::Best && !config.policy.no_sandbox;
         if requires_sandbox && isolation.unusable.is_none() {
-            isolation.unusable = isolation.unsafe_for_root();
+            isolation.unusable = isolation.unsafe_for_root(&failed_call);
         }
         isolation
     }
 
     /// Explains why a root agent must not run tasks with this isolation, or returns `None` if it is safe.
-    fn unsafe_for_root(&self) -> Option<String> {
+    fn unsafe_for_root(&self, failed_call: &str) -> Option<String> {
         let risk = match (self.sandbox, &self.cgroups) {
             (true, Some(_)) => return None,
             (true, None) => "cgroups are unavailable on this host, so tasks would have no limits",
             (false, _) => "sandboxing is unavailable on this host, so tasks would run as root",
         };
+        let cause = if failed_call.is_empty() { String::new() } else { format!(": {failed_call}") };
         Some(format!(
-            "{risk} ({}); run the agent as a non-root user, or set `no_sandbox = true` in the node's \
+            "{risk} ({}{cause}); run the agent as a non-root user, or set `no_sandbox = true` in the node's \
             policy",
             self.detail
         ))
     }
 
     /// Sets up task networks. Without them, tasks use the host network, but only if the policy allows it.
-    fn add_networks(&mut self, config: &Config) {
-        match Networks::new(&config.cgroup_root, Arc::clone(&config.firewall)) {
+    fn add_networks(&mut self, config: &Config, existing: Option<Arc<Networks>>) {
+        let create = || Networks::new(&config.cgroup_root, Arc::clone(&config.firewall)).map(Arc::new);
+        match existing.map_or_else(create, Ok) {
             Ok(networks) => {
                 self.missing.remove(&Missing::Network);
                 self.networks = Some(networks);
+            }
+            Err(cause) if fault::is_node_error(&cause) => {
+                self.unusable = Some(format!("cannot create task networks: {cause}"));
+                self.is_inconclusive = true;
             }
             Err(cause) => {
                 self.detail.push_str(&format!(", no task networks: {cause}"));
@@ -117,7 +148,7 @@ impl Isolation {
         }
     }
 
-    fn disabled(unusable: Option<String>) -> Isolation {
+    fn disabled(unusable: Option<String>, is_inconclusive: bool) -> Isolation {
         let detail = "plain: isolation is disabled".to_owned();
         let missing = [Missing::Cgroups, Missing::PidNamespace, Missing::Sandbox, Missing::Network].into();
         Isolation {
@@ -128,23 +159,29 @@ impl Isolation {
             missing,
             detail,
             unusable,
+            is_inconclusive,
         }
     }
 
     /// Determines the isolation from the result of cgroup detection (`None` if isolation is disabled) and the
     /// result of the shim's feature probe.
     fn from_probe(found: Option<Result<Cgroups, cgroups::Error>>, probe: Result<Probe, Error>) -> Isolation {
+        let failure = match (&found, &probe) {
+            (Some(Err(cause)), _) if fault::is_node_error(cause) => Some(cause.to_string()),
+            (_, Err(cause)) => Some(cause.to_string()),
+            (_, Ok(_)) => None,
+        };
+        let is_inconclusive = failure.is_some();
         let unusable = match &probe {
-            Ok(Probe { kernel: true, .. }) => None,
-            Ok(_) => Some(format!(
+            Ok(Probe { kernel: false, .. }) if !is_inconclusive => Some(format!(
                 "this kernel ({}) is too old, or a seccomp filter blocks system calls that Berth \
                  needs: Linux {KERNEL_MIN} or later is required",
                 kernel_release()
             )),
-            Err(cause) => Some(cause.to_string()),
+            Ok(_) | Err(_) => failure,
         };
 
-        let Some(found) = found else { return Isolation::disabled(unusable) };
+        let Some(found) = found else { return Isolation::disabled(unusable, is_inconclusive) };
 
         let user = if geteuid().is_root() { "" } else { " (not root)" };
         let namespaces = probe.as_ref().is_ok_and(|probe| probe.namespaces);
@@ -153,7 +190,9 @@ impl Isolation {
         let can_spawn_in_cgroup = !matches!(probe, Ok(Probe { clone_into_cgroup: false, .. }));
 
         let (cgroup_detail, cgroups) = match found {
-            Ok(cgroups) if can_spawn_in_cgroup => (format!("cgroup {}", cgroups.mode()), Some(cgroups)),
+            Ok(cgroups) if can_spawn_in_cgroup => {
+                (format!("cgroup {}", cgroups.mode()), Some(Arc::new(cgroups)))
+            }
             Ok(_) => (format!("plain: cannot start a process in a v2 cgroup{user}"), None),
             Err(cause) => (format!("plain: no writable cgroups{user}: {cause}"), None),
         };
@@ -176,30 +215,55 @@ impl Isolation {
         }
 
         let detail = format!("{cgroup_detail}, {sandbox_detail}");
-        Isolation { cgroups, namespaces, sandbox, networks: None, missing, detail, unusable }
+        Isolation { cgroups, namespaces, sandbox, networks: None, missing, detail, unusable, is_inconclusive }
     }
 }
 
-/// Runs a shim that probes the available features.
-pub(super) fn run_probe(config: &Config, probe_cgroup: Option<PathBuf>) -> Result<Probe, Error> {
+fn create_root_dir(config: &Config) -> Result<(), Error> {
+    if config.isolation == IsolationChoice::Plain {
+        return Ok(());
+    }
+
+    let dir = &config.root_dir;
+    match fs::create_dir_all(dir) {
+        Err(source) if fault::is_node_error(&source) => {
+            return Err(Error::RootDir { dir: dir.clone(), source });
+        }
+        Err(error) => {
+            tracing::warn!(dir = %dir.display(), %error, "cannot create the sandbox root directory; sandboxing is unavailable");
+        }
+        Ok(()) => {}
+    }
+    Ok(())
+}
+
+/// Runs a shim that probes the available features. Also returns the first call that failed there, or an empty string.
+pub(super) fn run_probe(config: &Config, probe_cgroup: Option<PathBuf>) -> Result<(Probe, String), Error> {
     let program = &config.shim_program;
-    if !program.is_file() {
+    let not_run = |source| Error::Spawn { program: program.clone(), source };
+    if !berth_durable::is_file(program).map_err(not_run)? {
         return Err(Error::NotFound { program: program.clone() });
     }
 
-    let status = Command::new(program)
+    let output = Command::new(program)
         .args([berth_shim::SHIM, berth_shim::PROBE])
         .arg(&config.root_dir)
         .args(probe_cgroup)
         .env_clear()
         .stdin(Stdio::null())
         .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status()
-        .map_err(|source| Error::Spawn { program: program.clone(), source })?;
+        .output()
+        .map_err(not_run)?;
 
-    let probe = status.code().and_then(Probe::from_exit_code);
-    probe.ok_or_else(|| Error::Failed { program: program.clone(), status })
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let failed_call = stderr.lines().next().unwrap_or_default().to_owned();
+    match output.status.code().and_then(Probe::from_exit_code) {
+        Some(probe) => Ok((probe, failed_call)),
+        None if failed_call.is_empty() => {
+            Err(Error::Failed { program: program.clone(), status: output.status })
+        }
+        None => Err(Error::Inconclusive(failed_call)),
+    }
 }
 
 fn kernel_release() -> String {
@@ -241,10 +305,26 @@ mod tests {
 
     #[test]
     fn root_requires_sandbox_and_cgroups() {
-        let risk = |probe| isolation(Ok(probe)).unsafe_for_root();
+        let risk = |probe| isolation(Ok(probe)).unsafe_for_root("cannot mount /proc");
         assert_eq!(risk(ALL), None);
+        assert!(risk(Probe { sandbox: false, ..ALL }).unwrap().contains(": cannot mount /proc)"));
         assert!(risk(Probe { clone_into_cgroup: false, ..ALL }).unwrap().contains("no limits"));
         assert!(risk(Probe { sandbox: false, ..ALL }).unwrap().contains("would run as root"));
+    }
+
+    #[test]
+    fn node_error_makes_the_host_unusable_instead_of_less_isolated() {
+        let with_cgroup_error = |errno: nix::Error| {
+            let error = cgroups::Error::Create { path: "berth".into(), source: errno.into() };
+            Isolation::from_probe(Some(Err(error)), Ok(ALL))
+        };
+
+        let unknown = with_cgroup_error(nix::Error::ENOMEM);
+        assert!(unknown.is_inconclusive && unknown.unusable.unwrap().contains("cannot create cgroup berth"));
+        for denial in [nix::Error::EACCES, nix::Error::EROFS] {
+            let degraded = with_cgroup_error(denial);
+            assert!(degraded.unusable.is_none() && degraded.missing.contains(&Missing::Cgroups));
+        }
     }
 
     #[test]

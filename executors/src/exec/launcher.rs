@@ -16,6 +16,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use berth_shim::fault;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, Record};
 use berth_shim::supervisor::fork_server::ForkedShim;
@@ -60,14 +61,18 @@ enum Error {
     Network(#[source] networks::Error),
     #[error("cannot create the task's network: {0}")]
     Endpoint(#[source] discovery::Error),
-    #[error(transparent)]
-    HostPorts(discovery::Error),
+    #[error("{0}")]
+    HostPorts(#[source] discovery::Error),
     #[error(transparent)]
     Identity(#[from] identities::Error),
     #[error(transparent)]
     ReadGrant(#[from] read_grants::Error),
     #[error(transparent)]
     Volume(#[from] volumes::Error),
+    #[error("{0}")]
+    Unusable(String),
+    #[error("cannot {what}: {source}")]
+    Host { what: &'static str, source: io::Error },
     #[error("directory name {0} is not valid UTF-8")]
     DirName(String),
     #[error("{0}")]
@@ -86,7 +91,15 @@ impl Error {
         Error::Refused(format!("{what} a sandbox, which this node's agent cannot create"))
     }
 
+    fn host(what: &'static str) -> impl Fn(io::Error) -> Error {
+        move |source| Error::Host { what, source }
+    }
+
     fn failure_source(&self) -> FailureSource {
+        fault::blame(self, self.suspect())
+    }
+
+    fn suspect(&self) -> FailureSource {
         match self {
             Error::StartedBefore | Error::NotExec | Error::NoCommand | Error::DirName(_) => {
                 FailureSource::Task
@@ -100,9 +113,11 @@ impl Error {
             | Error::Identity(_)
             | Error::ReadGrant(_)
             | Error::Volume(_) => FailureSource::MissingProgram,
-            Error::Python(error) => error.failure_source(),
-            Error::Secrets(missing) => missing.failure_source(),
+            Error::Python(error) => error.suspect(),
+            Error::Secrets(missing) => missing.suspect(),
             Error::Devices(_)
+            | Error::Unusable(_)
+            | Error::Host { .. }
             | Error::Network(_)
             | Error::Endpoint(_)
             | Error::Group(_)
@@ -166,12 +181,17 @@ impl Launcher {
         let mut file = create_spec_file(launch)?;
         file.lock().map_err(Error::LaunchSpec)?;
 
+        // The servers may have placed the attempt before they learned of this.
+        if let Some(reason) = &self.host.isolation().unusable {
+            return Err(Error::Unusable(reason.clone()));
+        }
+
         let mut key = SlotKey::of(launch);
         let idle = self.acquire_slot(launch, key.as_ref());
         let slot = idle.as_ref().map_or(&launch.name, |idle| &idle.name);
         let mut spec = self.prepare(launch, slot, image)?;
         if let Some(cgroups) = self.host.cgroups() {
-            add_cgroups(cgroups, launch, &mut spec)?;
+            add_cgroups(&cgroups, launch, &mut spec)?;
             self.host.slots.hold(&launch.name, HeldSlot::of(&spec));
         }
 
@@ -190,12 +210,12 @@ impl Launcher {
 
     /// Takes an idle slot that matches `key`, or returns `None` if the attempt needs a new one.
     ///
-    /// Slots whose cgroups have recorded an OOM kill are discarded, because the next task in them would be
+    /// Slots whose cgroups may have recorded an OOM kill are discarded, because the next task in them would be
     /// reported as OOM-killed.
     fn acquire_slot(&self, launch: &Launch, key: Option<&SlotKey>) -> Option<IdleSlot> {
         loop {
             let idle = self.host.slots.acquire(launch, key)?;
-            if self.host.groups_of(&launch.name).is_none_or(|groups| groups.oom_kills() == 0) {
+            if self.host.groups_of(&launch.name).is_none_or(|groups| matches!(groups.oom_kills(), Ok(0))) {
                 return Some(idle);
             }
             self.host.slots.end(&launch.name);

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+use berth_shim::fault::{self, if_available, if_visible};
 use berth_shim::launch::is_proxy;
 use berth_shim::record::{BuildSpec, FailureSource, FileSource, FileSpec, LaunchSpec, Part};
 use berth_shim::venv::{BUILD_DIR, BUILDER_DIR, ERROR_FILE, VENV_DIR, VENV_IN_SANDBOX};
@@ -74,15 +75,17 @@ pub(super) enum Error {
         "cannot install the task's dependencies: `uv` is not in the agent's PATH; install it on the node"
     )]
     NoUv,
+    #[error("cannot look for uv and the Python interpreters: {0}")]
+    Lookup(#[from] io::Error),
     #[error("cannot describe the build of the Python environment: {0}")]
     Encode(#[from] serde_json::Error),
 }
 
 impl Error {
-    pub(super) fn failure_source(&self) -> FailureSource {
+    pub(super) fn suspect(&self) -> FailureSource {
         match self {
-            Error::NoUv | Error::Encode(_) => FailureSource::MissingProgram,
-            Error::Read { source, .. } => FailureSource::of_file_error(source),
+            Error::NoUv | Error::Lookup(_) | Error::Encode(_) => FailureSource::MissingProgram,
+            Error::Read { source, .. } => fault::suspect_for_files(source),
             Error::NotUploaded(_) | Error::TooLarge(_) => FailureSource::Task,
         }
     }
@@ -180,7 +183,7 @@ impl<'a> Source<'a> {
         let may_declare = dependencies.is_some()
             || !python.requirements.is_empty()
             || !metadata.is_empty()
-            || is_in_project(upload, script);
+            || is_in_project(upload, script)?;
         if !may_declare {
             return Ok(None);
         }
@@ -191,13 +194,18 @@ impl<'a> Source<'a> {
 }
 
 /// Returns true if a project file is at the root of the upload, or in a directory that leads to the script.
-fn is_in_project(upload: Option<&Path>, script: Option<&str>) -> bool {
-    let Some(root) = upload else { return false };
+fn is_in_project(upload: Option<&Path>, script: Option<&str>) -> Result<bool, Error> {
+    let Some(root) = upload else { return Ok(false) };
 
-    Path::new(script.unwrap_or_default())
-        .ancestors()
-        .map(|dir| root.join(dir))
-        .any(|dir| dir.join("pyproject.toml").is_file() || dir.join("requirements.txt").is_file())
+    for dir in Path::new(script.unwrap_or_default()).ancestors() {
+        for file in ["pyproject.toml", "requirements.txt"].map(|name| dir.join(name)) {
+            let unreadable = |source| Error::Read { path: file.display().to_string(), source };
+            if berth_durable::is_file(root.join(&file)).map_err(unreadable)? {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the block of comments that starts with [`METADATA_START`], or an empty string.
@@ -323,7 +331,7 @@ impl PythonTasks {
         builder_dir: &Path,
     ) -> Result<BuildSpec, Error> {
         let config = &self.config;
-        let uv = self.uv().ok_or(Error::NoUv)?;
+        let uv = self.uv()?.ok_or(Error::NoUv)?;
 
         // If the task names its own index, leave out all of the node's package sources. The node's extra
         // indexes would otherwise take precedence over it.
@@ -349,7 +357,7 @@ impl PythonTasks {
             extra_indexes: if uses_defaults { config.extra_indexes.as_slice() } else { &[] },
             find_links: if uses_defaults { config.find_links.as_slice() } else { &[] },
             variables: settings,
-            interpreters: self.interpreters(),
+            interpreters: self.interpreters()?,
         };
 
         let output = builder_dir.join(BUILD_DIR);
@@ -400,22 +408,29 @@ impl PythonTasks {
     }
 
     /// Returns the system's interpreter and those that uv has installed. Their paths contain their versions.
-    fn interpreters(&self) -> Vec<PathBuf> {
-        let installed = self.config.interpreters.iter().flat_map(fs::read_dir).flatten().flatten();
-        let mut paths: Vec<PathBuf> = installed.map(|entry| entry.path()).collect();
-        paths.extend(find_program(INTERPRETER, std::env::split_paths(&self.task_path)));
+    fn interpreters(&self) -> io::Result<Vec<PathBuf>> {
+        let mut paths = Vec::new();
+        if let Some(dir) = &self.config.interpreters {
+            for entry in if_visible(fs::read_dir(dir))?.into_iter().flatten() {
+                paths.push(entry?.path());
+            }
+        }
+        paths.extend(find_program(INTERPRETER, std::env::split_paths(&self.task_path))?);
         paths.sort();
-        paths
+        Ok(paths)
     }
 
-    fn uv(&self) -> Option<&Path> {
+    fn uv(&self) -> io::Result<Option<&Path>> {
         if let Some(uv) = self.uv.get() {
-            return Some(uv);
+            return Ok(Some(uv));
         }
 
-        let in_path = find_program("uv", self.config.search_path.iter().cloned())?;
-        let found = unwrap_uv(in_path)?;
-        Some(self.uv.get_or_init(|| found).as_path())
+        let Some(in_path) = find_program("uv", self.config.search_path.iter().cloned())? else {
+            return Ok(None);
+        };
+        let unwrapped = unwrap_uv(&in_path)
+            .inspect_err(|error| tracing::warn!(path = %in_path.display(), %error, "cannot run uv"));
+        Ok(if_available(unwrapped)?.map(|found| self.uv.get_or_init(|| found).as_path()))
     }
 }
 
@@ -453,26 +468,28 @@ pub(super) fn preload_warning(launch: &Launch, spec: &LaunchSpec) -> Option<Stri
     )
 }
 
-fn find_program(name: &str, dirs: impl Iterator<Item = PathBuf>) -> Option<PathBuf> {
+fn find_program(name: &str, dirs: impl Iterator<Item = PathBuf>) -> io::Result<Option<PathBuf>> {
     let is_executable = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
-    let found = dirs.map(|dir| dir.join(name)).find(|path| path.metadata().is_ok_and(is_executable))?;
-    found.canonicalize().ok()
+    for path in dirs.map(|dir| dir.join(name)) {
+        if if_available(path.metadata())?.is_some_and(is_executable) {
+            return path.canonicalize().map(Some);
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the binary behind a wrapper script, such as a pyenv shim, which would not work in a sandbox.
-fn unwrap_uv(path: PathBuf) -> Option<PathBuf> {
+fn unwrap_uv(path: &Path) -> io::Result<PathBuf> {
     let mut magic = [0; 2];
-    File::open(&path).ok()?.read_exact(&mut magic).ok()?;
+    File::open(path)?.read_exact(&mut magic)?;
     if magic != *b"#!" {
-        return Some(path);
+        return Ok(path.to_owned());
     }
 
     // uv passes its own path to the commands that it runs.
     let arguments = ["run", "--no-project", "--no-config", "--no-cache", "--offline", "printenv", "UV"];
-    let output = Command::new(&path).args(arguments).output();
-    let output =
-        output.inspect_err(|error| tracing::warn!(path = %path.display(), %error, "cannot run uv")).ok()?;
-    fs::canonicalize(String::from_utf8(output.stdout).ok()?.trim_end()).ok()
+    let output = Command::new(path).args(arguments).output()?;
+    fs::canonicalize(String::from_utf8_lossy(&output.stdout).trim_end())
 }
 
 /// Puts `dirs` at the start of a search path in the task's environment.

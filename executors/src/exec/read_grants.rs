@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use berth_shim::fault::if_visible;
 use berth_shim::record::SandboxSpec;
 use berth_transfer_spec::document::Document;
 use berth_types::assignment::{FileSource, TRANSFER_DIR};
@@ -23,6 +24,8 @@ const READ_ANY_FILE: u8 = 2;
 pub(super) enum Error {
     #[error("cannot check the read grant: cannot read the mount table: {0}")]
     MountTable(#[source] io::Error),
+    #[error("cannot check the read grant: {0}")]
+    Lookup(#[from] io::Error),
     #[error(
         "cannot use the read grant for {path}: {component} is a symlink, or a user other than root can replace it \
          with one; grant a path without symlinks whose parent directories only root can write to"
@@ -79,15 +82,25 @@ pub(super) fn apply(
     // directories.
     let data_dir = sandbox.root.parent().unwrap_or(&sandbox.root);
     // The operator may have moved a subdirectory, such as the volumes, and left a symlink.
-    let children = fs::read_dir(data_dir).into_iter().flatten().flatten().map(|child| child.path());
-    let private =
-        children.chain([data_dir.to_owned()]).chain(run_dir.and_then(Path::parent).map(PathBuf::from));
-    let private: Vec<PathBuf> = private.filter_map(|path| path.canonicalize().ok()).collect();
+    let mut candidates = Vec::new();
+    for child in if_visible(fs::read_dir(data_dir))?.into_iter().flatten() {
+        candidates.push(child?.path());
+    }
+    candidates.push(data_dir.to_owned());
+    candidates.extend(run_dir.and_then(Path::parent).map(PathBuf::from));
+    let mut private = Vec::new();
+    for path in candidates {
+        private.extend(if_visible(path.canonicalize())?);
+    }
 
     // A path that is missing now is not mounted, because it cannot be checked.
-    let paths: Vec<&Path> = paths.iter().copied().filter(|path| path.symlink_metadata().is_ok()).collect();
+    let mut present = Vec::new();
+    for path in paths {
+        present.extend(if_visible(path.symlink_metadata())?.map(|_| *path));
+    }
+    let paths = present;
     for path in &paths {
-        if let Some(component) = replaceable_component(path) {
+        if let Some(component) = replaceable_component(path)? {
             return Err(Error::Replaceable { path: path.to_path_buf(), component: component.to_owned() });
         }
         if let Some(exposed) = private.iter().find(|private| mounts.overlap(path, private)) {
@@ -104,28 +117,37 @@ pub(super) fn apply(
 
 /// Returns the first of `path` and its ancestors that is a symlink, or that a user other than root could replace
 /// with one between this check and the mount.
-fn replaceable_component(path: &Path) -> Option<&Path> {
-    path.ancestors().find(|component| is_replaceable(component))
+fn replaceable_component(path: &Path) -> io::Result<Option<&Path>> {
+    for component in path.ancestors() {
+        if is_replaceable(component)? {
+            return Ok(Some(component));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns true if the last component of this path is a symlink or `..`, or if a user other than root could
-/// rename it. A path that cannot be inspected is treated as replaceable.
-fn is_replaceable(component: &Path) -> bool {
+/// rename it. A path that is not visible is treated as replaceable.
+fn is_replaceable(component: &Path) -> io::Result<bool> {
     const WRITABLE_BY_OTHERS: u32 = 0o022;
     const STICKY: u32 = 0o1000;
 
-    let Some(parent) = component.parent() else { return false };
-    let (Ok(own), Ok(parent)) = (component.symlink_metadata(), parent.metadata()) else { return true };
+    let Some(parent) = component.parent() else { return Ok(false) };
+    let (Some(own), Some(parent)) =
+        (if_visible(component.symlink_metadata())?, if_visible(parent.metadata())?)
+    else {
+        return Ok(true);
+    };
     if own.is_symlink() || component.ends_with("..") || parent.uid() != 0 {
-        return true;
+        return Ok(true);
     }
     if parent.mode() & WRITABLE_BY_OTHERS == 0 {
-        return false;
+        return Ok(false);
     }
 
     // In a sticky directory, users can rename or delete only their own entries.
     let is_protected = parent.mode() & STICKY != 0 && own.uid() == 0;
-    !is_protected
+    Ok(!is_protected)
 }
 
 /// The mounts of this process's namespace, in the order of their creation.

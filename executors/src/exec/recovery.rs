@@ -18,6 +18,7 @@
 //! | lock held, no `run.rec` yet | awaited briefly; then running, and polled |
 //! | lock free, `run.rec` | cgroup is killed; failed(signal 9), because a task dies with its shim |
 //! | lock free, no `run.rec` | never started; not counted as a failure |
+//! | a file is unreadable | running, and polled; the agent exits if it cannot learn which slot the attempt holds |
 //!
 //! An attempt runs in a *slot*, a set of cgroups and a network that later attempts may reuse. A finished
 //! attempt is reported as running until no process is left in its slot, unless another attempt has taken the
@@ -29,10 +30,12 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use berth_shim::clock;
 use berth_shim::process::Pidfd;
-use berth_shim::record::{ExitRecord, FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, RUN_FILE, RunRecord};
+use berth_shim::record::{
+    ExitRecord, FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, RUN_FILE, Record, RunRecord,
+};
 use berth_shim::supervisor::control::Client;
+use berth_shim::{clock, fault};
 use berth_types::time::Timestamp;
 
 use super::request::{Request, WatcherHandle};
@@ -63,51 +66,65 @@ pub(super) enum ShimState {
 }
 
 /// Determines the shim's state from an attempt's directory.
-pub(super) fn shim_state(dir: &Path) -> ShimState {
-    if let Some(record) = exit::record(dir) {
+pub(super) fn shim_state(dir: &Path) -> io::Result<ShimState> {
+    let record = match exit::record(dir) {
+        Ok(record) => record,
+        // Whoever reads the result deals with the error.
+        Err(_) if is_shim_alive(dir)? != Some(true) => return Ok(ShimState::Gone),
+        Err(error) => return Err(error),
+    };
+    if let Some(record) = record {
         // Without cgroups, the shim stays alive as long as unkillable processes remain.
-        let has_leftovers = record.has_survivors && is_shim_alive(dir).unwrap_or(false);
-        return if has_leftovers { ShimState::Unknown } else { ShimState::Recorded(Box::new(record)) };
+        let has_leftovers = record.has_survivors && is_shim_alive(dir)? == Some(true);
+        return Ok(if has_leftovers { ShimState::Unknown } else { ShimState::Recorded(Box::new(record)) });
     }
 
-    match is_shim_alive(dir) {
-        Ok(true) => {}
-        Ok(false) => return ShimState::Gone,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return ShimState::NotLaunched,
-        Err(error) => {
-            tracing::error!(dir = %dir.display(), %error, "cannot open launch spec");
-            return ShimState::Unknown;
-        }
+    match is_shim_alive(dir)? {
+        Some(true) => {}
+        Some(false) => return Ok(ShimState::Gone),
+        None => return Ok(ShimState::NotLaunched),
     }
 
-    let Some(run) = lost::read::<RunRecord>(dir, RUN_FILE) else { return ShimState::Unknown };
-    match run.shim.open() {
-        Ok(shim) => ShimState::Running { shim, started: Timestamp(run.started_ms) },
+    let Some(run) = RunRecord::find(&dir.join(RUN_FILE))? else { return Ok(ShimState::Unknown) };
+    Ok(match berth_durable::if_exists(run.shim.open())? {
+        Some(shim) => ShimState::Running { shim, started: Timestamp(run.started_ms) },
         // The shim exited between the two checks. The next poll will see that.
-        Err(_) => ShimState::Unknown,
-    }
+        None => ShimState::Unknown,
+    })
 }
 
-/// Returns `true` if the shim holds its lock.
-fn is_shim_alive(dir: &Path) -> io::Result<bool> {
-    let spec = File::open(dir.join(LAUNCH_SPEC_FILE))?;
+/// Returns whether the shim holds its lock, or `None` if there is no launch spec.
+fn is_shim_alive(dir: &Path) -> io::Result<Option<bool>> {
+    let Some(spec) = berth_durable::if_exists(File::open(dir.join(LAUNCH_SPEC_FILE)))? else {
+        return Ok(None);
+    };
     match spec.try_lock() {
-        Ok(()) => Ok(false),
-        Err(TryLockError::WouldBlock) => Ok(true),
+        Ok(()) => Ok(Some(false)),
+        Err(TryLockError::WouldBlock) => Ok(Some(true)),
         Err(TryLockError::Error(error)) => Err(error),
     }
 }
 
 /// Recovers all attempts in the agent's journal and hands the running ones to the watcher.
-pub(super) fn recover(host: &Host, watcher: &WatcherHandle, known: Vec<Launch>) -> Vec<Recovered> {
-    reclaim_resources(host, &known);
+pub(super) fn recover(
+    host: &Host,
+    watcher: &WatcherHandle,
+    known: Vec<Launch>,
+) -> io::Result<Vec<Recovered>> {
+    reclaim_resources(host, &known)?;
 
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     let mut found = Vec::with_capacity(known.len());
     let mut waiting = known;
     loop {
         for launch in std::mem::take(&mut waiting) {
-            match recover_one(host, watcher, &launch) {
+            // The watcher can go on to read the files of an attempt, unless the host has rebooted since its start.
+            let recovery = if launch.boot_id == host.boot_id {
+                recover_one(host, watcher, &launch).unwrap_or(Recovery::Pending)
+            } else {
+                fault::retry(|| recover_one(host, watcher, &launch))?
+            };
+            match recovery {
                 Recovery::Found(recovered) => found.push(recovered),
                 Recovery::NoRecord => {}
                 Recovery::Pending => waiting.push(launch),
@@ -131,22 +148,24 @@ pub(super) fn recover(host: &Host, watcher: &WatcherHandle, known: Vec<Launch>) 
             ports: host.published_ports(attempt),
         });
     }
-    found
+    Ok(found)
 }
 
 /// Restores which network and slot each attempt holds.
 ///
 /// Slots are reused, so several launch specs can name the same one. Attempts that may still have processes
 /// therefore claim theirs first.
-fn reclaim_resources(host: &Host, known: &[Launch]) {
-    let running: Vec<(&Launch, LaunchSpec)> = known
-        .iter()
-        .filter(|launch| {
-            launch.boot_id == host.boot_id
-                && exit::record(&launch.dir).is_none_or(|record| record.has_survivors)
-        })
-        .filter_map(|launch| Some((launch, lost::read(&launch.dir, LAUNCH_SPEC_FILE)?)))
-        .collect();
+fn reclaim_resources(host: &Host, known: &[Launch]) -> io::Result<()> {
+    let read_spec = |launch: &Launch| fault::retry(|| LaunchSpec::find(&launch.dir.join(LAUNCH_SPEC_FILE)));
+
+    let mut running = Vec::new();
+    for launch in known.iter().filter(|launch| launch.boot_id == host.boot_id) {
+        if fault::retry(|| may_have_processes(&launch.dir))?
+            && let Some(spec) = read_spec(launch)?
+        {
+            running.push((launch, spec));
+        }
+    }
 
     endpoint::recover(host, &running);
     for (launch, spec) in &running {
@@ -157,11 +176,20 @@ fn reclaim_resources(host: &Host, known: &[Launch]) {
     // Give each remaining slot to one of the finished attempts that used it, so that it is cleaned up exactly once.
     let mut taken = host.slots.names();
     for launch in known.iter().filter(|launch| host.slots.held_by(&launch.name).is_none()) {
-        let spec = lost::read::<LaunchSpec>(&launch.dir, LAUNCH_SPEC_FILE);
+        let spec = read_spec(launch)?;
         let slot = spec.as_ref().map_or_else(|| HeldSlot::named(&launch.name), HeldSlot::of);
         if taken.insert(slot.name.clone()) {
             host.slots.hold(&launch.name, slot);
         }
+    }
+    Ok(())
+}
+
+fn may_have_processes(dir: &Path) -> io::Result<bool> {
+    match exit::record(dir) {
+        Ok(record) => Ok(record.is_none_or(|record| record.has_survivors)),
+        // A task does not outlive its shim's lock.
+        Err(_) => Ok(is_shim_alive(dir)? == Some(true)),
     }
 }
 
@@ -174,37 +202,37 @@ enum Recovery<T> {
     Pending,
 }
 
-fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Recovery<Recovered> {
+fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> io::Result<Recovery<Recovered>> {
     let attempt = launch.attempt;
     let dir = &launch.dir;
-    let end = match shim_state(dir) {
+    let end = match shim_state(dir)? {
         ShimState::NotLaunched if launch.boot_id == host.boot_id => exit::never_launched(),
         // The outcome is unknown, because a power loss may have discarded the launch spec.
         ShimState::NotLaunched => {
             host.end_slot(&launch.name);
-            return Recovery::NoRecord;
+            return Ok(Recovery::NoRecord);
         }
-        ShimState::Unknown => return Recovery::Pending,
+        ShimState::Unknown => return Ok(Recovery::Pending),
         ShimState::Running { shim, started } => {
             let name = launch.name.clone();
             let dir = dir.clone();
             watcher.send(Request::Adopt { attempt, name, dir, started, shim });
             let ports = host.published_ports(attempt);
-            return Recovery::Found(Recovered::Running { attempt, started, ports });
+            return Ok(Recovery::Found(Recovered::Running { attempt, started, ports }));
         }
-        ShimState::Recorded(record) => exit::end(dir, *record),
-        ShimState::Gone => match exit::recorded(dir) {
+        ShimState::Recorded(record) => exit::end(dir, *record)?,
+        ShimState::Gone => match exit::recorded(dir)? {
             Some(end) => end,
             // The host has rebooted since the attempt started, so its recorded PIDs and cgroups are
             // meaningless.
-            None if lost::recorded_boot_id(dir).as_ref().unwrap_or(&launch.boot_id) != &host.boot_id => {
-                lost::from_earlier_boot(dir)
+            None if lost::recorded_boot_id(dir)?.as_ref().unwrap_or(&launch.boot_id) != &host.boot_id => {
+                lost::from_earlier_boot(dir)?
             }
-            None => lost::clean_up(dir, &host.boot_id, None, None, FailureSource::AgentRestart),
+            None => lost::clean_up(dir, &host.boot_id, None, None, FailureSource::AgentRestart)?,
         },
     };
 
-    Recovery::Found(finished(host, watcher, launch, end))
+    Ok(Recovery::Found(finished(host, watcher, launch, end)))
 }
 
 /// Returns the outcome for a finished attempt, which is reported as running while it still has processes.
@@ -224,14 +252,14 @@ fn finished(host: &Host, watcher: &WatcherHandle, launch: &Launch, end: AttemptR
 
 /// Opens a pidfd for a shim that has not reported its status to this agent process. Finds the shim through
 /// `run.rec`, or through the control socket if that file could not be written. Returns `None` if neither
-/// exists yet.
+/// can be used yet, and the caller then tries again.
 pub(super) fn open_shim(dir: &Path) -> Option<Pidfd> {
-    if let Some(run) = lost::read::<RunRecord>(dir, RUN_FILE) {
+    if let Ok(Some(run)) = RunRecord::find(&dir.join(RUN_FILE)) {
         return run.shim.open().ok();
     }
 
     let shim = Client::connect(dir).and_then(|client| client.shim()).ok()?;
     // Check that the shim is still alive. If it is, the PID obtained from its socket cannot have been reused
     // before the pidfd was opened.
-    is_shim_alive(dir).is_ok_and(|alive| alive).then_some(shim)
+    matches!(is_shim_alive(dir), Ok(Some(true))).then_some(shim)
 }

@@ -14,11 +14,13 @@
 //! attempt has processes left, so that the servers do not retry the task alongside them.
 
 use std::collections::HashMap;
+use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::time::{Duration, Instant};
 
+use berth_shim::fault;
 use berth_shim::process::Pidfd;
 use berth_shim::record::FailureSource;
 use berth_shim::supervisor::fork_server::ShimMessage;
@@ -33,8 +35,8 @@ use super::recovery::{self, ShimState};
 use super::request::{Request, Spawned, WatcherHandle};
 use super::slots::ReusableShim;
 use super::straggler::{Straggler, Stragglers};
-use super::{Host, lost};
-use crate::executor::{Event, EventSink, Kind, exit};
+use super::{Host, lock, lost};
+use crate::executor::{AttemptResult, Event, EventSink, Kind, exit};
 use attempt::{Phase, ShimStatus, WatchedAttempt};
 
 pub(super) mod attempt;
@@ -301,27 +303,52 @@ impl Watcher {
         self.finish(straggler)
     }
 
-    /// Stops watching an attempt whose shim has exited or become idle, and reads its result.
+    /// Stops watching an attempt whose shim has exited or become idle, and reads its result. If that is unreadable,
+    /// returns `None`, and polls the attempt until it can be read or has been unreadable for too long.
     fn read_end(&mut self, attempt: AttemptHandle) -> Option<Straggler> {
         let mut watched = self.attempts.remove(&attempt)?;
 
         // If the shim is a child of this process, it has exited or is about to, and must be reaped. Shims
         // spawned by a previous agent process are not our children.
-        self.unreaped.extend(watched.child);
+        self.unreaped.extend(watched.child.take());
         self.reap_children();
 
-        let end = exit::recorded(&watched.dir).unwrap_or_else(|| {
-            // Read the status pipe once more, because the shim's exit can be observed before its last status
-            // line has been read.
-            let late_start = match watched.read_status() {
-                ShimStatus::Started(at) => Some(at),
-                ShimStatus::NotStarted => None,
-            };
-            let boot_id = &self.host.boot_id;
-            let status = watched.failed.as_deref();
-            lost::clean_up(&watched.dir, boot_id, status, watched.started.or(late_start), FailureSource::Node)
+        let error = match self.read_result(&mut watched) {
+            Ok(end) => return Some(Straggler::new(attempt, watched.name, watched.started, end)),
+            Err(error) => error,
+        };
+
+        lock(&self.host.unreadable).insert(watched.dir.clone());
+        let since = *watched.unreadable_since.get_or_insert_with(|| {
+            tracing::warn!(attempt = watched.name, %error, "cannot read the attempt's result; will retry");
+            Instant::now()
         });
-        Some(Straggler::new(attempt, watched.name, watched.started, end))
+        if since.elapsed() >= fault::RETRY_PERIOD {
+            let end = exit::unreadable(&error, watched.started.or(watched.late_start));
+            return Some(Straggler::new(attempt, watched.name, watched.started, end));
+        }
+
+        watched.read_late_start();
+        watched.phase = Phase::Polled;
+        self.polling = true;
+        self.attempts.insert(attempt, watched);
+        None
+    }
+
+    fn read_result(&self, watched: &mut WatchedAttempt) -> io::Result<AttemptResult> {
+        if let Some(end) = exit::recorded(&watched.dir)? {
+            return Ok(end);
+        }
+
+        watched.read_late_start();
+        let started = watched.started.or(watched.late_start);
+        lost::clean_up(
+            &watched.dir,
+            &self.host.boot_id,
+            watched.failed.as_deref(),
+            started,
+            FailureSource::Node,
+        )
     }
 
     /// Reports an attempt's result, immediately or once its processes have exited.
@@ -433,10 +460,22 @@ impl Watcher {
     /// Learns the state of an unwatched shim from its attempt's directory, and watches it if it is running.
     fn poll_shim(&mut self, attempt: AttemptHandle) -> Result<(), SinkClosed> {
         let Some(watched) = self.attempts.get_mut(&attempt) else { return Ok(()) };
+        if watched.unreadable_since.is_some() {
+            return self.end(attempt);
+        }
         let (shim, started) = match recovery::shim_state(&watched.dir) {
-            ShimState::Running { shim, started } => (shim, started),
-            ShimState::Unknown => return Ok(()),
-            ShimState::Recorded(_) | ShimState::Gone | ShimState::NotLaunched => return self.end(attempt),
+            Ok(ShimState::Running { shim, started }) => (shim, started),
+            Ok(ShimState::Unknown) => return Ok(()),
+            Ok(ShimState::Recorded(_) | ShimState::Gone | ShimState::NotLaunched) => {
+                return self.end(attempt);
+            }
+            // The task may be running, so it gets no result before the next poll can tell.
+            Err(error) => {
+                if lock(&self.host.unreadable).insert(watched.dir.clone()) {
+                    tracing::warn!(attempt = watched.name, %error, "cannot read the attempt's state; will retry");
+                }
+                return Ok(());
+            }
         };
         let was_start_reported = watched.started.replace(started).is_some();
 

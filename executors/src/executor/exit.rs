@@ -3,15 +3,19 @@
 //! The *exit record* is the file in an attempt's directory that says how its process ended. Because it is on
 //! disk, a restarted agent can still report the result. Other files in that directory refine it: the task's
 //! output (`BERTH_OUTPUT`), its last progress report, and markers that can override the exit status.
+//!
+//! If one of these files cannot be read, the result is unknown. Callers read again for a while, and then report
+//! [`unreadable`].
 
 use std::io::{self, Read};
 use std::path::Path;
 
-use berth_shim::clock;
 use berth_shim::fence::was_fenced;
+use berth_shim::progress::PROGRESS_FILE;
 use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
 use berth_shim::tokens::REJECTED_OUTPUT;
+use berth_shim::{clock, fault};
 use berth_types::model::{OUTPUT_BYTES_MAX, Progress, RemoteJobState};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
@@ -23,29 +27,41 @@ const NOT_STARTED: &[u8] = b"berth-not-started=";
 const CAUSE_BYTES_MAX: usize = 300;
 
 /// Returns the recorded result, including the attempt's output, or `None` if there is no complete record.
-pub(crate) fn recorded(dir: &Path) -> Option<AttemptResult> {
-    record(dir).map(|record| end(dir, record))
+pub(crate) fn recorded(dir: &Path) -> io::Result<Option<AttemptResult>> {
+    record(dir)?.map(|record| end(dir, record)).transpose()
 }
 
 /// Reads an attempt's exit record, if it exists and is complete.
-pub(crate) fn record(dir: &Path) -> Option<ExitRecord> {
-    ExitRecord::read(&dir.join(EXIT_FILE)).unwrap_or_else(|error| {
-        tracing::error!(dir = %dir.display(), %error, "cannot read exit record");
-        None
-    })
+pub(crate) fn record(dir: &Path) -> io::Result<Option<ExitRecord>> {
+    ExitRecord::find(&dir.join(EXIT_FILE))
+}
+
+/// Like [`end`], but blocks until the attempt's files can be read, or have stayed unreadable for too long.
+pub(crate) fn wait_for_end(dir: &Path, record: &ExitRecord) -> AttemptResult {
+    fault::retry(|| end(dir, record.clone()))
+        .unwrap_or_else(|error| unreadable(&error, record.started_ms.map(Timestamp)))
+}
+
+/// Returns the result of an attempt whose files have stayed unreadable. Its command may have run, so it runs again
+/// only if the task has a retry left.
+pub(crate) fn unreadable(error: &io::Error, started: Option<Timestamp>) -> AttemptResult {
+    let reason = EndReason::Failed(format!("the node cannot read the attempt's result: {error}").into());
+    AttemptResult { started, ..not_started(reason, record::FailureSource::Task) }
 }
 
 /// Converts an exit record to a result, including the attempt's output.
-pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
+pub(crate) fn end(dir: &Path, record: ExitRecord) -> io::Result<AttemptResult> {
     let mut fault = match &record.outcome {
         Outcome::NotStarted { source: fault, .. } => convert_failure_source(*fault),
-        Outcome::Exited(_) | Outcome::Signaled(_) | Outcome::Disconnected => FailureSource::Task,
+        Outcome::Exited(_) | Outcome::Signaled(_) | Outcome::Disconnected | Outcome::Failed { .. } => {
+            FailureSource::Task
+        }
     };
 
     let has_failed = record.oom || record.outcome != Outcome::Exited(0);
     let mut reason = match record.outcome {
         // A service's leader is killed ("fenced") when its lock is about to expire. That is not a crash.
-        _ if has_failed && is_marked_as_fenced(dir) => EndReason::Fenced,
+        _ if has_failed && was_fenced(dir)? => EndReason::Fenced,
         // Report an OOM kill regardless of the exit code. In `a | b`, the shell succeeds even if `a` was
         // OOM-killed, but the output is incomplete.
         Outcome::Exited(_) | Outcome::Signaled(_) if record.oom => EndReason::OomKilled,
@@ -53,22 +69,29 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         Outcome::Exited(code) => EndReason::FailedExit(code),
         Outcome::Signaled(signal) => EndReason::FailedSignal(signal),
         Outcome::Disconnected => EndReason::NodeLost,
+        Outcome::Failed { cause } => EndReason::Failed(cause.into()),
         Outcome::NotStarted { cause, .. } => EndReason::StartFailed(cause.into()),
     };
 
-    let output = output(dir).unwrap_or_else(|error| {
-        // If the task failed anyway, its own failure is the more useful reason.
-        if reason.is_success() {
-            reason = EndReason::InvalidOutput(format!("cannot read BERTH_OUTPUT: {error}").into());
+    let output = match output(dir) {
+        Ok(output) => output,
+        Err(error) if fault::is_node_error(&error) => {
+            return Err(fault::with_context("cannot read BERTH_OUTPUT", error));
         }
-        Vec::new()
-    });
+        Err(error) => {
+            // If the task failed anyway, its own failure is the more useful reason.
+            if reason.is_success() {
+                reason = EndReason::InvalidOutput(format!("cannot read BERTH_OUTPUT: {error}").into());
+            }
+            Vec::new()
+        }
+    };
 
     // The exit code can mislead in two ways. A task of the Python SDK can exit with 0 although its function
     // never returned. And a failure can come from the `berth-transfer` wrapper, which could not start the
     // program.
     if reason.is_success()
-        && let Some(cause) = function::failure(dir)
+        && let Some(cause) = function::failure(dir)?
     {
         reason = EndReason::InvalidOutput(cause.into());
     } else if matches!(reason, EndReason::FailedExit(_))
@@ -79,7 +102,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         fault = FailureSource::MissingProgram;
     }
 
-    AttemptResult {
+    Ok(AttemptResult {
         reason,
         started: record.started_ms.map(Timestamp),
         finished: Timestamp(record.finished_ms),
@@ -89,29 +112,20 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         output,
         fault,
         stopped: record.stopped,
-        progress: progress(dir),
-    }
-}
-
-/// Returns whether a fence is known to have killed the task. Most tasks have no fence, so in doubt the task's
-/// own failure stands.
-fn is_marked_as_fenced(dir: &Path) -> bool {
-    was_fenced(dir).unwrap_or_else(|error| {
-        tracing::error!(dir = %dir.display(), %error, "cannot check whether the task was fenced");
-        false
+        progress: progress(dir)?,
     })
 }
 
 /// Reads the attempt's last reported progress.
-fn progress(dir: &Path) -> Option<Progress> {
-    let reported = berth_shim::progress::Progress::load(dir)?;
-    Some(Progress {
+fn progress(dir: &Path) -> io::Result<Option<Progress>> {
+    let reported = berth_shim::progress::Progress::find(&dir.join(PROGRESS_FILE))?;
+    Ok(reported.map(|reported| Progress {
         done: reported.done,
         total: reported.total,
         unit: reported.unit,
         note: reported.note,
         remote_job: reported.remote_job.as_deref().and_then(RemoteJobState::parse),
-    })
+    }))
 }
 
 pub(crate) fn convert_failure_source(fault: record::FailureSource) -> FailureSource {
@@ -155,10 +169,6 @@ pub(crate) fn record_not_started(dir: &Path, cause: &str, fault: record::Failure
 
 /// Writes an exit record into the attempt's directory.
 pub(crate) fn write(dir: &Path, record: &ExitRecord) {
-    if let Err(error) = fsync::sync_output(dir) {
-        tracing::error!(dir = %dir.display(), %error, "cannot sync task output");
-    }
-
     if let Err(error) = record.write_atomically(&dir.join(EXIT_FILE)) {
         // Not fatal: the result is still reported as an event. It is lost only if the agent restarts before
         // it is acknowledged.

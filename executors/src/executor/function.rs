@@ -6,6 +6,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use berth_shim::TASK_DIR;
+use berth_shim::fault::if_available;
 
 use super::{Launch, Program};
 
@@ -42,21 +43,16 @@ pub(crate) fn expect_result(launch: &Launch, argv: &[String]) -> io::Result<()> 
 }
 
 /// Returns why the attempt in `dir` has failed although it exited with 0, or `None` if it has not.
-pub(super) fn failure(dir: &Path) -> Option<String> {
-    let exists = |name| dir.join(TASK_DIR).join(name).symlink_metadata().is_ok();
-    if exists(UNFINISHED_FILE) {
-        return Some("the process exited before its function returned, so it has no result".to_owned());
+pub(super) fn failure(dir: &Path) -> io::Result<Option<String>> {
+    let look_up = |name| if_available(dir.join(TASK_DIR).join(name).symlink_metadata());
+    if look_up(UNFINISHED_FILE)?.is_some() {
+        return Ok(Some("the process exited before its function returned, so it has no result".to_owned()));
     }
 
-    if exists(FINISHED_FILE) {
-        return None;
+    if look_up(FINISHED_FILE)?.is_some() {
+        return Ok(None);
     }
-
-    match fs::read_to_string(dir.join(NOT_CALLED_FILE)) {
-        Ok(reason) => Some(reason),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => Some(format!("cannot check whether the task's function was called: {error}")),
-    }
+    berth_durable::if_exists(fs::read_to_string(dir.join(NOT_CALLED_FILE)))
 }
 
 #[cfg(test)]
@@ -72,7 +68,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join(NOT_CALLED_FILE)).unwrap();
 
-        assert!(failure(dir.path()).unwrap().starts_with("cannot check"));
+        assert!(failure(dir.path()).unwrap().unwrap().starts_with("cannot check"));
     }
 
     #[test]
@@ -89,14 +85,14 @@ mod tests {
             params: test_launch(Program::Container { image: "etl".to_owned(), command: argv[2..].to_vec() }),
         };
         expect_result(&launch, &argv).unwrap();
-        assert_eq!(failure(dir.path()), None, "an ordinary task needs no result");
+        assert_eq!(failure(dir.path()).unwrap(), None, "an ordinary task needs no result");
 
         let source = FileSource::Text(String::new());
         launch.params.files.push(LaunchFile { path: CALL_FILE.to_owned(), executable: false, source });
         expect_result(&launch, &argv).unwrap();
-        assert!(failure(dir.path()).unwrap().starts_with("the entrypoint `python main.py` exited"));
+        assert!(failure(dir.path()).unwrap().unwrap().starts_with("the entrypoint `python main.py` exited"));
 
         fs::create_dir_all(dir.path().join(TASK_DIR).join(FINISHED_FILE)).unwrap();
-        assert_eq!(failure(dir.path()), None);
+        assert_eq!(failure(dir.path()).unwrap(), None);
     }
 }

@@ -117,7 +117,7 @@ fn work_outlives_executor_but_not_reboot() {
     let mut executor = FakeExecutor::simulated(world.clone(), sink);
 
     // At 20 ms, the short task has ended and the long one is running. The third was never started.
-    let found = executor.recover(vec![short.clone(), long.clone(), gone]);
+    let found = executor.recover(vec![short.clone(), long.clone(), gone]).unwrap();
     assert!(matches!(
         &found[..],
         [Recovered::Ended { .. }, Recovered::Running { started: Timestamp(0), .. }]
@@ -127,7 +127,7 @@ fn work_outlives_executor_but_not_reboot() {
     world.reboot();
     world.advance(Timestamp(5_000));
     assert_eq!(all(&events), []);
-    assert!(matches!(&executor.recover(vec![short, long])[..], [Recovered::Ended { .. }]));
+    assert!(matches!(&executor.recover(vec![short, long]).unwrap()[..], [Recovered::Ended { .. }]));
     let ends: Vec<_> = world.history().iter().map(|lived| lived.ended).collect();
     assert_eq!(ends, [Some(Timestamp(10)), Some(Timestamp(20))]);
     assert_eq!(world.starts(AttemptHandle(1)), 1);

@@ -86,7 +86,8 @@ impl Access {
             is_listed: grant.is_some(),
             plain_http: grant.is_some_and(|grant| grant.plain_http),
             rules: AddressRules {
-                denied_networks: networks::unreachable_networks(),
+                denied_networks: networks::unreachable_networks()
+                    .map_err(|source| Error::Host { what: "read the host's routes", source })?,
                 denied_ports: policy.all_berth_ports(),
                 listed: listed().map(|grant| grant.host.to_string()).collect(),
             },

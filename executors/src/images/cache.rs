@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use berth_shim::cache::{Lease, lock_unused};
+use berth_shim::fault;
 use berth_shim::image::{Image, LAYER_DIR, LayerInfo, UnpackedLayer, UserDatabases, digest_of};
 use berth_types::assignment::TenantKey;
 use berth_types::image_reference::Reference;
@@ -88,12 +89,11 @@ impl Cache {
 
         // A tag that was public may now point to a private image. Stop sharing the entry before writing the
         // new description into it.
-        if !is_public && self.public_entry(&key).as_ref() == Some(&lease.entry) {
+        if !is_public && self.public_entry(&key)?.as_ref() == Some(&lease.entry) {
             berth_durable::remove_file(&self.public_link(&key))?;
         }
-        let claims = lease.entry.join(USED_BY_DIR);
-        if !is_public && claims.exists() {
-            fs::remove_dir_all(claims)?;
+        if !is_public {
+            berth_durable::if_exists(fs::remove_dir_all(lease.entry.join(USED_BY_DIR)))?;
         }
 
         if read(&file).as_ref() != Some(description) {
@@ -140,11 +140,12 @@ impl Cache {
         Ok(lease)
     }
 
-    /// Leases the tenant's own entry, or else the public one, and reads `file` in it.
+    /// Leases the tenant's own entry, or else the public one, and reads `file` in it. An entry that stays
+    /// unreadable is a cache miss, which costs a download but decides nothing. Blocks.
     fn find<T: DeserializeOwned>(&self, key: &str, file: &Path) -> Option<(Lease, T)> {
-        let mut entries = [self.own_entry(key)].into_iter().chain(self.public_entry(key));
-        let lease = Lease::acquire(&entries.find(|entry| entry.join(file).exists())?).ok()?;
-        let contents = read(&lease.entry.join(file))?;
+        let lease = fault::retry(|| self.lease(key, file)).ok()??;
+        let contents = fault::retry(|| fs::read(lease.entry.join(file))).ok()?;
+        let contents = serde_json::from_slice(&contents).ok()?;
         if lease.entry != self.own_entry(key) {
             // Without the record, the entry may have to be pulled again after its owner is erased.
             if let Err(error) = self.record_use(&lease.entry) {
@@ -152,6 +153,15 @@ impl Cache {
             }
         }
         Some((lease, contents))
+    }
+
+    fn lease(&self, key: &str, file: &Path) -> io::Result<Option<Lease>> {
+        for entry in [self.own_entry(key)].into_iter().chain(self.public_entry(key)?) {
+            if berth_durable::exists(entry.join(file))? {
+                return Lease::acquire(&entry).map(Some);
+            }
+        }
+        Ok(None)
     }
 
     fn record_use(&self, entry: &Path) -> io::Result<()> {
@@ -182,8 +192,9 @@ impl Cache {
         self.dir.join(PUBLIC_DIR).join(key)
     }
 
-    fn public_entry(&self, key: &str) -> Option<PathBuf> {
-        Some(self.dir.join(self.public_link(key).read_link().ok()?.file_name()?))
+    fn public_entry(&self, key: &str) -> io::Result<Option<PathBuf>> {
+        let target = berth_durable::if_exists(self.public_link(key).read_link())?;
+        Ok(target.and_then(|target| Some(self.dir.join(target.file_name()?))))
     }
 }
 
@@ -254,7 +265,7 @@ fn charged_tenant(entry: &Path) -> Option<String> {
 
     // Erasing the owner withdraws its claim. The first of the remaining users then pays for the entry.
     if let Some(owner) = TenantKey::of_entry(name)
-        && !claims.join(owner.to_string()).exists()
+        && matches!(berth_durable::exists(claims.join(owner.to_string())), Ok(false))
         && let Ok(files) = fs::read_dir(&claims)
         && let Some(user) =
             files.flatten().filter_map(|file| TenantKey::of_entry(file.file_name().to_str()?)).min()

@@ -42,7 +42,7 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    pub(super) fn failure_source(&self) -> FailureSource {
+    pub(super) fn suspect(&self) -> FailureSource {
         match self {
             Error::InvalidSecret { .. } | Error::SecretNeedsHelper { .. } => FailureSource::Task,
             Error::Read { .. } | Error::InvalidFile { .. } | Error::Helper { .. } => {

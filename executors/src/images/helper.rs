@@ -61,7 +61,8 @@ pub(super) async fn call<T: DeserializeOwned>(
 }
 
 fn crash() -> Failure {
-    Failure::other("the process that reads the image ended without a result")
+    // It can neither report a failure to write its reply, nor that the OOM killer has chosen it.
+    Failure::new(FailureKind::Node, "the process that reads the image ended without a result")
 }
 
 /// Describes an image, or returns `None` if it has the `known_digest`.

@@ -1,8 +1,9 @@
 //! The images in the `image_dir` of the node's policy.
 
-use std::fs;
 use std::path::PathBuf;
+use std::{fs, io};
 
+use berth_shim::fault::if_visible;
 use berth_types::image_reference::Reference;
 
 use super::Error;
@@ -14,7 +15,8 @@ const BUILD_FILES: [&str; 2] = ["Dockerfile", "Containerfile"];
 /// Returns the entry for an image, which is named like it, as in `etl`, `etl:3` or `etl:3.tar`. Every tenant may
 /// use it, unless the policy's `images` offer it only to others. Blocks.
 pub(crate) fn find(policy: &Policy, reference: &Reference, tenant: &str) -> Result<Option<PathBuf>, Error> {
-    let entries = entries(policy);
+    let entries =
+        entries(policy).map_err(|source| Error::Host { what: "read the node's `image_dir`", source })?;
     let Some((_, path)) = entries.iter().find(|(name, _)| name == reference) else { return Ok(None) };
 
     let access = |name: &Reference| policy.image_access(&name.spellings(), tenant);
@@ -33,18 +35,26 @@ pub(crate) fn find(policy: &Policy, reference: &Reference, tenant: &str) -> Resu
 }
 
 /// Returns the name and the canonical path of each image.
-fn entries(policy: &Policy) -> Vec<(Reference, PathBuf)> {
-    let Some(dir) = &policy.image_dir else { return Vec::new() };
-    let Ok(listed) = fs::read_dir(dir) else { return Vec::new() };
+fn entries(policy: &Policy) -> io::Result<Vec<(Reference, PathBuf)>> {
+    let Some(dir) = &policy.image_dir else { return Ok(Vec::new()) };
 
-    let describe = |entry: fs::DirEntry| {
-        let file_name = entry.file_name().into_string().ok()?;
-        let path = entry.path().canonicalize().ok()?;
-        if BUILD_FILES.iter().any(|file| path.join(file).exists()) {
-            return None;
+    let mut images = Vec::new();
+    for entry in if_visible(fs::read_dir(dir))?.into_iter().flatten() {
+        images.extend(describe(&entry?)?);
+    }
+    Ok(images)
+}
+
+fn describe(entry: &fs::DirEntry) -> io::Result<Option<(Reference, PathBuf)>> {
+    let Some(path) = if_visible(entry.path().canonicalize())? else { return Ok(None) };
+    for file in BUILD_FILES {
+        if if_visible(path.join(file).metadata())?.is_some() {
+            return Ok(None);
         }
-        let name = if path.is_dir() { &file_name } else { file_name.strip_suffix(".tar")? };
-        Some((name.parse().ok()?, path))
-    };
-    listed.flatten().filter_map(describe).collect()
+    }
+
+    let file_name = entry.file_name();
+    let suffix = if berth_durable::is_dir(&path)? { "" } else { ".tar" };
+    let name = file_name.to_str().and_then(|name| name.strip_suffix(suffix)?.parse().ok());
+    Ok(name.map(|name| (name, path)))
 }

@@ -91,9 +91,7 @@ impl Store {
     pub(crate) fn probe(&self) -> Result<(), Failure> {
         let dir = self.dir.join("probe");
         berth_durable::create_private_dir(&self.dir)?;
-        if dir.exists() {
-            fs::remove_dir_all(&dir)?;
-        }
+        berth_durable::if_exists(fs::remove_dir_all(&dir))?;
 
         let result = helper::probe(&self.program, &dir);
         cleanup::remove_dir_all(&dir);
@@ -232,8 +230,10 @@ impl Store {
         origin: LayerSource,
     ) -> Result<UnpackedImage, Error> {
         let cache = self.cache(launch);
-        let description =
-            self.description(launch, name).await.ok_or_else(|| io::Error::other("the image was evicted"))?;
+        let description = self
+            .description(launch, name)
+            .await
+            .ok_or_else(|| io::Error::other("the image's description was evicted or is unreadable"))?;
         let mut image = UnpackedImage::without_layers(&description);
         let mut progress = Progress::new(launch, name, &description);
         let scratch = ScratchDir::create(launch, "pull")?;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use berth_shim::fault;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -56,19 +57,19 @@ impl NameServers {
     }
 
     /// Returns a replacement for the host's `resolv.conf`, if tasks cannot use that.
-    pub(super) fn resolv_conf(&mut self, firewall: &Firewall) -> Option<PathBuf> {
+    pub(super) fn resolv_conf(&mut self, firewall: &Firewall) -> io::Result<Option<PathBuf>> {
         if let Some((path, at)) = &self.cached
             && at.elapsed() < CONF_VALIDITY
         {
-            return path.clone();
+            return Ok(path.clone());
         }
 
-        let path = self.configure(firewall).unwrap_or_else(|error| {
+        let configured = self.configure(firewall).inspect_err(|error| {
             tracing::warn!(%error, "cannot relay the DNS queries of tasks to the host's name server");
-            None
         });
+        let path = fault::if_available(configured)?.flatten();
         self.cached = Some((path.clone(), Instant::now()));
-        path
+        Ok(path)
     }
 
     fn configure(&mut self, firewall: &Firewall) -> io::Result<Option<PathBuf>> {
@@ -82,7 +83,9 @@ impl NameServers {
         // systemd-resolved lists its upstream servers in a second file. Prefer that file to the relay if
         // tasks can reach all of those servers, because names then resolve even while the agent is down.
         let is_reachable = |conf: String| conf.lines().all(|line| local_server(line).is_none());
-        if server == RESOLVED_STUB && fs::read_to_string(RESOLVED_CONF).is_ok_and(is_reachable) {
+        if server == RESOLVED_STUB
+            && fault::if_visible(fs::read_to_string(RESOLVED_CONF))?.is_some_and(is_reachable)
+        {
             return Ok(Some(RESOLVED_CONF.into()));
         }
 

@@ -29,8 +29,8 @@ pub enum Error {
     ContainerExited,
 
     /// The kernel rejected a request. The inner error names the operation.
-    #[error(transparent)]
-    Netlink(io::Error),
+    #[error("{0}")]
+    Netlink(#[source] io::Error),
     #[error("cannot configure IP forwarding on {interface}: {source}")]
     Forwarding { interface: String, source: io::Error },
     #[error("cannot announce this agent to the others on the host: {0}")]

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use berth_shim::fault;
 use berth_types::assignment::VirtualIp;
 use ipnet::Ipv4Net;
 
@@ -294,9 +296,14 @@ impl Firewall {
         // is marked once its rules have been seen. The mark is the interface's alias, which survives an agent
         // restart.
         let alias = Path::new("/sys/class/net").join(CONTAINER_BRIDGE).join("ifalias");
-        let has_bridge = Path::new("/proc/sys/net/ipv4/conf").join(CONTAINER_BRIDGE).exists();
-        let had_engine_rules =
-            has_bridge && fs::read_to_string(&alias).is_ok_and(|text| text.trim() == MASQUERADED);
+        let read = || -> io::Result<_> {
+            let has_bridge =
+                berth_durable::exists(Path::new("/proc/sys/net/ipv4/conf").join(CONTAINER_BRIDGE))?;
+            let mark = if has_bridge { fault::if_available(fs::read_to_string(&alias))? } else { None };
+            Ok((has_bridge, mark.is_some_and(|text| text.trim() == MASQUERADED)))
+        };
+        // The previous finding stands until the next check.
+        let Ok((has_bridge, had_engine_rules)) = read() else { return };
 
         if has_bridge
             && has_engine_rules
@@ -396,8 +403,9 @@ fn host_rules(installed: &Installed) -> Ruleset {
     rules
 }
 
+/// Returns false only if the kernel certainly lacks IPv6, because tasks could otherwise get around the rules.
 fn has_ipv6() -> bool {
-    Path::new("/proc/net/if_inet6").exists()
+    !matches!(fault::if_visible(fs::metadata("/proc/net/if_inet6")), Ok(None))
 }
 
 /// Returns the rule that drops all IPv6 packets from tasks. Their networks have no IPv6 addresses unless an engine's

@@ -103,7 +103,7 @@ fn has_tasks(owner: &str) -> Result<bool, Error> {
     }
 
     // A name alone proves nothing, because a crashed agent leaves its names behind.
-    let named: BTreeSet<String> = namespaces::names().filter_map(|name| veth_of(&name)).collect();
+    let named: BTreeSet<String> = namespaces::names()?.iter().filter_map(|name| veth_of(name)).collect();
     if interfaces.iter().any(|interface| named.contains(&interface.name)) {
         return Ok(true);
     }

@@ -24,9 +24,18 @@ pub(super) fn path_of(descriptor: &File) -> PathBuf {
     format!("/proc/self/fd/{}", descriptor.as_raw_fd()).into()
 }
 
-pub(super) fn names() -> impl Iterator<Item = String> {
-    let entries = fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok())
+pub(super) fn names() -> Result<Vec<String>, Error> {
+    list(DIRECTORY)
+}
+
+/// Returns the names in a directory, which need not exist.
+pub(super) fn list(path: &'static str) -> Result<Vec<String>, Error> {
+    let failed = |source| Error::File { verb: "list", path, source };
+    let mut names = Vec::new();
+    for entry in berth_shim::fault::if_visible(fs::read_dir(path)).map_err(failed)?.into_iter().flatten() {
+        names.extend(entry.map_err(failed)?.file_name().into_string());
+    }
+    Ok(names)
 }
 
 /// Creates an empty namespace without a mount, which every new sandbox would have to copy.

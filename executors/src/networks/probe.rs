@@ -65,7 +65,7 @@ impl Probe {
 
         let prefix = prefix(owner);
         let _guard = lock()?;
-        let number = allocate_numbers(1).pop().ok_or(Error::NoAddresses)?;
+        let number = allocate_numbers(1)?.pop().ok_or(Error::NoAddresses)?;
 
         let veth = veth_name(&interface_prefix(&prefix).replace(VETH_PREFIX, PROBE_VETH_PREFIX), number);
         let stand_in = StandIn::create(veth, number).map_err(Error::Netlink)?;
@@ -77,9 +77,10 @@ impl Probe {
         Ok(probe)
     }
 
-    /// Returns false if another program has removed a part of the probe, which must then be replaced.
+    /// Returns false if another program may have removed a part of the probe, which must then be replaced.
     pub fn is_intact(&self) -> bool {
-        namespaces::path(&self.name).is_symlink() && Link::find(&self.stand_in.veth).is_ok()
+        matches!(berth_durable::is_symlink(namespaces::path(&self.name)), Ok(true))
+            && Link::find(&self.stand_in.veth).is_ok()
     }
 
     /// Connects to a virtual IP address, and waits for the proxy to answer. It resets the connection of a caller that it
@@ -134,7 +135,7 @@ impl Drop for Probe {
 /// Deletes the name of an agent's [`Probe`], which a crash leaves behind.
 pub(super) fn remove_probe(owner: &str) {
     let start = prefix(owner) + PROBE;
-    delete(&Vec::from_iter(names().filter(|name| name.starts_with(&start))));
+    delete(&Vec::from_iter(names().into_iter().flatten().filter(|name| name.starts_with(&start))));
 }
 
 impl StandIn {

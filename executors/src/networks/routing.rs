@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::{fs, io};
 
+use berth_shim::fault;
 use ipnet::Ipv4Net;
 
 use super::firewall::CLOUD_ENDPOINTS;
@@ -110,12 +111,14 @@ pub(super) fn revoke_endpoints(allowed: &BTreeSet<Ipv4Addr>) -> Result<(), Error
 /// container exits, and because an agent that is not root leaves this to the engine's firewall rules.
 pub(crate) fn isolate_bridge_ports() {
     let ports_dir = Path::new("/sys/class/net").join(CONTAINER_BRIDGE).join("brif");
-    let Ok(ports) = fs::read_dir(ports_dir) else { return };
-
-    for port in ports.flatten() {
-        let flag = port.path().join("isolated");
-        if fs::read_to_string(&flag).is_ok_and(|value| value.trim() == "0") {
-            let _ = fs::write(flag, "1");
+    let isolate_all = || -> io::Result<()> {
+        for port in fs::read_dir(&ports_dir)? {
+            let flag = port?.path().join("isolated");
+            if fault::if_available(fs::read_to_string(&flag))?.is_some_and(|value| value.trim() == "0") {
+                fault::if_available(fs::write(flag, "1"))?;
+            }
         }
-    }
+        Ok(())
+    };
+    let _ = fault::retry(isolate_all);
 }

@@ -67,19 +67,21 @@ pub fn link_container(
     virtual_ip: Option<VirtualIp>,
 ) -> Result<Ipv4Addr, Error> {
     let prefix = prefix(owner);
-    let existing = names().find(|name| linked_attempt(&prefix, name) == Some(attempt));
+    let existing = names()?.into_iter().find(|name| linked_attempt(&prefix, name) == Some(attempt));
     if let Some(number) = existing.as_deref().and_then(number_of) {
         return Ok(address(number));
     }
 
     let _guard = lock()?;
-    let number = allocate_numbers(1).pop().ok_or(Error::NoAddresses)?;
+    let number = allocate_numbers(1)?.pop().ok_or(Error::NoAddresses)?;
     let name = format!("{prefix}{}-{number}", attempt.0);
 
     let link = || {
         let namespace = namespaces::attach(&name, init.pid)?;
         // If the container has exited and its PID was reused, this is another process's namespace.
-        if Process::from_pid(init.pid).ok() != Some(init) {
+        let found = berth_shim::fault::if_available(Process::from_pid(init.pid))
+            .map_err(|source| Error::MountNamespace { pid: init.pid, source })?;
+        if found != Some(init) {
             return Err(Error::ContainerExited);
         }
 
@@ -100,7 +102,11 @@ pub fn link_container(
 /// Frees the addresses of the selected attempts' containers.
 pub fn unlink_containers(owner: &str, is_selected: impl Fn(AttemptHandle) -> bool) {
     let prefix = prefix(owner);
-    delete(&Vec::from_iter(names().filter(|name| linked_attempt(&prefix, name).is_some_and(&is_selected))));
+    // The next agent deletes the names that remain.
+    let names = berth_shim::fault::retry_briefly(names).unwrap_or_default();
+    delete(&Vec::from_iter(
+        names.into_iter().filter(|name| linked_attempt(&prefix, name).is_some_and(&is_selected)),
+    ));
 }
 
 fn linked_attempt(prefix: &str, namespace: &str) -> Option<AttemptHandle> {

@@ -197,7 +197,7 @@ fn pool_is_bounded_and_has_no_mounts() {
             networks.acquire("a", &tenant.to_string(), None).unwrap();
             networks.release("a");
         }
-        assert!(names().count() < RELEASED_MAX + BATCH_MAX);
+        assert!(names().unwrap().len() < RELEASED_MAX + BATCH_MAX);
         assert_eq!(count_mounts(), 0);
     });
 }
@@ -212,7 +212,7 @@ fn stale_link_reserves_its_address_until_released() {
         let restarted = new_pool();
         let gone = namespaces::path("berth.test.999");
         restarted.recover([("a".to_owned(), running.clone()), ("b".to_owned(), gone)].into());
-        assert_eq!(Vec::from_iter(names()), ["berth.test.1"]);
+        assert_eq!(names().unwrap(), ["berth.test.1"]);
 
         restarted.acquire("a", "t", None).unwrap_err();
         assert_ne!(restarted.acquire("b", "t", None).unwrap(), running);
@@ -244,7 +244,7 @@ fn deletes_the_tracked_connections_of_allocated_addresses_only() {
         let flows = [(1, 8), (8, 2), (8, 9)];
 
         assert_eq!(flows.map(|(from, to)| count_new_connections(from, to)), [2, 2, 2]);
-        assert_eq!(allocate_numbers(2), [1, 2]);
+        assert_eq!(allocate_numbers(2).unwrap(), [1, 2]);
         assert_eq!(flows.map(|(from, to)| count_new_connections(from, to)), [2, 2, 0]);
     });
 }
@@ -256,8 +256,8 @@ fn rotation_continues_after_the_last_number_and_wraps() {
     }
     on_new_host(|| {
         fs::write(LAST_NUMBER, "65533").unwrap();
-        assert_eq!(rotate_numbers(2), [65_534, 1]);
-        assert_eq!(rotate_numbers(2), [2, 3]);
+        assert_eq!(rotate_numbers(2).unwrap(), [65_534, 1]);
+        assert_eq!(rotate_numbers(2).unwrap(), [2, 3]);
     });
 }
 
@@ -283,7 +283,7 @@ fn tasks_reach_a_name_server_on_the_loopback_interface_and_no_other_port() {
 
         let networks = new_pool();
         let task = networks.acquire("a.1", "t", None).unwrap();
-        let text = fs::read_to_string(networks.name_servers().unwrap()).unwrap();
+        let text = fs::read_to_string(networks.name_servers().unwrap().unwrap()).unwrap();
         assert_eq!(text, "search example.com\nnameserver 169.254.1.1\n");
 
         let client = inside(&task, || UdpSocket::bind("0.0.0.0:0")).unwrap();

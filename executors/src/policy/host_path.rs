@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, lchown};
 use std::path::{Component, PathBuf};
 
+use berth_shim::fault;
 use berth_types::name::NameKind;
 
 use super::{Grant, Policy};
@@ -90,17 +91,27 @@ impl Policy {
     /// Creates the missing `${tenant}` directories of a task's tenant, accessible only to that tenant. A
     /// directory whose parent is missing is skipped, like any path that this node lacks. Can block on an
     /// unresponsive mount.
-    pub(crate) fn create_tenant_dirs(&self, launch: &Launch) {
+    pub(crate) fn create_tenant_dirs(&self, launch: &Launch) -> io::Result<()> {
         let owner = launch.user().and(launch.params.tenant_user);
         let own = self.writable_paths.iter().filter(|entry| entry.has_placeholder());
         for dir in own.filter_map(|entry| entry.resolve(&launch.params.labels.tenant)) {
-            if let Err(error) =
-                DirBuilder::new().mode(0o700).create(&dir).and_then(|()| lchown(&dir, owner, owner))
-                && error.kind() != io::ErrorKind::AlreadyExists
-            {
-                tracing::warn!(dir = %dir.display(), %error, "cannot create the tenant's writable directory");
+            let created = DirBuilder::new().mode(0o700).create(&dir).and_then(|()| {
+                // The tenant could never write to a directory that has kept the agent as its owner.
+                fault::retry_briefly(|| lchown(&dir, owner, owner)).inspect_err(|error| {
+                    if fault::is_node_error(error) {
+                        let _ = std::fs::remove_dir(&dir);
+                    }
+                })
+            });
+            match created {
+                Err(error) if fault::is_node_error(&error) => return Err(error),
+                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                    tracing::warn!(dir = %dir.display(), %error, "cannot create the tenant's writable directory");
+                }
+                Ok(()) | Err(_) => {}
             }
         }
+        Ok(())
     }
 
     /// Returns what is wrong with `entries`, which are this policy's `host_paths` or `writable_paths`.

@@ -12,6 +12,8 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use berth_shim::fault;
+use berth_shim::image::FailureKind;
 use berth_shim::record::FailureSource;
 use berth_types::id::{AttemptHandle, RunId};
 use berth_types::image_reference::Reference;
@@ -24,8 +26,10 @@ use tokio::task::spawn_blocking;
 use super::Config;
 use crate::container::DEFAULT_CAPABILITIES;
 use crate::docker::{EngineHandle, EngineImageError};
-use crate::exec::ExecExecutor;
-use crate::executor::{Health, ImageFailure, ImageResolver, Isolation, Launch, ResolvedImage, exit};
+use crate::exec::{ExecExecutor, Obstacle};
+use crate::executor::{
+    BoxError, Health, ImageFailure, ImageResolver, Isolation, Launch, ResolvedImage, exit,
+};
 use crate::images::access::Access;
 use crate::images::store::{ScratchDir, Store, UnpackedImage};
 use crate::images::{self, InUse, Resolution, TenantLimits, local};
@@ -42,16 +46,20 @@ enum Error {
     NoRuntime { sandbox: String, engine: String },
     #[error("cannot pull the image: the assignment has an invalid tenant or no digest")]
     InvalidAssignment,
+    #[error("cannot test whether the sandbox can run images, because {0}")]
+    Inconclusive(String),
 }
 
 impl From<Error> for ImageFailure {
     fn from(error: Error) -> ImageFailure {
-        let source = match &error {
-            Error::Image(error) => error.failure_source(),
-            Error::Engine(error) => error.failure_source(),
+        let suspect = match &error {
+            Error::Image(error) => error.suspect(),
+            Error::Engine(error) => error.suspect(),
             Error::NoRuntime { .. } => FailureSource::MissingProgram,
             Error::InvalidAssignment => FailureSource::Task,
+            Error::Inconclusive(_) => FailureSource::Node,
         };
+        let source = fault::blame(&error, suspect);
         ImageFailure { message: error.to_string(), source: exit::convert_failure_source(source) }
     }
 }
@@ -89,8 +97,7 @@ pub(super) struct Resolver {
     secrets: Secrets,
     store: Arc<Store>,
     engine: EngineHandle,
-    /// Why the sandbox can run no image on this node, as a clause that follows "because".
-    sandbox_obstacle: Option<String>,
+    sandbox_obstacle: Arc<Mutex<Option<Obstacle>>>,
     prepared: Arc<Mutex<HashMap<AttemptHandle, Prepared>>>,
     lookups: Arc<InUse<LookupKey, OnceCell<Result<Resolution, ImageFailure>>>>,
 }
@@ -104,28 +111,53 @@ impl Resolver {
             limits: TenantLimits::default(),
         };
 
-        let sandbox_obstacle = sandbox.container_obstacle().or_else(|| {
-            let cause = store.probe().err()?;
-            Some(format!(
-                "it cannot mount a layer ({cause}); that needs Linux 5.19, user namespaces, and a data directory on \
-                 ext4, XFS or Btrfs"
-            ))
-        });
+        // One failed call must not delay the node's first containers.
+        let obstacle = match probe(&store, sandbox) {
+            Some(Obstacle::Unknown(_)) => probe(&store, sandbox),
+            known => known,
+        };
 
         Resolver {
             policy: Arc::new(config.sandbox.policy.clone()),
             secrets: config.sandbox.secrets.clone(),
             store: Arc::new(store),
             engine,
-            sandbox_obstacle,
+            sandbox_obstacle: Arc::new(Mutex::new(obstacle)),
             prepared: Arc::default(),
             lookups: Arc::default(),
         }
     }
 
+    /// Probes again whether the sandbox can run images, unless it is known to.
+    pub(super) fn probe_again(&self, sandbox: &ExecExecutor) -> Result<(), BoxError> {
+        if !matches!(self.sandbox_obstacle(), Ok(None)) {
+            let obstacle = probe(&self.store, sandbox);
+            *self.sandbox_obstacle.lock().unwrap_or_else(PoisonError::into_inner) = obstacle;
+        }
+        Ok(self.sandbox_obstacle().map(drop)?)
+    }
+
+    pub(super) fn is_inconclusive(&self) -> bool {
+        self.sandbox_obstacle().is_err()
+    }
+
+    /// Returns why the sandbox can run no image on this node, as a clause that follows "because".
+    fn sandbox_obstacle(&self) -> Result<Option<String>, Error> {
+        match self.sandbox_obstacle.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+            None => Ok(None),
+            Some(Obstacle::Lacking(reason)) => Ok(Some(reason)),
+            Some(Obstacle::Unknown(reason)) => Err(Error::Inconclusive(reason)),
+        }
+    }
+
     /// Reports whether the node can run containers, given the health of its sandbox.
     pub(super) fn health(&self, sandbox: Health) -> Health {
-        match (&self.sandbox_obstacle, sandbox, self.engine.health()) {
+        let obstacle = match self.sandbox_obstacle() {
+            Ok(obstacle) => obstacle,
+            Err(error) => return Health::Unavailable { reason: error.to_string() },
+        };
+
+        match (obstacle, sandbox, self.engine.health()) {
             (None, Health::Ready { missing, .. }, Health::Ready { detail, .. }) => {
                 Health::Ready { detail: format!("sandbox; Docker {detail}"), missing }
             }
@@ -209,7 +241,7 @@ impl Resolver {
         reference: &Reference,
     ) -> Result<ContainerRuntime, Error> {
         let has_grant = self.policy.docker_engine.tenants.includes(&launch.params.labels.tenant);
-        let sandbox_obstacle = self.sandbox_obstacle.clone().or_else(|| host_privilege(launch));
+        let sandbox_obstacle = self.sandbox_obstacle()?.or_else(|| host_privilege(launch));
         if !has_grant && sandbox_obstacle.is_none() {
             return Ok(ContainerRuntime::Sandbox);
         }
@@ -306,6 +338,22 @@ impl Resolver {
             .await
             .expect("the blocking task does not panic")
     }
+}
+
+/// Returns why the sandbox can run no image on this node. Blocks.
+fn probe(store: &Store, sandbox: &ExecExecutor) -> Option<Obstacle> {
+    if let Some(obstacle) = sandbox.container_obstacle() {
+        return Some(obstacle);
+    }
+
+    let cause = store.probe().err()?;
+    if cause.kind == FailureKind::Node {
+        return Some(Obstacle::Unknown(format!("it cannot mount a layer: {cause}")));
+    }
+    Some(Obstacle::Lacking(format!(
+        "it cannot mount a layer ({cause}); that needs Linux 5.19, user namespaces, and a data directory on \
+         ext4, XFS or Btrfs"
+    )))
 }
 
 /// Names a requested privilege that rules out the sandbox, because it would have no effect in the sandbox's

@@ -4,8 +4,8 @@
 //! use as much as it leaves free: half of the tmpfs if it is alone, and a second tenant half of the rest.
 
 use std::collections::HashMap;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::record::Record;
@@ -72,12 +72,11 @@ impl Charge {
         Charge { tenant: launch.labels.tenant.clone(), bytes: pages * PAGE_BYTES }
     }
 
-    pub(super) fn save(&self, dir: &SecretDir) -> std::io::Result<()> {
+    pub(super) fn save(&self, dir: &SecretDir) -> io::Result<()> {
         dir.write_private(CHARGE_FILE, format!("{} {}", self.bytes, self.tenant).as_bytes())
     }
 
-    fn load(dir: &Path) -> Option<Charge> {
-        let text = fs::read_to_string(dir.join(CHARGE_FILE)).ok()?;
+    fn parse(text: &str) -> Option<Charge> {
         let (bytes, tenant) = text.split_once(' ')?;
         Some(Charge { tenant: tenant.to_owned(), bytes: bytes.parse().ok()? })
     }
@@ -89,9 +88,14 @@ pub(super) struct Shares(HashMap<PathBuf, Charge>);
 
 impl Shares {
     /// Reads the charges of the attempts that have secrets in `tmpfs`.
-    pub(super) fn load(tmpfs: &Path) -> Shares {
-        let dirs = fs::read_dir(tmpfs).into_iter().flatten().flatten().map(|entry| entry.path());
-        Shares(dirs.filter_map(|dir| Charge::load(&dir).map(|charge| (dir, charge))).collect())
+    pub(super) fn load(tmpfs: &Path) -> io::Result<Shares> {
+        let mut charges = HashMap::new();
+        for entry in fs::read_dir(tmpfs)? {
+            let dir = entry?.path();
+            let text = berth_shim::fault::if_visible(fs::read_to_string(dir.join(CHARGE_FILE)))?;
+            charges.extend(text.as_deref().and_then(Charge::parse).map(|charge| (dir, charge)));
+        }
+        Ok(Shares(charges))
     }
 
     /// Checks that a charge fits into its tenant's share.
@@ -141,7 +145,7 @@ mod tests {
             shares.insert(&dir, charge("evil", 16));
         }
 
-        let mut shares = Shares::load(tmpfs.path());
+        let mut shares = Shares::load(tmpfs.path()).unwrap();
         assert_eq!(shares.check(&charge("evil", 16)), Err(SecretError::OverShare));
         assert_eq!(shares.check(&charge("evil--child", 16)), Err(SecretError::OverShare));
         assert_eq!(shares.check(&charge("good", 16)), Ok(()));

@@ -4,7 +4,7 @@
 //! This binary needs only a kernel with `/proc` and cgroups. It acts as its own shim and workload, so the
 //! same file runs on the host and in a VM with another cgroup version. It prints `N passed, N failed`, and
 //! skips all tests if it cannot create cgroups.
-
+#![allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")]
 #![allow(clippy::print_stdout, reason = "a test program that prints its results")]
 #![allow(clippy::print_stderr, reason = "a test program that prints its results")]
 #![allow(clippy::unwrap_used, reason = "a test program")]

@@ -180,7 +180,7 @@ fn disconnect_timeout_is_enforced_without_agent() {
     wait_for("the disconnect timeout", || !is_running(&fixture, &expiring));
     assert!(is_running(&fixture, &unlimited));
     let mut restarted = fixture.start();
-    restarted.executor.recover(vec![expiring.clone()]);
+    restarted.executor.recover(vec![expiring.clone()]).unwrap();
     assert_eq!(restarted.wait_ended(&expiring).reason, EndReason::NodeLost);
 }
 
@@ -209,7 +209,7 @@ fn container_stopped_by_engine_is_lost_even_if_it_exits_cleanly() {
     fixture.engine(async |docker| docker.stop_container(&fixture.container(&launch), None).await).unwrap();
 
     let mut restarted = fixture.start();
-    restarted.executor.recover(vec![launch.clone()]);
+    restarted.executor.recover(vec![launch.clone()]).unwrap();
     assert_eq!(restarted.wait_ended(&launch).reason, EndReason::NodeLost);
 }
 
@@ -298,7 +298,7 @@ fn sweep_removes_only_orphaned_containers() {
     let mut restarted = crate::fixture::connect(config, sink);
 
     let [tracked, forgotten] = &launches;
-    restarted.recover(vec![tracked.clone()]);
+    restarted.recover(vec![tracked.clone()]).unwrap();
     wait_for("the removal", || fixture.containers() == [fixture.container(tracked)]);
     assert!(is_running(&fixture, tracked), "{} is gone", fixture.container(forgotten));
 }
@@ -341,7 +341,7 @@ fn sweep_removes_only_containers_of_previous_data_directory() {
     let config = Config { sweep_interval: Duration::from_millis(100), ..fixture.config() };
     let (sink, _events) = sync_channel(16);
     let mut executor = crate::fixture::connect(config, sink);
-    executor.recover(Vec::new());
+    executor.recover(Vec::new()).unwrap();
     executor.on_registered(home(1, 2, 8));
     let exists = |name: &str| {
         let options = None::<InspectContainerOptions>;
@@ -410,7 +410,7 @@ fn log_resumes_after_restart_without_duplicates() {
     wait_for("the container to exit without an agent", || !is_running(&fixture, &launch));
 
     let mut restarted = fixture.start();
-    let found = restarted.executor.recover(vec![launch.clone()]);
+    let found = restarted.executor.recover(vec![launch.clone()]).unwrap();
     assert!(
         matches!(&found[..], [Recovered::Running { .. }]),
         "the attempt is running until its log is read: {found:?}"
@@ -436,7 +436,7 @@ fn recovers_exit_status_of_container_that_exited_unobserved() {
     wait_for("the kill", || !is_running(&fixture, &launches[0]));
 
     let mut restarted = fixture.start();
-    let found = restarted.executor.recover(launches.clone());
+    let found = restarted.executor.recover(launches.clone()).unwrap();
     assert!(found.iter().all(|one| matches!(one, Recovered::Running { .. })), "{found:?}");
     assert_eq!(restarted.wait_ended(&launches[0]).reason, EndReason::FailedSignal(9));
 
@@ -473,7 +473,7 @@ fn container_stopped_by_reboot_is_reported_as_lost() {
     rewritten.write(&record).unwrap();
 
     let mut restarted = fixture.start();
-    match &restarted.executor.recover(vec![launch.clone()])[..] {
+    match &restarted.executor.recover(vec![launch.clone()]).unwrap()[..] {
         [Recovered::Ended { end, .. }] => assert_eq!(end.reason, EndReason::NodeLost),
         other => panic!("{other:?}"),
     }
@@ -628,7 +628,7 @@ fn recovers_running_task_when_engine_is_down_at_startup() {
     let config = Config { host: Some(socket.display().to_string()), ..fixture.config() };
     let (sink, events) = sync_channel(16);
     let mut restarted = crate::fixture::connect(config, sink);
-    let found = restarted.recover(vec![launch.clone()]);
+    let found = restarted.recover(vec![launch.clone()]).unwrap();
     assert!(matches!(&found[..], [Recovered::Running { .. }]), "{found:?}");
 
     symlink(fixture.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
@@ -719,7 +719,7 @@ fn published_port_works_and_survives_restart() {
 
     drop(agent);
     let mut next = fixture.start();
-    match &next.executor.recover(vec![launch.clone()])[..] {
+    match &next.executor.recover(vec![launch.clone()]).unwrap()[..] {
         [Recovered::Running { ports: found, .. }] => assert_eq!(*found, ports),
         other => panic!("{other:?}"),
     }

@@ -134,7 +134,7 @@ fn pulls_image_for_concurrent_attempts_and_later_removes_it() {
             .unwrap();
     }
     let mut restarted = Agent::new(Config { sweep_interval: Duration::from_millis(200), ..fixture.config() });
-    restarted.executor.recover(Vec::new());
+    restarted.executor.recover(Vec::new()).unwrap();
     let exists = || fixture.engine(async |docker| docker.inspect_image(&name).await).is_ok();
     wait_for("the image's removal", || !exists());
 }

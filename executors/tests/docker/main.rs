@@ -1,7 +1,7 @@
 //! Tests of containers, on the engine and in the `sandbox`:
 //! the executor contract, container escapes and fault injection. All but
 //! `unresponsive` need a real engine.
-
+#![allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "measurements and skips are printed")]
 

@@ -206,7 +206,7 @@ impl Executor for Staged {
         self.inner.health()
     }
 
-    fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
+    fn recover(&mut self, known: Vec<Launch>) -> std::io::Result<Vec<Recovered>> {
         self.inner.recover(known)
     }
 

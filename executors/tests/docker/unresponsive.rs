@@ -113,7 +113,7 @@ fn hung_engine_does_not_delay_startup() {
         }
 
         let start = Instant::now();
-        let found = executor.recover(known.clone());
+        let found = executor.recover(known.clone()).unwrap();
         let elapsed = created + start.elapsed();
         assert!(elapsed < STARTUP_TIMEOUT, "startup took {elapsed:?}");
 

@@ -85,7 +85,7 @@ fn idle_executor_removes_its_cgroups_on_drop() {
     assert!(exists(), "the task outlives its executor");
 
     let mut agent = fixture.start();
-    agent.executor.recover(vec![launch.clone()]);
+    agent.executor.recover(vec![launch.clone()]).unwrap();
     agent.executor.stop(launch.attempt, Millis(0));
     agent.wait_ended(&launch);
     agent.executor.remove(launch.attempt);

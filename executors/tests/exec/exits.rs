@@ -145,7 +145,7 @@ fn disconnect_timeout_is_enforced_without_agent() {
             started.elapsed() >= Duration::from_millis(1_000) && started.elapsed() < Duration::from_secs(10)
         );
         let mut restarted = fixture.start();
-        match restarted.executor.recover(vec![launch.clone()]).pop() {
+        match restarted.executor.recover(vec![launch.clone()]).unwrap().pop() {
             Some(Recovered::Ended { end, .. }) => assert_eq!(end.reason, EndReason::NodeLost),
             // The shim may still be running, but its exit record already marks the attempt as finished.
             Some(Recovered::Running { .. }) | None => panic!("expected a finished attempt"),

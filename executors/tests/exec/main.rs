@@ -2,7 +2,7 @@
 //! injection.
 //!
 //! `contract` and `slots` need only BusyBox, and also run in the cgroup v2 test VM.
-
+#![allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "measurements and skips are printed")]
 

@@ -200,7 +200,7 @@ fn concurrent_tasks_share_a_build_despite_kills_and_restarts() {
     // That build continues across a restart of the agent, and serves both tasks.
     drop(agent);
     let mut agent = node.fixture.start();
-    agent.executor.recover(vec![first.clone(), second.clone()]);
+    agent.executor.recover(vec![first.clone(), second.clone()]).unwrap();
     fs::remove_file(node.path("hold")).unwrap();
     assert_eq!([(); 2].map(|()| next_end(&agent).reason), [EndReason::Succeeded, EndReason::Succeeded]);
     assert_eq!([first, second].map(|launch| node.log(&launch, Stream::Stdout)), ["2\n", "2\n"]);

@@ -41,7 +41,7 @@ fn fifty_tasks_keep_exit_codes_across_restart() {
 
     let mut restarted = fixture.start();
     let mut results = HashMap::new();
-    for found in restarted.executor.recover(launches.clone()) {
+    for found in restarted.executor.recover(launches.clone()).unwrap() {
         if let Recovered::Ended { attempt, end } = found {
             results.insert(attempt, end.reason);
         }
@@ -101,7 +101,7 @@ fn recovers_from_crash_at_each_stage() {
     let mut reason = |prepare: &dyn Fn(&Path)| {
         let launch = fixture.script("exit 0");
         prepare(&launch.dir);
-        match agent.executor.recover(vec![launch]).pop() {
+        match agent.executor.recover(vec![launch]).unwrap().pop() {
             Some(Recovered::Ended { end, .. }) => Some((end.reason, end.fault)),
             Some(other @ Recovered::Running { .. }) => panic!("{other:?}"),
             None => None,
@@ -173,7 +173,7 @@ fn boot_id_distinguishes_power_loss_from_failed_start() {
     let mut launch = fixture.script("exit 0");
     launch.boot_id = "another".to_owned();
     fs::write(launch.dir.join(LAUNCH_SPEC_FILE), "").unwrap();
-    match agent.executor.recover(vec![launch]).pop() {
+    match agent.executor.recover(vec![launch]).unwrap().pop() {
         Some(Recovered::Ended { end, .. }) => {
             assert_eq!((end.reason, end.started), (EndReason::NodeLost, None))
         }
@@ -201,7 +201,7 @@ fn recovery_after_reboot_spares_process_with_reused_pid() {
     };
     fs::write(launch.dir.join(LAUNCH_SPEC_FILE), "").unwrap();
     run.write(&launch.dir.join(RUN_FILE)).unwrap();
-    match agent.executor.recover(vec![launch]).pop() {
+    match agent.executor.recover(vec![launch]).unwrap().pop() {
         Some(Recovered::Ended { end, .. }) => assert_eq!(end.reason, EndReason::NodeLost),
         other => panic!("{other:?}"),
     }
@@ -222,7 +222,7 @@ fn waits_for_shim_that_holds_lock_without_run_record() {
     let lock = File::open(&spec_path).unwrap();
     lock.lock().unwrap();
 
-    let found = agent.executor.recover(vec![launch.clone()]);
+    let found = agent.executor.recover(vec![launch.clone()]).unwrap();
     assert!(matches!(found[..], [Recovered::Running { .. }]), "{found:?}");
 
     let record = ExitRecord { started_ms: None, ..sample_exit(6) };

@@ -47,7 +47,7 @@ fn check(script: &str, expected: &EndReason, disturb: impl Fn(&Launch, &RunRecor
         disturb(&launch, &run);
 
         let mut agent = fixture.start();
-        let end = match agent.executor.recover(vec![launch.clone()]).remove(0) {
+        let end = match agent.executor.recover(vec![launch.clone()]).unwrap().remove(0) {
             Recovered::Ended { end, .. } => end,
             Recovered::Running { .. } => agent.wait_ended(&launch),
         };

@@ -226,7 +226,7 @@ fn task_in_reused_shim_stops_and_dies_with_shim() {
     kill(Pid::from_raw(shim.pid), Signal::SIGKILL).unwrap();
     wait_for("the task to die", || is_gone(task));
     let mut agent = fixture.start();
-    let reason = match agent.executor.recover(vec![second.clone()]).remove(0) {
+    let reason = match agent.executor.recover(vec![second.clone()]).unwrap().remove(0) {
         Recovered::Ended { end, .. } => end.reason,
         Recovered::Running { .. } => agent.wait_ended(&second).reason,
     };
@@ -242,7 +242,7 @@ fn task_outlives_agent_and_is_not_confused_with_its_predecessor() {
     drop(agent);
 
     let mut agent = fixture.start();
-    let found = agent.executor.recover(launches.to_vec());
+    let found = agent.executor.recover(launches.to_vec()).unwrap();
     assert!(matches!(found[..], [Recovered::Ended { .. }, Recovered::Running { .. }]), "{found:?}");
     let [first, second] = launches;
     agent.executor.stop(first.attempt, Millis(0));
@@ -279,7 +279,7 @@ fn restart_removes_idle_slots_of_killed_agent() {
     let groups = cgroups::detect(&node.fixture.cgroup_root).unwrap().groups("run.step.0.1");
     groups.paths().for_each(|group| fs::create_dir_all(group).unwrap());
 
-    node.agent.executor.recover(Vec::new());
+    node.agent.executor.recover(Vec::new()).unwrap();
 
     assert!(has_no_cgroups(&node.fixture));
 }

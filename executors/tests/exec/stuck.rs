@@ -88,7 +88,7 @@ fn task_without_run_record_can_be_stopped_after_restart() {
     // Simulate a failed write of the record.
     fs::remove_file(launch.dir.join(RUN_FILE)).unwrap();
     let mut agent = fixture.start();
-    let found = agent.executor.recover(vec![launch.clone()]);
+    let found = agent.executor.recover(vec![launch.clone()]).unwrap();
     assert!(matches!(found[..], [Recovered::Running { .. }]), "{found:?}");
     agent.executor.stop(launch.attempt, Millis::from_secs(60));
     // The run record is missing, so the start time comes from the exit record.
@@ -108,7 +108,7 @@ fn suspended_shim_without_run_record_is_killed() {
     signal(run.shim.pid, Signal::SIGSTOP);
 
     let mut agent = fixture.start();
-    agent.executor.recover(vec![launch.clone()]);
+    agent.executor.recover(vec![launch.clone()]).unwrap();
     agent.executor.stop(launch.attempt, Millis(0));
     agent.wait_ended(&launch);
     wait_for("the task to die", || matches!(state(run.task), Some('Z') | None));
@@ -199,7 +199,7 @@ fn without_cgroups_result_waits_for_unkillable_processes() {
 
     // A restarted agent sees the same state.
     let mut agent = fixture.start();
-    let found = agent.executor.recover(vec![launch.clone()]);
+    let found = agent.executor.recover(vec![launch.clone()]).unwrap();
     assert!(matches!(found[..], [Recovered::Running { .. }]), "{found:?}");
     assert_eq!(quiet(&agent), Err(RecvTimeoutError::Timeout));
     assert!(state(daemon).is_some());
@@ -224,7 +224,7 @@ fn unkillable_processes_delay_result_and_appear_in_health() {
 
     // A restarted agent sees the same state.
     let mut agent = fixture.start();
-    let found = agent.executor.recover(vec![launch.clone()]);
+    let found = agent.executor.recover(vec![launch.clone()]).unwrap();
     assert!(matches!(found[..], [Recovered::Running { .. }]), "{found:?}");
     wait_for_health_warning(&agent);
     assert!(groups.is_populated().unwrap());

@@ -9,6 +9,11 @@
 //! binary also waits for conditions ([`wait`]), and runs statements ([`sql`]) and jobs in other systems
 //! ([`remote_job`]).
 
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")
+)]
+
 pub mod access;
 pub mod copy;
 pub mod error;

@@ -103,8 +103,11 @@ pub trait Source: fmt::Debug + Send + Sync {
     }
 
     /// Returns who may read the listed directory itself, if it is known to be closed to other users.
-    fn private_root(&self) -> Option<PrivateRoot> {
-        None
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be examined.
+    fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
+        Ok(None)
     }
 
     /// Returns the name of this host if the files are on its own disk, so that their path means other files elsewhere.

@@ -108,7 +108,7 @@ impl Socket {
 }
 
 fn open_socket(path: &Path) -> io::Result<UnixListener> {
-    if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
+    if let Some(parent) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
     }
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
@@ -153,11 +153,11 @@ mod tests {
         let (listener, file) = Socket::bind(&path).unwrap().into_parts();
         assert!(Socket::bind(&path).is_none());
         drop(listener);
-        assert!(path.exists(), "the file remains, as after a kill");
+        assert!(path.try_exists().unwrap(), "the file remains, as after a kill");
         let second = Socket::bind(&path).unwrap();
         std::mem::forget(file);
         drop(second);
-        assert!(!path.exists());
+        assert!(!path.try_exists().unwrap());
     }
 
     #[tokio::test]

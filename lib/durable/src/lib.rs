@@ -3,12 +3,18 @@
 //!
 //! Every small file that a daemon needs after a restart is written with [`write_private_file`]. The Raft
 //! log, the agent's journal and the log segments are append-heavy and have crash-safe formats of their own.
+//!
+//! [`if_exists`] is the one place that turns a missing file into `None`.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+
+pub use lookup::{exists, if_exists, is_dir, is_file, is_symlink};
+
+mod lookup;
 
 const TEMPORARY_SUFFIX: &str = ".new";
 
@@ -38,13 +44,19 @@ pub fn write_private_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// # Errors
 /// Fails on I/O errors, or if something other than a directory is in the way.
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> =
-        path.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.is_dir()).collect();
+    let mut missing = Vec::new();
+    for dir in path.ancestors() {
+        if dir.as_os_str().is_empty() || is_dir(dir)? {
+            break;
+        }
+        missing.push(dir);
+    }
+
     for dir in missing.into_iter().rev() {
         match DirBuilder::new().mode(if dir == path { 0o700 } else { 0o777 }).create(dir) {
             Ok(()) => sync_parent(dir)?,
             // Another process has just created it.
-            Err(_) if dir.is_dir() => {}
+            Err(_) if is_dir(dir)? => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 return Err(io::ErrorKind::NotADirectory.into());
             }
@@ -116,7 +128,7 @@ mod tests {
             fs::write(file, "").unwrap();
         }
         remove_temporary_files(&path).unwrap();
-        assert_eq!(files.map(|file| file.exists()), [false, true, true]);
+        assert_eq!(files.map(|file| exists(file).unwrap()), [false, true, true]);
     }
 
     #[test]

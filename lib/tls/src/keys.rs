@@ -327,8 +327,12 @@ impl Credentials {
     }
 
     /// Returns whether the cluster is in mixed mode, in which other servers may not have certificates yet.
-    pub fn is_mixed(&self) -> bool {
-        self.dir.join(MIXED).exists()
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read.
+    pub fn is_mixed(&self) -> Result<bool, Error> {
+        let path = self.dir.join(MIXED);
+        berth_durable::exists(&path).map_err(|source| Error::File { path, source })
     }
 
     /// Turns mixed mode on or off. In mixed mode, other servers may not have certificates yet.

@@ -194,7 +194,7 @@ fn mixed_marker_is_stored_before_the_credentials() {
     assert!(Credentials::open(dir.path()).unwrap().is_none());
 
     fs::remove_dir(&marker).unwrap();
-    assert!(Credentials::bootstrap_mixed(dir.path(), 1).unwrap().is_mixed());
+    assert!(Credentials::bootstrap_mixed(dir.path(), 1).unwrap().is_mixed().unwrap());
 }
 
 #[test]
@@ -202,11 +202,11 @@ fn stale_mixed_marker_does_not_weaken_new_credentials() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("mixed"), "").unwrap();
     let keys = Credentials::bootstrap(dir.path(), 1).unwrap();
-    assert!(!keys.is_mixed());
+    assert!(!keys.is_mixed().unwrap());
 
     // A refused bootstrap must not leave a marker next to the existing credentials.
     assert!(Credentials::bootstrap_mixed(dir.path(), 1).is_err());
-    assert!(!keys.is_mixed());
+    assert!(!keys.is_mixed().unwrap());
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn collect_files(dir: &Path, extensions: &[&str], found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if path.is_dir() {
+        if path.metadata().unwrap().is_dir() {
             if name != "target" && !name.starts_with('.') {
                 collect_files(&path, extensions, found);
             }

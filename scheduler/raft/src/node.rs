@@ -289,11 +289,11 @@ fn create_directory(path: &Path) -> Result<(), StartError> {
 }
 
 fn create_marker(path: &Path) -> Result<(), StartError> {
-    if path.exists() {
+    let failed = |source| StartError::File { path: path.to_owned(), source };
+    if berth_durable::exists(path).map_err(failed)? {
         return Ok(());
     }
-    berth_durable::write_private_file(path, &[])
-        .map_err(|source| StartError::File { path: path.to_owned(), source })
+    berth_durable::write_private_file(path, &[]).map_err(failed)
 }
 
 fn open_backend<B>(path: &Path, backend: fn(File) -> Result<B, DatabaseError>) -> Result<B, StartError> {

@@ -1,6 +1,6 @@
 //! Checks that the real indexer returns the same results as a full scan, even after crashes and file
 //! corruption.
-
+#![allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")]
 #![cfg(test)]
 
 use std::path::Path;

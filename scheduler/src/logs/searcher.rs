@@ -55,7 +55,8 @@ impl Searcher {
     }
 
     pub(crate) fn has_binary(&self) -> bool {
-        self.binary.as_ref().is_some_and(|binary| binary.is_file())
+        // If that is unknown, running the binary reports why.
+        self.binary.as_ref().is_some_and(|binary| berth_durable::is_file(binary).unwrap_or(true))
     }
 
     /// Runs a search and calls `render` with the hits on the same thread. Returns `None` if it timed out in
@@ -133,7 +134,8 @@ impl Searcher {
         // Once an index exists, keep the indexing process running so that it removes deleted segments from
         // the index.
         let index_dir = catalog.dir().join(berth_logstore::index::DIR);
-        let is_needed = catalog.weight() >= INDEXED_MIN || index_dir.exists();
+        let is_needed =
+            catalog.weight() >= INDEXED_MIN || matches!(berth_durable::exists(&index_dir), Ok(true));
         if let Some(binary) = &self.binary
             && index.is_none()
             && is_needed
@@ -156,7 +158,7 @@ impl Searcher {
 
         // Without a working indexer, the only way to purge the index is to delete it.
         if index.is_none()
-            && purge_request_path(catalog.dir()).exists()
+            && matches!(berth_durable::exists(purge_request_path(catalog.dir())), Ok(true))
             && let Err(error) = delete_index(catalog.dir())
         {
             tracing::warn!(dir = %index_dir.display(), %error, "cannot delete the search index");

@@ -158,7 +158,8 @@ impl Plan {
 
     /// Returns the addresses of the servers from before the restore that are still running.
     pub async fn still_running(&self) -> Vec<String> {
-        let keys = self.keys.as_ref().filter(|keys| !keys.is_mixed());
+        // A plain connection finds every server, so it also serves if the mode is unknown.
+        let keys = self.keys.as_ref().filter(|keys| matches!(keys.is_mixed(), Ok(false)));
         let dialer =
             keys.and_then(|keys| berth_tls::dialer(keys.fingerprint(), None).ok()).unwrap_or(Dialer::Plain);
 

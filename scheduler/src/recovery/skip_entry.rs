@@ -33,7 +33,8 @@ impl Plan {
     /// # Errors
     /// Fails if the server is running, did not crash at the entry, does not have it, or can no longer undo it.
     pub fn new(data_dir: &Path, index: u64, evidence: Evidence) -> Result<Plan, Error> {
-        if !data_dir.join(INITIALIZED_MARKER).exists() {
+        let marker = data_dir.join(INITIALIZED_MARKER);
+        if !berth_durable::exists(&marker).map_err(|source| Error::Read { path: marker, source })? {
             return Err(Error::NoState(data_dir.to_owned()));
         }
 
@@ -82,6 +83,8 @@ pub enum Error {
     Member(#[from] node::StartError),
     #[error("cannot skip an entry: {} contains no server state; pass the server's data directory with --data-dir", .0.display())]
     NoState(PathBuf),
+    #[error("cannot read {}: {source}", path.display())]
+    Read { path: PathBuf, source: std::io::Error },
     #[error(
         "cannot skip log entry {0}: this server did not crash at it; check the index, and pass --force if a majority \
          of the servers did"

@@ -1,6 +1,6 @@
 //! Integration tests of real in-process servers with on-disk logs. They share one binary, because each test
 //! binary links the entire server. `requests`, `secure_cluster` and `servers` are the harness.
-
+#![allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod requests;

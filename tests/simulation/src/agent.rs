@@ -229,7 +229,8 @@ impl Agent {
 
         let (sink, events) = sync_channel(EVENTS_MAX);
         let mut executor = FakeExecutor::simulated(self.world.clone(), sink);
-        let found = executor.recover(opened.launches(ExecutorKind::Fake));
+        let found =
+            executor.recover(opened.launches(ExecutorKind::Fake)).expect("the fake executor reads no files");
         let (supervisor, journal) = opened.resume(found, self.world.contact(), self.now(now));
         let running = supervisor.attempts().iter().filter(|(_, attempt)| attempt.is_live()).count() as u64;
 

@@ -52,6 +52,9 @@ const MAX_READS: usize = 32;
 const EXEC_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of tasks whose usage is read concurrently.
 const USAGE_CONCURRENCY: usize = 8;
+/// Replaces the progress note of a task that is frozen although its node can be asked about it.
+const FROZEN_NOTE: &str =
+    "frozen, because its node has not recorded contact with the servers; see `berth node list`";
 /// Capacity of a request's send queue and of its process's input queue.
 const QUEUE_CAPACITY: usize = 16;
 
@@ -236,9 +239,14 @@ impl InspectHandler {
     async fn measure(&self, measure: Measure, responses: &ResponseSender) -> Result<(), InspectionError> {
         let measured = futures_util::stream::iter(measure.attempts).map(|attempt| async move {
             let (location, inspector) = self.find_running(attempt).await.ok()?;
-            let used = inspector.usage(AttemptRef { name: &location.name, dir: &location.dir }).await;
-            // Blocking is acceptable here: the file is small and was written recently.
-            let reported = Progress::load(&location.dir).map(progress);
+            let running = || AttemptRef { name: &location.name, dir: &location.dir };
+            let used = inspector.usage(running()).await;
+
+            // Blocking is acceptable here: the files are small, and are in memory or were written recently.
+            let mut reported = Progress::load(&location.dir).map(progress);
+            if matches!(inspector.is_frozen(running()), Ok(true)) {
+                FROZEN_NOTE.clone_into(&mut reported.get_or_insert_default().note);
+            }
             Some(Measurement { attempt, usage: used.map(usage), progress: reported })
         });
 

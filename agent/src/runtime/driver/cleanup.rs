@@ -73,7 +73,7 @@ impl Driver {
             // penalized.
             let task_dirs = users.forgotten.values().map(|(dir, _)| dir.join(TASK_DIR));
             let is_full = || {
-                disk_shortage(&data_dir).is_some()
+                matches!(disk_shortage(&data_dir), Ok(Some(_)))
                     || quotas.as_ref().is_some_and(|quotas| quotas.missing_bytes() > 0)
             };
             let has_deleted = free_space(task_dirs, is_full, &is_cancelled);

@@ -315,6 +315,16 @@ fn sends_changed_facts_once() {
 }
 
 #[test]
+fn node_is_unhealthy_while_it_cannot_write_the_contact_file() {
+    let mut harness = Harness::connected();
+    for problem in [Some("no space left".to_owned()), None] {
+        harness.input(Input::ContactProblem(problem.clone())).unwrap();
+        let Some(FromAgent::FactsChanged(facts)) = harness.sent.last() else { panic!("no facts were sent") };
+        assert_eq!(facts.unhealthy, problem);
+    }
+}
+
+#[test]
 fn session_survives_reregistration() {
     let mut harness = Harness::connected();
     harness.auto_ack = false;

@@ -1,5 +1,6 @@
 //! `berth dev`: a cluster with one server and one agent in this process. It leaves no files, processes or
 //! network settings behind, except for cached Python environments.
+#![allow(clippy::disallowed_methods, reason = "this only chooses defaults for a developer's cluster")]
 
 mod dead_ends;
 mod programs;

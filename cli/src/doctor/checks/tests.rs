@@ -56,6 +56,26 @@ fn detects_missing_leader_and_unreachable_or_lagging_servers() {
 }
 
 #[test]
+fn unavailable_exec_is_a_problem_while_work_waits() {
+    let status =
+        |kind: ExecutorKind, ready| ExecutorStatus { kind: kind.into(), ready, ..Default::default() };
+    let with_exec = |name, ready| {
+        let executors = vec![status(ExecutorKind::Exec, ready), status(ExecutorKind::Container, true)];
+        NodeView { facts: Some(NodeFacts { executors, ..NodeFacts::default() }), ..node(name) }
+    };
+    let with = |nodes, waiting| {
+        checks(|survey| {
+            survey.nodes = Some(nodes);
+            survey.servers.iter_mut().for_each(|server| server.status.tasks_waiting = waiting);
+        })
+    };
+
+    assert_eq!(with(vec![with_exec("a", false)], 1), "work_without_executor executor_off");
+    assert_eq!(with(vec![with_exec("a", false)], 0), "executor_off");
+    assert_eq!(with(vec![with_exec("a", false), with_exec("b", true)], 1), "executor_off");
+}
+
+#[test]
 fn running_servers_without_a_leader_may_be_overloaded() {
     for (running, advice) in [(2, "check the load"), (1, "start a majority")] {
         let findings = findings_after(|survey| {

@@ -23,6 +23,7 @@ use nix::sys::signal::Signal;
 
 use crate::SHIM;
 use crate::disconnect::DisconnectTimeout;
+use crate::fault;
 use crate::fence::try_lock;
 use crate::process::{Process, boot_id};
 use crate::record::{ContainerTimeout, Record};
@@ -196,7 +197,7 @@ fn stop_and_mark(socket: PathBuf, record: ContainerTimeout, grace: Duration) -> 
 
     // A frozen container must not run again, but the engine might thaw it to deliver the stop signal. Kill it
     // through its cgroups instead.
-    if cgroups.is_frozen() {
+    if fault::retry_briefly(|| cgroups.is_frozen()).unwrap_or(true) {
         return cgroups.kill(KILL_AFTER).unwrap_or(false);
     }
 

@@ -85,7 +85,7 @@ fn watch(
     while !timeout.enforce() {
         if sleep(timeout.next_check().saturating_duration_since(Instant::now())).is_none() {
             // The task has finished. Its slot must not stay frozen, or the next task would wait for it forever.
-            if timeout.is_frozen() && task.cgroups.is_frozen() {
+            if timeout.is_frozen() && task.cgroups.is_frozen().unwrap_or(true) {
                 let _ = task.cgroups.kill(KILL_TIMEOUT);
             }
             return None;

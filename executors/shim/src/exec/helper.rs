@@ -75,10 +75,17 @@ impl ExecProcess {
     /// Enters the task's namespaces and starts the command in them.
     fn spawn(dir: &Path, request: ExecSpec) -> Result<ExecProcess, Error> {
         let prepare = |what| move |source: io::Error| Error::Prepare(what, source);
-        let dir = fs::canonicalize(dir).map_err(|_| Error::NotRunning)?;
+        let not_found = |error: io::Error| {
+            if crate::fault::is_node_error(&error) {
+                prepare("find the task")(error)
+            } else {
+                Error::NotRunning
+            }
+        };
+        let dir = fs::canonicalize(dir).map_err(not_found)?;
         let mut spec =
-            LaunchSpec::read(&dir.join(LAUNCH_SPEC_FILE)).ok().flatten().ok_or(Error::NotRunning)?;
-        let (pid, task) = task_pidfd(&dir).map_err(|_| Error::NotRunning)?;
+            LaunchSpec::find(&dir.join(LAUNCH_SPEC_FILE)).map_err(not_found)?.ok_or(Error::NotRunning)?;
+        let (pid, task) = task_pidfd(&dir).map_err(not_found)?;
 
         // Open host resources now, because they are not visible after setns(2).
         let cgroup = spec.cgroups.unified.as_deref().map(launch::open_dir).transpose();
@@ -153,7 +160,7 @@ impl ChildSetup<'_> {
         }
 
         sys::reset_signal_handlers();
-        launch::reset_inherited_limits(self.spec.open_files);
+        launch::reset_inherited_limits(self.spec.open_files).map_err(|error| launch::errno(&error))?;
         sandbox::enter(c"/", self.security.as_ref()).map_err(|(_, error)| error)?;
         if self.terminal {
             sys::set_controlling_terminal();

@@ -34,13 +34,14 @@ struct SavedImage {
 }
 
 pub(super) fn describe(image: &Path) -> Result<Image, Failure> {
-    if is_root_file_system(image) {
+    if is_root_file_system(image)? {
         return Ok(describe_root_file_system(image)?);
     }
 
     let mut files = Files(image);
     match files.open(SAVED_MANIFEST) {
         Ok(manifest) => describe_saved(&files, &read_document(manifest)?),
+        Err(failure) if failure.kind == FailureKind::Node => Err(failure),
         // Without the manifest of `docker save`, the image must be an OCI image layout.
         Err(_) => {
             let index = read_document(files.open("index.json")?)?;
@@ -51,7 +52,7 @@ pub(super) fn describe(image: &Path) -> Result<Image, Failure> {
 
 /// Writes a layer of the image to stdout.
 pub(super) fn write_layer(image: &Path, layer: &Layer) -> Result<(), Failure> {
-    if !is_root_file_system(image) {
+    if !is_root_file_system(image)? {
         let name = layer.path.clone().unwrap_or_else(|| blob_name(&layer.digest));
         return copy_verified(Files(image).open(&name)?, layer);
     }
@@ -67,8 +68,9 @@ pub(super) fn write_layer(image: &Path, layer: &Layer) -> Result<(), Failure> {
     Ok(())
 }
 
-fn is_root_file_system(image: &Path) -> bool {
-    image.is_dir() && !image.join(LAYOUT_MARKER).exists() && !image.join(SAVED_MANIFEST).exists()
+fn is_root_file_system(image: &Path) -> io::Result<bool> {
+    let has = |name| berth_durable::exists(image.join(name));
+    Ok(berth_durable::is_dir(image)? && !has(LAYOUT_MARKER)? && !has(SAVED_MANIFEST)?)
 }
 
 fn describe_saved(files: &Files<'_>, manifest: &[u8]) -> Result<Image, Failure> {
@@ -171,9 +173,15 @@ struct Files<'a>(&'a Path);
 
 impl Files<'_> {
     fn open(&self, name: &str) -> Result<io::Take<File>, Failure> {
-        let opened =
-            if self.0.is_dir() { self.open_in_dir(name) } else { self.open_in_archive(Path::new(name)) };
+        let opened = if berth_durable::is_dir(self.0)? {
+            self.open_in_dir(name)
+        } else {
+            self.open_in_archive(Path::new(name))
+        };
         opened.map_err(|error| {
+            if crate::fault::is_node_error(&error) {
+                return error.into();
+            }
             Failure::other(format!(
                 "cannot read {name} in {}: {error}; create it with `docker save`",
                 self.0.display()

@@ -31,6 +31,7 @@ use super::{
     Failure, FailureKind, LayerInfo, Message, USER_DATABASE_BYTES_MAX, Unpack, UnpackedLayer, UserDatabases,
     send,
 };
+use crate::fault;
 use crate::launch::download;
 use crate::sandbox::idmap::UserNamespace;
 use crate::sandbox::ids::{IdMap, LAYER_OWNER, LargeIds, Owner, RANGE_LEN};
@@ -166,7 +167,7 @@ impl NewLayer {
             self.apply(&path, &mut entry).map_err(|error| match error.downcast::<Failure>() {
                 Ok(failure) => io::Error::other(failure),
                 Err(error) => {
-                    io::Error::other(format!("cannot unpack {:.200}: {error}", path.to_string_lossy()))
+                    fault::with_context(format!("cannot unpack {:.200}", path.to_string_lossy()), error)
                 }
             })?;
             allowance.set(HEADER_BYTES_MAX);
@@ -174,7 +175,7 @@ impl NewLayer {
 
         for (dir, time) in &self.dir_times {
             // A later entry may have replaced the directory.
-            let _ = set_time(dir, time);
+            fault::if_available(set_time(dir, time))?;
         }
         Ok(())
     }
@@ -220,7 +221,7 @@ impl NewLayer {
         let kind = entry.header().entry_type();
         // The oldest tar format marks a directory only by its name.
         let is_dir = kind.is_dir() || (kind.is_file() && entry.path_bytes().ends_with(b"/"));
-        if is_dir && is_real_dir(path) {
+        if is_dir && is_real_dir(path)? {
             return Ok(());
         }
         remove(path)?;
@@ -289,7 +290,7 @@ impl NewLayer {
         if !self.paths.contains(path) {
             return remove(path);
         }
-        if is_real_dir(path) {
+        if is_real_dir(path)? {
             self.remove_lower_entries(path)?;
         }
         Ok(())
@@ -352,8 +353,8 @@ fn resolve_parent(path: &Path) -> io::Result<PathBuf> {
     Ok(parent.canonicalize()?.join(name))
 }
 
-fn is_real_dir(path: &Path) -> bool {
-    path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
+fn is_real_dir(path: &Path) -> io::Result<bool> {
+    Ok(fault::if_available(path.symlink_metadata())?.is_some_and(|metadata| metadata.is_dir()))
 }
 
 fn remove(path: &Path) -> io::Result<()> {
@@ -376,7 +377,7 @@ fn read_user_database(path: &str) -> io::Result<String> {
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)) => {
             return Ok(String::new());
         }
-        Err(error) => return Err(io::Error::new(error.kind(), format!("cannot read its {path}: {error}"))),
+        Err(error) => return Err(fault::with_context(format!("cannot read its {path}"), error)),
     };
 
     if !metadata.is_file() || metadata.size() > USER_DATABASE_BYTES_MAX {

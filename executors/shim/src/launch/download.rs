@@ -14,7 +14,8 @@ use rustls::crypto::ring;
 use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
 
-use crate::record::{FileSource, FileSpec};
+use crate::fault;
+use crate::record::{FailureSource, FileSource, FileSpec};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,12 +27,11 @@ const UNPACKED_MAX: u64 = 64 << 30;
 const PARTIAL_SUFFIX: &str = ".part";
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A download failure. The text is shown to the user.
+/// A failure that a child of the shim reports in words, such as that of a download. The text is shown to the user.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) text: String,
-    /// The download might succeed on another node.
-    pub(crate) retry_elsewhere: bool,
+    pub(crate) source: FailureSource,
 }
 
 /// Downloads every file that has a URL into the current directory.
@@ -48,7 +48,11 @@ pub(crate) fn download_all(files: &[FileSpec]) -> Result<(), Failure> {
             finish(path, &partial, file.executable)
         };
         finished.map_err(|error| {
-            failed(&format!("cannot move the file downloaded from {url} into place"), &error, false)
+            failed(
+                &format!("cannot move the file downloaded from {url} into place"),
+                &error,
+                FailureSource::Task,
+            )
         })?;
     }
     Ok(())
@@ -56,7 +60,13 @@ pub(crate) fn download_all(files: &[FileSpec]) -> Result<(), Failure> {
 
 /// Returns TLS settings that trust the host's certificate authorities, in addition to `roots`.
 pub(crate) fn tls_config(mut roots: Vec<Certificate<'static>>) -> TlsConfig {
-    let native = rustls_native_certs::load_native_certs().certs;
+    // A certificate that could not be read would make its servers look untrustworthy.
+    let mut native = Vec::new();
+    let _ = fault::retry(|| {
+        let loaded = rustls_native_certs::load_native_certs();
+        native = loaded.certs;
+        loaded.errors.into_iter().find(|error| fault::is_node_error(error)).map_or(Ok(()), Err)
+    });
     roots.extend(native.iter().map(|certificate| Certificate::from_der(certificate).to_owned()));
 
     #[expect(
@@ -84,15 +94,20 @@ fn agent() -> Agent {
 /// Downloads one file, verifies its SHA-256, and returns the path of the partial file.
 fn fetch(agent: &Agent, path: &Path, url: &str, sha256: &str) -> Result<PathBuf, Failure> {
     let response = agent.get(url).call().map_err(|error| {
-        let retry_elsewhere = !matches!(error, ureq::Error::StatusCode(..500) | ureq::Error::BadUri(_));
-        Failure { text: format!("cannot fetch {url}: {error}"), retry_elsewhere }
+        let source = match &error {
+            ureq::Error::StatusCode(..500) | ureq::Error::BadUri(_) => FailureSource::Task,
+            ureq::Error::Io(error) => fault::blame(error, FailureSource::MissingProgram),
+            _ => FailureSource::MissingProgram,
+        };
+        Failure { text: format!("cannot fetch {url}: {error}"), source }
     })?;
     let mut body = response.into_body().into_reader();
 
     let mut partial = path.as_os_str().to_owned();
     partial.push(PARTIAL_SUFFIX);
-    let cannot_write =
-        |error: io::Error| failed(&format!("cannot save the download from {url}"), &error, true);
+    let cannot_write = |error: io::Error| {
+        failed(&format!("cannot save the download from {url}"), &error, FailureSource::MissingProgram)
+    };
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent).map_err(cannot_write)?;
     }
@@ -101,8 +116,9 @@ fn fetch(agent: &Agent, path: &Path, url: &str, sha256: &str) -> Result<PathBuf,
     let mut hasher = Context::new(&SHA256);
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let count =
-            body.read(&mut buffer).map_err(|error| failed(&format!("cannot fetch {url}"), &error, true))?;
+        let count = body
+            .read(&mut buffer)
+            .map_err(|error| failed(&format!("cannot fetch {url}"), &error, FailureSource::MissingProgram))?;
         if count == 0 {
             break;
         }
@@ -113,7 +129,7 @@ fn fetch(agent: &Agent, path: &Path, url: &str, sha256: &str) -> Result<PathBuf,
     let actual = hex_digest(hasher);
     if actual != sha256 {
         let text = format!("checksum mismatch for {url}: got sha256:{actual}");
-        return Err(Failure { text, retry_elsewhere: false });
+        return Err(Failure { text, source: FailureSource::Task });
     }
     Ok(partial.into())
 }
@@ -153,9 +169,9 @@ pub(crate) fn decompress<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Re
 
 /// Builds a failure whose message includes the error's source, because a `tar` error alone names only the
 /// archive entry.
-fn failed(what: &str, error: &io::Error, retry_elsewhere: bool) -> Failure {
+fn failed(what: &str, error: &io::Error, suspect: FailureSource) -> Failure {
     let cause = std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
-    Failure { text: format!("{what}: {error}{cause}"), retry_elsewhere }
+    Failure { text: format!("{what}: {error}{cause}"), source: fault::blame(error, suspect) }
 }
 
 #[cfg(test)]
@@ -202,17 +218,17 @@ mod tests {
 
         let mismatch =
             download(&to, serve_once("200 OK", body.clone()), sha256(b"other"), false).unwrap_err();
-        assert!(mismatch.text.contains("got sha256:") && !mismatch.retry_elsewhere, "{mismatch:?}");
+        assert!(
+            mismatch.text.contains("got sha256:") && mismatch.source == FailureSource::Task,
+            "{mismatch:?}"
+        );
         assert!(!to.exists());
 
         let not_found =
             download(&to, serve_once("404 Not Found", Vec::new()), sha256(b""), false).unwrap_err();
-        assert!(not_found.text.contains("404") && !not_found.retry_elsewhere, "{not_found:?}");
-        assert!(
-            download(&to, serve_once("503 Busy", Vec::new()), sha256(b""), false)
-                .unwrap_err()
-                .retry_elsewhere
-        );
+        assert!(not_found.text.contains("404") && not_found.source == FailureSource::Task, "{not_found:?}");
+        let busy = download(&to, serve_once("503 Busy", Vec::new()), sha256(b""), false).unwrap_err();
+        assert_eq!(busy.source, FailureSource::MissingProgram);
         download(&to, serve_once("200 OK", body.clone()), sha256(&body), false).unwrap();
         assert_eq!(fs::read(&to).unwrap(), body);
         assert_eq!(fs::metadata(&to).unwrap().permissions().mode() & 0o111, 0o111);

@@ -71,7 +71,10 @@ pub fn write_inline(
         // The parents are created one by one, because each must belong to the owner.
         let path = dir.join(&file.path);
         let parents: Vec<&Path> = path.ancestors().skip(1).take_while(|parent| *parent != dir).collect();
-        for parent in parents.into_iter().rev().filter(|parent| !parent.exists()) {
+        for parent in parents.into_iter().rev() {
+            if berth_durable::exists(parent)? {
+                continue;
+            }
             DirBuilder::new().mode(0o755).create(parent)?;
             chown(&File::open(parent)?)?;
         }

@@ -1,10 +1,12 @@
 //! Resolves a task's executable before its process is created.
 
 use std::fs;
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::Error;
+use crate::fault::if_available;
 use crate::record::LaunchSpec;
 use crate::sandbox::rootfs::{TMP, task_dirs};
 
@@ -35,9 +37,11 @@ pub(crate) fn resolve_program(
     let is_hidden =
         |path: &Path| view.is_some_and(|view| !view.visible.iter().any(|dir| path.starts_with(dir)));
 
+    let failed = Error::prepare("look for the task's program");
+
     if program.contains('/') {
         let path = work_dir.join(program);
-        if is_hidden(&path) && path.exists() {
+        if is_hidden(&path) && if_available(path.metadata()).map_err(&failed)?.is_some() {
             return Err(Error::NotVisible(program.clone()));
         }
         return Ok(program.into());
@@ -45,17 +49,24 @@ pub(crate) fn resolve_program(
 
     let path = spec.search_path();
     let candidates = || std::env::split_paths(path).map(|dir| work_dir.join(dir).join(program));
-    let exists_on_host = |path: &PathBuf| match view.and_then(|view| view.own_file(spec, path)) {
+    let exists_on_host = |path: &Path| match view.and_then(|view| view.own_file(spec, path)) {
         // A file with secrets is a symlink that only the task can follow.
-        Some(own) => own.is_symlink() || fs::metadata(own).is_ok_and(is_executable),
-        None => fs::metadata(path).is_ok_and(is_executable),
+        Some(own) if if_available(own.symlink_metadata())?.is_some_and(|found| found.is_symlink()) => {
+            Ok(true)
+        }
+        Some(own) => is_executable(&own),
+        None => is_executable(path),
     };
 
-    if let Some(found) = candidates().find(|path| !is_hidden(path) && exists_on_host(path)) {
-        return Ok(found);
+    for candidate in candidates().filter(|path| !is_hidden(path)) {
+        if exists_on_host(&candidate).map_err(&failed)? {
+            return Ok(candidate);
+        }
     }
-    if let Some(hidden) = candidates().find(exists_on_host) {
-        return Err(Error::NotVisible(hidden.display().to_string()));
+    for hidden in candidates().filter(|path| is_hidden(path)) {
+        if exists_on_host(&hidden).map_err(&failed)? {
+            return Err(Error::NotVisible(hidden.display().to_string()));
+        }
     }
 
     // Omit the task's `PATH` from this user-facing error, because it may contain a secret.
@@ -63,6 +74,8 @@ pub(crate) fn resolve_program(
     Err(Error::NotInPath { program: program.clone(), path: shown_path.to_owned() })
 }
 
-fn is_executable(metadata: fs::Metadata) -> bool {
-    metadata.is_file() && metadata.permissions().mode() & 0o111 != 0
+/// Like execvp(3), this passes over a directory in `PATH` that cannot be searched.
+fn is_executable(path: &Path) -> io::Result<bool> {
+    let found = if_available(fs::metadata(path))?;
+    Ok(found.is_some_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0))
 }

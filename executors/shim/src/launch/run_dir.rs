@@ -26,7 +26,7 @@ pub enum Error {
 /// See [`Error`].
 pub fn create(dir: &Path, needs_files: bool, user: Option<u32>) -> Result<(), Error> {
     let failed = |source| Error::Create { dir: dir.display().to_string(), source };
-    if needs_files && fs::metadata(dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+    if needs_files && !berth_durable::exists(dir).map_err(failed)? {
         return Err(Error::Gone(dir.display().to_string()));
     }
     if let Some(parent) = dir.parent() {
@@ -54,10 +54,10 @@ pub fn make_group_writable(dir: &Path) -> Result<(), Error> {
 /// Lets every user of a container write to the directory, provided that one of its ancestors keeps the host's users
 /// out. The agent's data directory does.
 pub(super) fn open_to_all_users(dir: &Path) -> io::Result<()> {
-    let is_private =
-        |ancestor: &Path| ancestor.metadata().is_ok_and(|found| found.permissions().mode() & 0o001 == 0);
-    if dir.canonicalize()?.ancestors().skip(1).any(is_private) {
-        add_permissions(dir, 0o777)?;
+    for ancestor in dir.canonicalize()?.ancestors().skip(1) {
+        if ancestor.metadata()?.permissions().mode() & 0o001 == 0 {
+            return add_permissions(dir, 0o777);
+        }
     }
     Ok(())
 }

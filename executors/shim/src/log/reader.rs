@@ -67,14 +67,14 @@ impl Reader {
     /// Returns an error if a segment exists but cannot be read.
     pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<Chunk> {
         // Check for the exit record before looking for data: once it exists, no more output is written.
-        let finished = self.dir.join(EXIT_FILE).exists();
+        let finished = berth_durable::exists(self.dir.join(EXIT_FILE))?;
         if let Some(chunk) = self.read_open(buffer)? {
             return Ok(chunk);
         }
 
         let all = segments(&self.dir, self.stream)?;
         let Some(segment) = all.iter().find(|segment| segment.end() > self.offset) else {
-            return Ok(if finished { self.end() } else { Chunk::Wait });
+            return if finished { self.end() } else { Ok(Chunk::Wait) };
         };
 
         if segment.base > self.offset {
@@ -94,8 +94,8 @@ impl Reader {
 
     /// Returns the next chunk after all stored data has been read: a gap if trailing bytes were dropped,
     /// otherwise the end of the stream.
-    fn end(&mut self) -> Chunk {
-        let ends = ExitRecord::read(&self.dir.join(EXIT_FILE)).ok().flatten().map(|record| record.log_ends);
+    fn end(&mut self) -> io::Result<Chunk> {
+        let ends = ExitRecord::find(&self.dir.join(EXIT_FILE))?.map(|record| record.log_ends);
         let end = ends.and_then(|ends| match self.stream {
             Stream::Stdout => ends.stdout,
             Stream::Stderr => ends.stderr,
@@ -103,11 +103,11 @@ impl Reader {
 
         let dropped = end.unwrap_or(0).saturating_sub(self.offset);
         if dropped == 0 {
-            return Chunk::End;
+            return Ok(Chunk::End);
         }
 
         self.offset += dropped;
-        Chunk::Gap { bytes: dropped }
+        Ok(Chunk::Gap { bytes: dropped })
     }
 
     /// Reads from the open segment. Returns `None` at its current end.

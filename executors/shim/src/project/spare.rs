@@ -141,11 +141,11 @@ impl Comparison {
         task_start: ChangeTime,
         spare: &mut SpareCopy,
     ) -> io::Result<bool> {
-        let originals = self.project.originals(dir_path);
+        let originals = self.project.originals(dir_path)?;
         let mut unchanged = Vec::new();
         for (name, original) in &originals {
             let path = dir_path.join(name);
-            let Some(copy) = entry_metadata(dir, name) else { continue };
+            let Some(copy) = entry_metadata(dir, name)? else { continue };
             let is_old = task_start.follows_last_change_of(&copy) && !self.outputs.contains(&copy.ino());
 
             let subdir = if original.is_dir() { descend(dir, &path) } else { None };

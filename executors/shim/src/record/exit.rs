@@ -1,7 +1,5 @@
 //! `exit.rec`: the task's result.
 
-use std::io;
-
 use serde::{Deserialize, Serialize};
 
 use super::Record;
@@ -16,11 +14,13 @@ pub enum Outcome {
     Signaled(i32),
     /// Stopped because its disconnect timeout expired, or because its host or container engine went down.
     Disconnected,
+    /// Ended, but the node cannot tell how, or cannot make the task's files durable.
+    Failed { cause: String },
     /// Failed to start.
     NotStarted { cause: String, source: FailureSource },
 }
 
-/// The source of a start failure.
+/// The source of a start failure, as [`crate::fault::blame`] decides it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum FailureSource {
     /// The task is invalid and would fail on any node.
@@ -32,20 +32,6 @@ pub enum FailureSource {
     MissingProgram,
     /// The agent exited before the task started.
     AgentRestart,
-}
-
-impl FailureSource {
-    /// Classifies an error from writing a task's files or unpacking its upload.
-    pub fn of_file_error(error: &io::Error) -> FailureSource {
-        match error.raw_os_error() {
-            None if error.kind() == io::ErrorKind::InvalidData => FailureSource::Task,
-            // The paths are invalid or conflict with each other.
-            Some(
-                libc::EEXIST | libc::ENOTDIR | libc::EISDIR | libc::ENAMETOOLONG | libc::EINVAL | libc::ELOOP,
-            ) => FailureSource::Task,
-            _ => FailureSource::Node,
-        }
-    }
 }
 
 /// The authoritative result of an attempt.

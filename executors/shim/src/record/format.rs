@@ -16,6 +16,7 @@ use std::path::Path;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::fault::with_context;
 use crate::record::fsync::sync_parent;
 
 const MAGIC: &str = "berth-record";
@@ -76,14 +77,23 @@ pub trait Record: Serialize + DeserializeOwned {
     /// # Errors
     /// Returns an error if the file cannot be read, or is an intact record of another kind.
     fn read(path: &Path) -> Result<Option<Self>, Error> {
-        match fs::read(path) {
-            Ok(bytes) => match Self::decode(&bytes) {
-                Ok(record) => Ok(Some(record)),
-                Err(Error::Torn) => Ok(None),
-                Err(error) => Err(error),
-            },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error.into()),
+        let Some(bytes) = berth_durable::if_exists(fs::read(path))? else { return Ok(None) };
+        match Self::decode(&bytes) {
+            Err(Error::Torn) => Ok(None),
+            decoded => decoded.map(Some),
+        }
+    }
+
+    /// Like [`Record::read`], but also returns `None` for a record that this release cannot use, which no later read
+    /// would change.
+    ///
+    /// # Errors
+    /// Returns an error that names the file if it cannot be read.
+    fn find(path: &Path) -> io::Result<Option<Self>> {
+        match Self::read(path) {
+            Ok(record) => Ok(record),
+            Err(Error::Io(error)) => Err(with_context(format!("cannot read {}", path.display()), error)),
+            Err(Error::Torn | Error::Kind { .. } | Error::Invalid { .. }) => Ok(None),
         }
     }
 

@@ -49,21 +49,6 @@ pub fn open_output(dir: &Path) -> io::Result<Option<File>> {
     Ok(file.metadata()?.is_file().then_some(file))
 }
 
-/// Makes the task's output file durable. Call this before writing the exit record, or a power failure could
-/// leave a successful result with truncated output.
-///
-/// # Errors
-/// Returns an error if the file cannot be opened or synced.
-pub fn sync_output(dir: &Path) -> io::Result<()> {
-    let Some(file) = open_output(dir)? else { return Ok(()) };
-
-    // Skip an oversized output file, because syncing it could take arbitrarily long.
-    if file.metadata()?.len() > OUTPUT_MAX {
-        return Ok(());
-    }
-    sync_new(&file, &dir.join(OUTPUT_FILE))
-}
-
 /// Fsyncs the directory that contains `path`.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());

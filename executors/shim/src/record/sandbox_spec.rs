@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::ContainerSpec;
+use crate::fault::with_context;
 
 /// The sandbox settings of a task: the files that it can see, its user and its privileges.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,8 +74,8 @@ pub struct VolumeSpec {
 
 impl VolumeSpec {
     /// Names the volume in an error, whose kind `InvalidInput` tells it from other failures to plan a sandbox.
-    pub(crate) fn mount_error(&self, cause: &io::Error) -> io::Error {
-        let message = format!("cannot mount a volume at {}: {cause}", self.target.display());
-        io::Error::new(io::ErrorKind::InvalidInput, message)
+    pub(crate) fn mount_error(&self, cause: io::Error) -> io::Error {
+        let context = format!("cannot mount a volume at {}", self.target.display());
+        io::Error::new(io::ErrorKind::InvalidInput, with_context(context, cause))
     }
 }

@@ -21,8 +21,9 @@ use super::overlay::Overlay;
 use super::rootfs::Rootfs;
 use super::seccomp;
 use crate::cache::Lease;
+use crate::fault::if_available;
 use crate::image::LAYER_DIR;
-use crate::record::{ContainerSpec, LaunchSpec, SandboxSpec};
+use crate::record::{ContainerSpec, FailureSource, LaunchSpec, SandboxSpec};
 use crate::sys;
 use mounts::Mounts;
 
@@ -47,9 +48,11 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// Returns true if the container might start on another node.
-    pub(crate) fn depends_on_node(&self) -> bool {
-        matches!(self, Error::Root(_) | Error::Mount { .. })
+    pub(super) fn suspect(&self) -> FailureSource {
+        match self {
+            Error::Root(_) | Error::Mount { .. } => FailureSource::MissingProgram,
+            Error::NotFound(_) | Error::NotExecutable(_) => FailureSource::Task,
+        }
     }
 }
 
@@ -120,7 +123,7 @@ impl ContainerRoot {
 
     /// Builds the root file system and pivots into it. This process must be a fork with its own mount namespace.
     pub(crate) fn enter(&self, credentials: &Credentials) -> Result<(), Error> {
-        self.system.assemble().map_err(|errno| Error::Root(errno.into()))?;
+        self.system.assemble().map_err(|error| Error::Root(error.into()))?;
         let system = mounts::copy_system_dirs(&self.mount_point).map_err(Error::Root)?;
         self.overlay.enter(&self.mount_point).map_err(Error::Root)?;
         self.mounts.attach(&system, &credentials.namespace)?;
@@ -138,7 +141,8 @@ impl ContainerRoot {
     /// Fails as execvp(3) would: with `EACCES` if no existing candidate is executable, and with `ENOENT` if none exists.
     fn find_program(&self) -> io::Result<()> {
         let mut error = Errno::ENOENT;
-        for file in self.candidates.iter().flat_map(fs::metadata) {
+        for candidate in &self.candidates {
+            let Some(file) = if_available(candidate.metadata())? else { continue };
             let is_executable = file.permissions().mode() & 0o111 != 0;
             if file.is_file() && is_executable {
                 return Ok(());

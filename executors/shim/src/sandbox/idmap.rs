@@ -20,6 +20,7 @@ use nix::unistd::{Gid, Pid, Uid, pause, setgroups, setresgid, setresuid};
 use serde::{Deserialize, Serialize};
 
 use super::ids::{IdMap, Owner, OwnerMap, RANGE_LEN, VOLUME_OWNER};
+use crate::fault::{self, if_available, if_visible};
 use crate::record::VolumeSpec;
 use crate::sys::{self, MountAttributes, Namespaces};
 
@@ -60,8 +61,15 @@ impl DetachedMount {
         if let Some(user) = unprivileged {
             let is_own = |file: &fs::Metadata| map.users.get(file.uid()) == Some(user.user);
             let top = fs::metadata(&spec.source)?;
-            let entries = fs::read_dir(&spec.source)?.take(SEARCHED_ENTRIES_MAX).flatten();
-            let has_own_entry = entries.flat_map(|entry| entry.metadata()).any(|file| is_own(&file));
+            let mut has_own_entry = false;
+            for entry in fs::read_dir(&spec.source)?.take(SEARCHED_ENTRIES_MAX) {
+                // Another task may have deleted the entry.
+                has_own_entry =
+                    berth_durable::if_exists(entry?.metadata())?.is_some_and(|file| is_own(&file));
+                if has_own_entry {
+                    break;
+                }
+            }
             if !is_own(&top) && !has_own_entry {
                 // An operator may have restored the directory as root, whom a task must never stand for.
                 let stored = |id| {
@@ -147,38 +155,42 @@ impl<'a> OwnerMounts<'a> {
     }
 
     /// Returns `None` if the path does not exist, holds secrets, or is on a file system without ID-mapped mounts.
-    pub(crate) fn open(&mut self, path: &Path) -> Option<DetachedMount> {
-        let path = path.canonicalize().ok()?;
-        if holds_host_secrets(&path) || self.agent_dir.canonicalize().ok()?.starts_with(&path) {
-            return None;
+    pub(crate) fn open(&mut self, path: &Path) -> io::Result<Option<DetachedMount>> {
+        Ok(if_available(self.open_unless_secret(path))?.flatten())
+    }
+
+    fn open_unless_secret(&mut self, path: &Path) -> io::Result<Option<DetachedMount>> {
+        let path = path.canonicalize()?;
+        if holds_host_secrets(&path)? || self.agent_dir.canonicalize()?.starts_with(&path) {
+            return Ok(None);
         }
 
-        let mapping = match self.mappings.entry(fs::metadata(&path).ok()?.uid()) {
+        let mapping = match self.mappings.entry(fs::metadata(&path)?.uid()) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let mapping = UserNamespace::exchanging(*entry.key(), self.user).ok()?;
+                let mapping = UserNamespace::exchanging(*entry.key(), self.user)?;
                 entry.insert(mapping)
             }
         };
-        DetachedMount::new(&path, MountAttributes::READ_ONLY, Some(mapping), Submounts::Included).ok()
+        DetachedMount::new(&path, MountAttributes::READ_ONLY, Some(mapping), Submounts::Included).map(Some)
     }
 }
 
 /// Returns true for a home directory and for the system's directories, whose permissions protect keys and sockets.
-fn holds_host_secrets(path: &Path) -> bool {
+fn holds_host_secrets(path: &Path) -> io::Result<bool> {
     const TREES: [&str; 5] = ["/dev", "/etc", "/proc", "/run", "/sys"];
     const DIRS: [&str; 7] = ["/home", "/opt", "/root", "/tmp", "/usr", "/var/lib", "/var/tmp"];
 
-    let is_home =
-        path.parent().is_some_and(|parent| parent == Path::new("/home")) || path.join(".ssh").exists();
-    is_home
+    let is_home = path.parent().is_some_and(|parent| parent == Path::new("/home"))
+        || if_visible(path.join(".ssh").metadata())?.is_some();
+    Ok(is_home
         || TREES.iter().any(|tree| path.starts_with(tree))
-        || DIRS.iter().any(|dir| Path::new(dir).starts_with(path))
+        || DIRS.iter().any(|dir| Path::new(dir).starts_with(path)))
 }
 
 /// Returns true if the agent with this directory can mount a path so that a task reads it as its owner.
 pub fn can_read_as_owner(path: &Path, agent_dir: &Path) -> bool {
-    OwnerMounts::new(VOLUME_OWNER, agent_dir).open(path).is_some()
+    matches!(OwnerMounts::new(VOLUME_OWNER, agent_dir).open(path), Ok(Some(_)))
 }
 
 /// An ID-mapped mount that the agent passes to a container engine, whose own bind mounts map no owners.
@@ -237,7 +249,8 @@ impl UserNamespace {
             loop {
                 pause();
             }
-        })?;
+        })
+        .map_err(super::namespace_error)?;
 
         let namespace = map_and_open(Pid::from_raw(child), map);
 
@@ -252,7 +265,7 @@ impl UserNamespace {
             let result = self.enter_as_root(&[]).map_err(io::Error::from).and_then(|()| work());
             match result {
                 Ok(()) => 0,
-                Err(error) => error.raw_os_error().unwrap_or(libc::EIO),
+                Err(error) => fault::errno_of(&error).unwrap_or(Errno::EINVAL) as i32,
             }
         })?;
 

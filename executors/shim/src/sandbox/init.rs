@@ -25,7 +25,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout};
 
 use super::{SecurityContext, Step};
-use crate::launch::{Command, EXIT_NOT_STARTED, ExecArgs};
+use crate::launch::{self, Command, EXIT_NOT_STARTED, ExecArgs};
 use crate::sys::{self, Exit, ExitStatus};
 pub(crate) use channel::{Failure, Report, Request};
 use leftovers::Leftovers;
@@ -50,10 +50,11 @@ pub(crate) fn run(channel: BorrowedFd<'_>, settings: Settings<'_>) {
     sys::close_others(3, Some(channel));
     let mut init = Init::new(settings);
 
-    while let Some((request, output)) = Request::receive(channel) {
-        let served = match &mut init {
-            Ok(init) => init.serve(&request, output, channel),
-            Err(failure) => Err(failure.clone()),
+    while let Some(received) = Request::receive(channel).transpose() {
+        let served = match (&mut init, received) {
+            (Ok(init), Ok((request, output))) => init.serve(&request, output, channel),
+            (Ok(_), Err(error)) => Err((Step::Session, launch::errno(&error)).into()),
+            (Err(failure), _) => Err(failure.clone()),
         };
         let report = served.unwrap_or_else(Report::Failed);
         report.send(channel);

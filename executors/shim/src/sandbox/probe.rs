@@ -2,18 +2,22 @@
 //! settings, the privileges of the process, and the seccomp filter of an enclosing container.
 //!
 //! The agent runs the probe as a child process, and reads the result from its exit code: `0x20` plus one bit
-//! for each missing feature. For example, `0x28` means that everything but the sandbox works.
+//! for each missing feature. For example, `0x28` means that everything but the sandbox works. A node error
+//! says nothing about a feature, so after one the probe has no result, and the agent repeats it.
 
 use std::fs::File;
+use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::ExitCode;
 
+use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, Uid};
 
-use crate::sandbox::IdMaps;
+use crate::fault::{self, if_available, with_context};
 use crate::sandbox::rootfs::Rootfs;
+use crate::sandbox::{IdMaps, namespace_error};
 use crate::sys::{self, Namespaces};
 
 /// The minimum kernel version, as shown in messages. Linux 5.9 added close_range(2), which shims need to
@@ -22,6 +26,8 @@ pub const KERNEL_MIN: &str = "5.9";
 /// A bit that is set in every exit code of the probe process, to distinguish probe results from unrelated
 /// exit codes.
 const RESULT_TAG: u8 = 0x20;
+/// The exit code of a child that has met a node error.
+const INCONCLUSIVE: i32 = 2;
 
 /// The isolation features that work on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,20 +45,21 @@ pub struct Probe {
 
 impl Probe {
     /// Runs all probes, using the empty directory `root` and an optional v2 cgroup.
-    pub(crate) fn run(root: &Path, cgroup: Option<&Path>) -> Probe {
-        let kernel = sys::can_close_others() && sys::pidfd_open(std::process::id().cast_signed()).is_ok();
+    pub(crate) fn run(root: &Path, cgroup: Option<&Path>) -> io::Result<Probe> {
+        let kernel = sys::can_close_others()
+            && if_available(sys::pidfd_open(std::process::id().cast_signed()))?.is_some();
 
         let id_maps = (!Uid::effective().is_root()).then(IdMaps::current);
         let kind = if id_maps.is_some() { Namespaces::RootlessSandbox } else { Namespaces::Sandbox };
-        let enter = |root: &Rootfs| {
+        let root = Rootfs::empty(root)?;
+        let enter = || {
             if let Some(id_maps) = &id_maps {
-                id_maps.write()?;
+                id_maps.write().map_err(|errno| with_context("cannot map the user", errno.into()))?;
             }
-            root.enter()
+            Ok(root.enter()?)
         };
-        let sandbox =
-            Rootfs::empty(root).is_ok_and(|root| can_start(kind, None, || i32::from(enter(&root).is_err())));
-        let namespaces = sandbox || can_start(Namespaces::PidAndMount, None, || 0);
+        let sandbox = can_start(kind, None, enter)?;
+        let namespaces = sandbox || can_start(Namespaces::PidAndMount, None, || Ok(()))?;
 
         let available = if sandbox {
             kind
@@ -61,10 +68,12 @@ impl Probe {
         } else {
             Namespaces::None
         };
-        let clone_into_cgroup = cgroup.is_none_or(|cgroup| {
-            File::open(cgroup).is_ok_and(|cgroup| can_start(available, Some(&cgroup), || 0))
-        });
-        Probe { kernel, namespaces, clone_into_cgroup, sandbox }
+        let clone_into_cgroup = match cgroup.map(|cgroup| if_available(File::open(cgroup))).transpose()? {
+            Some(Some(cgroup)) => can_start(available, Some(&cgroup), || Ok(()))?,
+            Some(None) => false,
+            None => true,
+        };
+        Ok(Probe { kernel, namespaces, clone_into_cgroup, sandbox })
     }
 
     /// Encodes the result as the probe process's exit code.
@@ -95,11 +104,35 @@ impl Probe {
     }
 }
 
-/// Returns true if a process can be created with these settings and exits with 0.
-fn can_start(namespaces: Namespaces, cgroup: Option<&File>, child: impl FnOnce() -> i32) -> bool {
-    // Reaping the child also empties the cgroup before it is removed.
-    sys::clone_process(namespaces, cgroup.map(AsFd::as_fd), child)
-        .is_ok_and(|child| matches!(waitpid(Pid::from_raw(child), None), Ok(WaitStatus::Exited(_, 0))))
+/// Returns true if a process can be created with these settings, and `work` succeeds in it. The cause of a failure
+/// goes to stderr.
+fn can_start(
+    namespaces: Namespaces,
+    cgroup: Option<&File>,
+    work: impl FnOnce() -> io::Result<()>,
+) -> io::Result<bool> {
+    let report = |error: io::Error| {
+        let _ = writeln!(io::stderr(), "{error}");
+        if fault::is_node_error(&error) { INCONCLUSIVE } else { libc::EXIT_FAILURE }
+    };
+
+    let code = match sys::clone_process(namespaces, cgroup.map(AsFd::as_fd), || {
+        work().map_or_else(report, |()| 0)
+    }) {
+        // Reaping the child also empties the cgroup before it is removed.
+        Ok(child) => match waitpid(Pid::from_raw(child), None)? {
+            WaitStatus::Exited(_, code) => code,
+            // The OOM killer sends this signal, whereas a seccomp filter sends SIGSYS.
+            WaitStatus::Signaled(_, Signal::SIGKILL, _) => INCONCLUSIVE,
+            _ => libc::EXIT_FAILURE,
+        },
+        Err(error) => report(with_context("cannot clone a process", namespace_error(error))),
+    };
+
+    if code == INCONCLUSIVE {
+        return Err(io::Error::other("the test has no result"));
+    }
+    Ok(code == 0)
 }
 
 #[cfg(test)]
@@ -126,8 +159,8 @@ mod tests {
     #[test]
     fn clone_into_non_cgroup_directory_fails() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(!Probe::run(dir.path(), Some(dir.path())).clone_into_cgroup);
-        let probe = Probe::run(dir.path(), None);
+        assert!(!Probe::run(dir.path(), Some(dir.path())).unwrap().clone_into_cgroup);
+        let probe = Probe::run(dir.path(), None).unwrap();
         assert!(probe.clone_into_cgroup && probe.kernel);
     }
 }

@@ -26,6 +26,7 @@ use crate::sys::{self, MountAttributes};
 use crate::venv::VENV_IN_SANDBOX;
 
 use plan::{Phase, Plan};
+pub(super) use plan::{is_host_dir, look_up};
 pub(crate) use system::{SHARED_MEMORY, TMP, mount_shared_memory};
 
 /// The task's private directory, relative to the attempt directory. It is owned by the task's user.
@@ -59,6 +60,23 @@ const MINIMAL_SYSTEM_PATHS: [&str; 15] = [
     "/etc/passwd",
     "/etc/group",
 ];
+
+/// A failed system call during the assembly of a root file system.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {call} {path}: {errno}")]
+pub(crate) struct Error {
+    call: &'static str,
+    /// The path in the sandbox.
+    path: String,
+    #[source]
+    pub(super) errno: Errno,
+}
+
+impl From<Error> for io::Error {
+    fn from(error: Error) -> io::Error {
+        io::Error::other(error)
+    }
+}
 
 /// A directory of one attempt, and its place in the sandbox.
 #[derive(Debug)]
@@ -175,7 +193,7 @@ impl Rootfs {
         plan.bind_writable_paths(sandbox)?;
         bind_own_dirs(&mut plan, sandbox, dir, spec)?;
         for volume in &sandbox.volumes {
-            plan.volume(volume, sandbox.user).map_err(|error| volume.mount_error(&error))?;
+            plan.volume(volume, sandbox.user).map_err(|error| volume.mount_error(error))?;
         }
         plan.devices(&sandbox.devices)?;
         Ok(plan.root)
@@ -209,32 +227,59 @@ impl Rootfs {
         self.visible.iter().any(|visible| path.starts_with(visible))
     }
 
-    /// Builds the root file system and pivots into it. This process must be in its own mount namespace.
-    ///
-    /// Runs between clone and exec: allocates nothing.
-    pub(crate) fn enter(&self) -> Result<(), Errno> {
+    pub(super) fn has_volumes(&self) -> bool {
+        self.writable.iter().any(|op| matches!(op, MountOp::Volume { .. }))
+    }
+
+    /// Builds the root file system and pivots into it. This process must be a fork with its own mount namespace.
+    pub(crate) fn enter(&self) -> Result<(), Error> {
         self.assemble()?;
-        pivot_into(&self.at)
+        pivot_into(&self.at).map_err(self.failed("pivot into", &self.at))
     }
 
     /// Like [`Rootfs::enter`], but keeps this process's root directory.
-    pub(crate) fn assemble(&self) -> Result<(), Errno> {
-        make_mounts_private()?;
-        let tmpfs = Some(c"tmpfs");
-        mount(tmpfs, self.at.as_c_str(), tmpfs, MsFlags::MS_NOSUID, Some(c"mode=755,size=1m"))?;
+    pub(crate) fn assemble(&self) -> Result<(), Error> {
+        let remount = |path: &CStr, set, clear, recursive| {
+            sys::change_mount(path, set, clear, recursive).map_err(self.failed("remount", path))
+        };
 
-        apply_all(&self.read_only)?;
+        make_mounts_private().map_err(self.failed("remount", &self.at))?;
+        let tmpfs = Some(c"tmpfs");
+        mount(tmpfs, self.at.as_c_str(), tmpfs, MsFlags::MS_NOSUID, Some(c"mode=755,size=1m"))
+            .map_err(self.failed("mount", &self.at))?;
+
+        self.apply_all(&self.read_only)?;
         let read_only = MountAttributes::READ_ONLY | MountAttributes::NO_SETUID | MountAttributes::NO_DEVICES;
-        sys::change_mount(&self.at, read_only, MountAttributes::NONE, true)?;
+        remount(&self.at, read_only, MountAttributes::NONE, true)?;
         for path in &self.writable_mount_points {
-            sys::change_mount(path, MountAttributes::NONE, MountAttributes::READ_ONLY, false)?;
+            remount(path, MountAttributes::NONE, MountAttributes::READ_ONLY, false)?;
         }
 
-        apply_all(&self.writable)?;
+        self.apply_all(&self.writable)?;
         let writable = MountAttributes::NO_SETUID | MountAttributes::NO_DEVICES;
-        sys::change_mount(&self.at, writable, MountAttributes::NONE, true)?;
+        remount(&self.at, writable, MountAttributes::NONE, true)?;
 
-        apply_all(&self.devices)
+        self.apply_all(&self.devices)
+    }
+
+    fn apply_all(&self, ops: &[MountOp]) -> Result<(), Error> {
+        for op in ops {
+            let (call, path) = op.describe();
+            match op.apply() {
+                // An earlier operation may already have provided the mount point.
+                Ok(()) | Err(Errno::EEXIST) => {}
+                Err(errno) => return Err(self.failed(call, path)(errno)),
+            }
+        }
+        Ok(())
+    }
+
+    fn failed(&self, call: &'static str, staged: &CStr) -> impl FnOnce(Errno) -> Error {
+        move |errno| {
+            let path = staged.to_bytes().strip_prefix(self.at.to_bytes()).unwrap_or(staged.to_bytes());
+            let path = if path.is_empty() { "/".into() } else { String::from_utf8_lossy(path).into_owned() };
+            Error { call, path, errno }
+        }
     }
 }
 
@@ -253,7 +298,7 @@ fn bind_host_paths(plan: &mut Plan, sandbox: &SandboxSpec) -> io::Result<()> {
     let reader = sandbox.user.filter(|_| sandbox.reads_as_owner);
     let mut owner_mounts = reader.map(|user| OwnerMounts::new(user, &sandbox.root));
     for path in &sandbox.read_only_paths {
-        match owner_mounts.as_mut().and_then(|mounts| mounts.open(path)) {
+        match owner_mounts.as_mut().map(|mounts| mounts.open(path)).transpose()?.flatten() {
             Some(detached) => plan.attach_read_only(path, detached)?,
             None => plan.bind_read_only(path)?,
         }
@@ -299,18 +344,20 @@ pub(super) fn pivot_into(root: &CStr) -> Result<(), Errno> {
     chdir(c"/")
 }
 
-fn apply_all<'a>(ops: impl IntoIterator<Item = &'a MountOp>) -> Result<(), Errno> {
-    for op in ops {
-        match op.apply() {
-            // An earlier operation may already have provided the mount point.
-            Ok(()) | Err(Errno::EEXIST) => {}
-            Err(error) => return Err(error),
+impl MountOp {
+    /// Returns the system call and its target.
+    fn describe(&self) -> (&'static str, &CStr) {
+        match self {
+            MountOp::Dir(at) => ("mkdir", at),
+            MountOp::File(at) => ("create", at),
+            MountOp::Symlink { at, .. } => ("symlink", at),
+            MountOp::Bind { at, .. }
+            | MountOp::Attach { at, .. }
+            | MountOp::Volume { at, .. }
+            | MountOp::Mount { at, .. } => ("mount", at),
         }
     }
-    Ok(())
-}
 
-impl MountOp {
     /// Covers a directory with an empty tmpfs, which holds only mount points.
     fn empty_tmpfs(at: CString) -> MountOp {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;

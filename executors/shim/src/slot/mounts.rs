@@ -121,7 +121,7 @@ impl Replacement {
         }
 
         for ((path, on_host), detached) in self.nested.iter().zip(kept) {
-            if !path.exists() {
+            if !berth_durable::exists(path)? {
                 detached.attach_on(create_mount_point(path, on_host.is_dir())?.as_fd())?;
             }
         }

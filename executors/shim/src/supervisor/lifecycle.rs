@@ -7,7 +7,7 @@
 //! 2. It prepares the task's files, and creates an empty `run.rec`. From then on, the task may have started.
 //! 3. It starts the task, or first a builder if the task's Python environment is not cached, and records the
 //!    processes in `run.rec`.
-//! 4. When the task has ended, it durably writes the result to `exit.rec`.
+//! 4. When the task has ended, it syncs the task's files, and then durably writes the result to `exit.rec`.
 //!
 //! If the task has left its sandbox clean, the shim keeps the sandbox, and waits for another attempt.
 
@@ -26,6 +26,7 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{dup2_stdout, setsid};
 
 use crate::cache::Lease;
+use crate::lasting::LastingDirs;
 use crate::launch::secrets::SecretDir;
 use crate::launch::{self, Task, WORK_DIR, files, run_dir};
 use crate::process::Process;
@@ -41,7 +42,7 @@ use crate::supervisor::control::Server;
 use crate::supervisor::shutdown::Signals;
 use crate::supervisor::{Supervisor, TaskResult, fork_server};
 use crate::venv::{BUILDER_DIR, Build};
-use crate::{WRITABLE_LAYER_DIR, clock, sys};
+use crate::{WRITABLE_LAYER_DIR, clock, fault, sys};
 
 /// The shim's own log file in the attempt directory.
 const SHIM_LOG_FILE: &str = "shim.log";
@@ -78,7 +79,7 @@ fn run_attempts(dir: &Path, channel: Option<BorrowedFd<'_>>) -> io::Result<()> {
     let _ = prctl::set_child_subreaper(true);
     SigSet::all().thread_block()?;
     sys::reset_signal_handlers();
-    leave_agent_cgroups(&spec);
+    leave_agent_cgroups(&spec)?;
 
     let mut shim =
         Shim { process: Process::current()?, signals: Signals::open()?, channel, idle: None, spare: None };
@@ -135,6 +136,7 @@ impl Shim<'_> {
         let mut resources = Resources::new(&spec, origin)?;
 
         let started = build.and_then(|build| {
+            resources.lasting = open_lasting_dirs(&spec).map_err(launch::Error::Volume)?;
             let task = match (init, build.as_ref().zip(spec.venv.as_ref())) {
                 (Some(init), _) => init.start(&spec, &dir),
                 (None, Some((build, venv))) => {
@@ -151,7 +153,7 @@ impl Shim<'_> {
                 if self.signals.wait_for_shutdown(false) {
                     record.outcome = Outcome::Disconnected;
                 }
-                publish_exit_record(resources.exit, &record)?;
+                write_exit_record(resources.exit, &record)?;
                 notify_agent(&format!("failed {error}"));
             }
         }
@@ -172,7 +174,7 @@ impl Shim<'_> {
         build: Option<Build>,
         resources: Resources,
     ) -> io::Result<()> {
-        let Resources { mut origin, is_reused, meter, control, progress, run, exit } = resources;
+        let Resources { mut origin, is_reused, meter, control, progress, lasting, run, exit } = resources;
         let start = Start { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() };
         notify_agent(&format!("started {}", start.wall_ms));
 
@@ -207,6 +209,7 @@ impl Shim<'_> {
         if !record.stopped && self.signals.wait_for_shutdown(supervisor.was_init_signaled()) {
             record.outcome = Outcome::Disconnected;
         }
+        lasting.sync_before(&mut record, Path::new("."));
         write_exit_record(exit, &record)?;
 
         if record.has_survivors {
@@ -290,20 +293,18 @@ fn build_and_run(
 ) -> TaskResult {
     let prepared = supervisor.run_preparation();
     let Outcome::Exited(code) = prepared.outcome else { return prepared };
-    if prepared.stopped || prepared.has_survivors || spec.cgroups.oom_kills() > 0 {
+    if prepared.stopped || prepared.has_survivors || matches!(oom_kills(spec), Ok(1..)) {
         return TaskResult { outcome: Outcome::Signaled(libc::SIGKILL), ..prepared };
     }
 
     let published = if code == 0 {
-        build.publish().map_err(|error| format!("cannot add it to the cache: {error}"))
+        build.publish().map_err(launch::Error::VenvPublish)
     } else {
-        Err(build.into_failure())
+        Err(launch::Error::VenvBuild(build.into_failure()))
     };
     origin.refresh(spec);
 
-    let started = published
-        .map_err(launch::Error::VenvBuild)
-        .and_then(|()| launch::launch(spec, dir, None, supervisor.control()));
+    let started = published.and_then(|()| launch::launch(spec, dir, None, supervisor.control()));
     match started {
         Ok(task) => {
             if let Err(error) = update_run_record(task.child.as_raw()) {
@@ -356,6 +357,11 @@ fn prepare_files(spec: &LaunchSpec, spare: Option<SpareCopy>) -> Result<(), laun
     Ok(())
 }
 
+fn open_lasting_dirs(spec: &LaunchSpec) -> io::Result<LastingDirs> {
+    let volumes = spec.sandbox.iter().flat_map(|sandbox| &sandbox.volumes).filter(|volume| !volume.read_only);
+    LastingDirs::open(spec.run_dir.as_deref(), volumes.map(|volume| volume.source.as_path()))
+}
+
 /// Substitutes secrets into the task's environment, in this process's memory only.
 pub(crate) fn substitute_secrets(spec: &mut LaunchSpec) -> Result<(), launch::Error> {
     let values = spec.secrets.as_ref().map(SecretDir::values).transpose();
@@ -377,6 +383,8 @@ struct Resources {
     meter: Option<MemoryMeter>,
     control: Server,
     progress: ProgressSocket,
+    /// Empty until the task is about to start.
+    lasting: LastingDirs,
     exit: PreallocatedRecord,
     /// The run record file. It is created last, because a restarted agent infers from its existence that the
     /// task may have started.
@@ -385,7 +393,10 @@ struct Resources {
 
 impl Resources {
     fn new(spec: &LaunchSpec, reused: Option<Origin>) -> io::Result<Resources> {
-        let secrets = spec.secrets.as_ref().and_then(|secrets| secrets.values().ok()).unwrap_or_default();
+        // A task whose secrets are gone does not start, but needs these resources to record that.
+        let secrets =
+            spec.secrets.as_ref().map(|secrets| fault::if_available(secrets.values())).transpose()?;
+        let secrets = secrets.flatten().unwrap_or_default();
         let here = Path::new(".");
         let is_reused = reused.is_some();
         let mut control = Server::default();
@@ -406,27 +417,18 @@ impl Resources {
             is_reused,
             meter: reuses_cgroups.then(|| MemoryMeter::start(&spec.cgroups)),
             control,
+            lasting: LastingDirs::default(),
             exit: PreallocatedRecord::new(Path::new(EXIT_FILE).with_extension("tmp"))?,
             run: format::create(Path::new(RUN_FILE))?,
         })
     }
 }
 
-/// Makes the task's output and then its exit record durable.
-fn publish_exit_record(exit: PreallocatedRecord, record: &ExitRecord) -> io::Result<()> {
-    let path = Path::new(EXIT_FILE);
-    if let Err(error) = fsync::sync_output(Path::new(".")) {
-        log_line(&format!("cannot sync the task's output: {error}"));
-    }
-
-    fsync::sync_new(&exit.publish(record, path)?, path)
-}
-
 /// Writes the exit record, retrying until the disk has space. While the shim holds its lock, the agent does
 /// not consider the task lost. Gives up if the directory was deleted, since nothing would read the record.
 fn write_exit_record(exit: PreallocatedRecord, record: &ExitRecord) -> io::Result<()> {
     let path = Path::new(EXIT_FILE);
-    let mut result = publish_exit_record(exit, record);
+    let mut result = exit.publish(record, path).and_then(|file| fsync::sync_new(&file, path));
     if let Err(error) = &result {
         log_line(&format!("cannot write {EXIT_FILE}; will retry: {error}"));
     }
@@ -457,9 +459,18 @@ fn exit_record(
         (peak, cgroups.cpu_us().saturating_sub(spec.earlier_cpu_us) / 1000)
     };
 
+    // A pipeline can exit with 0 although a part of it was killed, so an exit code alone proves nothing.
+    let oom_kills = oom_kills(spec);
+    let outcome = match (result.outcome, &oom_kills) {
+        (Outcome::Exited(_) | Outcome::Signaled(_), Err(error)) => {
+            Outcome::Failed { cause: format!("cannot check whether the task ran out of memory: {error}") }
+        }
+        (outcome, _) => outcome,
+    };
+
     ExitRecord {
-        outcome: result.outcome,
-        oom: cgroups.oom_kills() > 0,
+        outcome,
+        oom: matches!(oom_kills, Ok(1..)),
         started_ms: Some(start.wall_ms),
         finished_ms: clock::wall_ms(),
         ran_ms: clock::boot_ms().saturating_sub(start.boot_ms),
@@ -470,6 +481,10 @@ fn exit_record(
         stopped: result.stopped,
         log_ends: result.log_ends,
     }
+}
+
+fn oom_kills(spec: &LaunchSpec) -> io::Result<u64> {
+    fault::retry(|| spec.cgroups.oom_kills())
 }
 
 /// Returns the peak memory in bytes and the CPU time in milliseconds of all reaped children.
@@ -498,16 +513,21 @@ fn read_launch_spec() -> io::Result<LaunchSpec> {
 }
 
 /// Moves the shim out of the agent's cgroups, so that tasks survive when a service manager kills the agent's
-/// cgroup. Failures are ignored.
-fn leave_agent_cgroups(spec: &LaunchSpec) {
+/// cgroup. The host may deny that.
+fn leave_agent_cgroups(spec: &LaunchSpec) -> io::Result<()> {
     for cgroup in &spec.shim_cgroups {
         // With cgroup v1, write to the `tasks` file. It moves only the writing thread, and so does not block
         // all forks on the host.
         let tasks = cgroup.join("tasks");
-        let file = if tasks.exists() { tasks } else { cgroup.join("cgroup.procs") };
+        let file = if fault::if_available(tasks.metadata())?.is_some() {
+            tasks
+        } else {
+            cgroup.join("cgroup.procs")
+        };
         // The ID 0 stands for the writer.
-        let _ = fs::write(file, "0");
+        fault::if_available(fs::write(file, "0"))?;
     }
+    Ok(())
 }
 
 /// Creates the directories that the task's user owns in the attempt directory `dir`.
@@ -531,7 +551,7 @@ fn create_dir(path: &Path) -> io::Result<()> {
 /// reads the record files instead.
 fn notify_agent(status: &str) {
     let line = format!("{}\n", status.replace('\n', " "));
-    let _ = nix::unistd::write(io::stdout().as_fd(), line.as_bytes());
+    let _ = fault::retry_briefly(|| nix::unistd::write(io::stdout().as_fd(), line.as_bytes()));
 
     // Close the pipe by replacing stdout with stderr, which is `/dev/null`.
     let _ = dup2_stdout(io::stderr());

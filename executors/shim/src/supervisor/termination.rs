@@ -6,12 +6,14 @@
 //! in the task's cgroup or among its own descendants.
 
 use std::fs;
+use std::io;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid};
 
 use crate::cgroup::CgroupSet;
+use crate::fault;
 use crate::record::StopSpec;
 use crate::supervisor::control::{Reply, Request};
 
@@ -48,7 +50,12 @@ impl TaskProcesses {
         if self.cgroups.is_empty() {
             descendants().collect()
         } else {
-            self.cgroups.pids().unwrap_or_default().into_iter().map(Pid::from_raw).collect()
+            // Processes that cannot be listed miss their grace period, but are still killed with the cgroup.
+            fault::retry_briefly(|| self.cgroups.pids())
+                .unwrap_or_default()
+                .into_iter()
+                .map(Pid::from_raw)
+                .collect()
         }
     }
 }
@@ -180,12 +187,16 @@ fn descendants() -> impl Iterator<Item = Pid> {
 
 /// Returns the children of all threads of a process, or none if it has exited.
 fn children(pid: u32) -> Vec<u32> {
-    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return Vec::new() };
-    threads
-        .flatten()
-        .filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok())
-        .flat_map(|text| {
-            text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect::<Vec<u32>>()
-        })
-        .collect()
+    fault::retry_briefly(|| read_children(pid)).unwrap_or_default()
+}
+
+fn read_children(pid: u32) -> io::Result<Vec<u32>> {
+    let mut children = Vec::new();
+    for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+        // The thread may have exited.
+        let text =
+            fault::if_available(fs::read_to_string(thread?.path().join("children")))?.unwrap_or_default();
+        children.extend(text.split_ascii_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
+    }
+    Ok(children)
 }

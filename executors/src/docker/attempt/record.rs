@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use berth_shim::fault::with_context;
 use berth_shim::record::Record;
 use berth_types::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -47,19 +48,16 @@ impl ContainerRecord {
         }
     }
 
-    /// Reads the record. Returns `None` if it does not exist and `Some(None)` if it is incomplete.
-    pub(crate) fn find(dir: &Path) -> Option<Option<ContainerRecord>> {
+    /// Returns true if the attempt in `dir` has a record, even an incomplete one.
+    pub(crate) fn exists(dir: &Path) -> io::Result<bool> {
         let path = dir.join(FILE);
-        if matches!(path.try_exists(), Ok(false)) {
-            return None;
-        }
+        berth_durable::exists(&path)
+            .map_err(|error| with_context(format!("cannot stat {}", path.display()), error))
+    }
 
-        let record = ContainerRecord::read(&path).unwrap_or_else(|error| {
-            // Every poll of the usage gets here, so only recovery warns.
-            tracing::debug!(path = %path.display(), %error, "cannot read a container record");
-            None
-        });
-        Some(record)
+    /// Reads the record, unless it is missing or incomplete.
+    pub(crate) fn load(dir: &Path) -> io::Result<Option<ContainerRecord>> {
+        ContainerRecord::find(&dir.join(FILE))
     }
 }
 

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shim::cgroup::CgroupSet;
+use berth_shim::fault;
 use berth_shim::launch::secrets::SecretDir;
 use berth_shim::process::Process;
 use berth_shim::record::{FailureSource, PortForward};
@@ -47,7 +48,7 @@ use crate::docker::monitor::PROBE_INTERVAL;
 use crate::docker::output_log::OutputLog;
 use crate::docker::{disconnect, engine, orphans};
 use crate::executor::{Event, Kind, exit, function};
-use crate::{networks, staging};
+use crate::{cgroups, networks, staging};
 
 /// Maximum time that a container start holds its concurrency permit, so that a hung start does not block
 /// other containers.
@@ -88,7 +89,7 @@ impl Attempt {
 
     async fn try_start(&mut self, starting: &Semaphore) -> Result<Timestamp, Error> {
         let config = &self.shared.config;
-        if ContainerRecord::find(&self.launch.dir).is_some() {
+        if ContainerRecord::exists(&self.launch.dir).map_err(Error::host("check for an earlier start"))? {
             return Err(Error::StartedBefore);
         }
         if let Some(rejection) =
@@ -193,7 +194,8 @@ impl Attempt {
             .ok_or_else(|| Error::Unfit("the Docker engine returned no ID for the image".to_owned()))?;
         let image_config = found.config.unwrap_or_default();
         let defaults = images::defaults(image_config.clone());
-        let project = staging::project(&config.uploads, &self.launch);
+        let project =
+            staging::project(&config.uploads, &self.launch).map_err(Error::host("read the upload"))?;
         let has_project = project.is_some();
         let command = Command::new(&self.launch, &defaults, has_project)?;
         function::expect_result(&self.launch, &command.words).map_err(Error::ContainerRecord)?;
@@ -243,10 +245,13 @@ impl Attempt {
         }
         host.network_mode = Some(network.to_owned());
         host.cgroup_parent = engine.cgroup_parent();
+        let pids_max = cgroups::containers::pids_max().map_err(io::Error::other);
+        let pids_max = pids_max.map_err(Error::host("read the host's limit on processes"))?;
+        host.pids_limit = host.pids_limit.min(i64::try_from(pids_max).ok());
 
         let mounts = host.mounts.get_or_insert_default();
         mounts.extend(volume_mounts.mounts.iter().cloned());
-        self.add_bind_mounts(mounts, user, &writable, &defaults.work_dir, has_project, secrets).await;
+        self.add_bind_mounts(mounts, user, &writable, &defaults.work_dir, has_project, secrets).await?;
 
         if network != "host" {
             container::ports::publish(ports, &mut body);
@@ -280,12 +285,13 @@ impl Attempt {
         work_dir: &str,
         has_project: bool,
         secrets: Option<SecretDir>,
-    ) {
+    ) -> Result<(), Error> {
         if user.is_restricted && self.launch.params.security.user.is_none() {
             mounts.push(volumes::bind(&writable.passwd_file(), PASSWD.as_ref(), true));
         }
 
-        let read_only = self.host_paths(mounts, work_dir).await;
+        let read_only =
+            self.host_paths(mounts, work_dir).await.map_err(Error::host("look up the node's host paths"))?;
         mounts.extend(read_only);
 
         if has_project {
@@ -294,6 +300,7 @@ impl Attempt {
         if let Some(secrets) = secrets {
             mounts.push(volumes::bind(&secrets.files(), &secrets.files(), true));
         }
+        Ok(())
     }
 
     /// Returns the directory with the task's secrets, if it has any.
@@ -319,6 +326,7 @@ impl Attempt {
         // volume, skip it as not empty, and start with files missing.
         let _only_filler =
             self.shared.pulls.limits.acquire(&self.launch.params.labels.tenant, "fill", 1).await;
+        let targets = populate::empty_targets(body, &targets).map_err(Error::host("read a volume"))?;
         Ok(populate::fill_empty(&self.shared.engine, &self.container, body, &targets, user.owner()).await?)
     }
 
@@ -433,7 +441,7 @@ impl Attempt {
 
     /// Builds the mounts for the policy's `host_paths`, given the container's other mounts and the image's
     /// working directory.
-    async fn host_paths(&self, others: &[Mount], work_dir: &str) -> Vec<Mount> {
+    async fn host_paths(&self, others: &[Mount], work_dir: &str) -> io::Result<Vec<Mount>> {
         let occupied = others
             .iter()
             .filter_map(|mount| mount.target.as_ref())
@@ -443,14 +451,14 @@ impl Attempt {
         let paths = self.shared.config.policy.host_paths_for(&self.launch);
         let dir = self.launch.dir.clone();
         let selecting = spawn_blocking(move || host_paths::select(&paths, &dir, &work_dir, &occupied));
-        let selected = selecting.await.expect("the blocking task does not panic");
+        let selected = selecting.await.expect("the blocking task does not panic")?;
 
         // Exclude submounts, because older engines would leave them writable.
         let non_recursive = || Some(MountBindOptions { non_recursive: Some(true), ..Default::default() });
-        selected
+        Ok(selected
             .iter()
             .map(|path| Mount { bind_options: non_recursive(), ..volumes::bind(path, path, true) })
-            .collect()
+            .collect())
     }
 
     async fn mount_volumes(
@@ -463,16 +471,13 @@ impl Attempt {
         let config = config.volumes.clone();
         let launch = self.launch.clone();
         let mounting = spawn_blocking(move || {
-            policy.create_tenant_dirs(&launch);
-            volumes::StagingMounts::create(
-                &config,
-                &launch,
-                user,
-                run_dir.as_deref(),
-                &policy.writable_paths_for(&launch),
-            )
+            policy
+                .create_tenant_dirs(&launch)
+                .map_err(Error::host("create the tenant's writable directory"))?;
+            let shares = policy.writable_paths_for(&launch);
+            Ok(volumes::StagingMounts::create(&config, &launch, user, run_dir.as_deref(), &shares)?)
         });
-        Ok(mounting.await.expect("the blocking task does not panic")?)
+        mounting.await.expect("the blocking task does not panic")
     }
 
     /// Records the init process and its cgroups, so that a disconnect timeout can be enforced without the engine.
@@ -480,8 +485,11 @@ impl Attempt {
         let Some(timeouts) = &self.shared.config.disconnect_timeouts else { return };
 
         // After a failure, the container can still be stopped through the engine.
-        let cgroups = disconnect::freezer_of(container_id, init);
-        if let Err(error) = timeouts.register(&self.launch, &self.container, Some(init), cgroups) {
+        let record = || {
+            let cgroups = disconnect::freezer_of(container_id, init)?;
+            timeouts.register(&self.launch, &self.container, Some(init), cgroups)
+        };
+        if let Err(error) = fault::retry_briefly(record) {
             tracing::warn!(container = self.container, %error, "cannot record a container's init process");
         }
     }

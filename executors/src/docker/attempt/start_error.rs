@@ -1,8 +1,8 @@
 //! Errors that prevent a container from starting, and whether the task or the node caused them.
 
 use std::io;
-use std::path::Path;
 
+use berth_shim::fault;
 use berth_shim::launch::run_dir;
 use berth_shim::record::FailureSource;
 
@@ -50,6 +50,10 @@ pub(super) enum Error {
          keeps its files in TMPDIR). The engine said: {source}"
     )]
     OtherFileSystem { path: String, source: engine::Error },
+    #[error("{0}")]
+    Ports(#[from] ports::Error),
+    #[error("cannot {what}: {source}")]
+    Host { what: &'static str, source: io::Error },
     #[error(transparent)]
     HostPorts(discovery::Error),
     #[error(transparent)]
@@ -62,12 +66,6 @@ pub(super) enum Error {
     NotStarted { cause: String, failure_source: FailureSource },
     #[error("the attempt was stopped before it started")]
     Stopped,
-}
-
-impl From<ports::Error> for Error {
-    fn from(error: ports::Error) -> Error {
-        Error::Rights(error.to_string())
-    }
 }
 
 impl From<image_files::Error> for Error {
@@ -106,7 +104,10 @@ impl Error {
         let engine::Error::Refused { status: 400, message, .. } = &error else { return Error::Engine(error) };
         let is_missing = |path: &String| message.ends_with(&format!("does not exist: {path}"));
 
-        match sources.into_iter().find(|path| is_missing(path) && Path::new(path).exists()) {
+        match sources
+            .into_iter()
+            .find(|path| is_missing(path) && matches!(berth_durable::exists(path), Ok(true)))
+        {
             Some(path) => Error::OtherFileSystem { path, source: error },
             None => Error::Engine(error),
         }
@@ -118,20 +119,30 @@ impl Error {
         error.is_unanswered()
     }
 
+    pub(super) fn host(what: &'static str) -> impl Fn(io::Error) -> Error {
+        move |source| Error::Host { what, source }
+    }
+
     pub(super) fn failure_source(&self) -> FailureSource {
+        fault::blame(self, self.suspect())
+    }
+
+    fn suspect(&self) -> FailureSource {
         match self {
-            Error::Image(error) => error.failure_source(),
-            Error::HostNetwork | Error::HostPorts(_) | Error::Rights(_) => FailureSource::MissingProgram,
+            Error::Image(error) => error.suspect(),
+            Error::HostNetwork | Error::Ports(_) | Error::HostPorts(_) | Error::Rights(_) => {
+                FailureSource::MissingProgram
+            }
             Error::Volume(_) | Error::Network(_) | Error::OtherFileSystem { .. } => {
                 FailureSource::MissingProgram
             }
-            Error::Secrets(missing) => missing.failure_source(),
+            Error::Secrets(missing) => missing.suspect(),
             Error::Place(permissions::Error::RunDir(run_dir::Error::Gone(_))) => FailureSource::Task,
-            Error::Place(permissions::Error::Make { source, .. }) => FailureSource::of_file_error(source),
+            Error::Place(permissions::Error::Make { source, .. }) => fault::suspect_for_files(source),
             Error::ContainerRecord(_) | Error::ResumeLog(_) | Error::Place(_) => FailureSource::Node,
-            Error::AttachEndpoint(_) | Error::Firewall(_) => FailureSource::Node,
+            Error::AttachEndpoint(_) | Error::Firewall(_) | Error::Host { .. } => FailureSource::Node,
             Error::PlanEndpoint(_) => FailureSource::Task,
-            Error::Engine(error) => error.failure_source(),
+            Error::Engine(error) => error.suspect(),
             Error::NotStarted { failure_source, .. } => *failure_source,
             Error::Devices(devices::Error::Fractional(_)) => FailureSource::Task,
             Error::Devices(_) => FailureSource::Node,

@@ -13,13 +13,14 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::{fs, io};
 
+use berth_shim::fault;
 use berth_shim::process::Process;
 use bollard::models::{ContainerCreateBody, PortBinding};
 
 use super::init;
 use crate::discovery::{self, Endpoint, Registry, TaskNetwork};
 use crate::docker::engine;
-use crate::executor::{Launch, exit};
+use crate::executor::Launch;
 
 /// The file in the attempt's directory from which a restarted agent learns the endpoint, even without the engine.
 const ENDPOINT_FILE: &str = "endpoint.json";
@@ -130,7 +131,15 @@ impl EndpointPlan {
                 // The command is already running, so the start can no longer fail.
                 tracing::warn!(attempt = launch.name, %error, "cannot write {ENDPOINT_FILE}");
             }
-            registry.attach(launch, endpoint).map_err(discovery::Error::Registry)?;
+            match registry.attach(launch, endpoint) {
+                Err(error) if is_gated || launch.instance_name().is_some() => {
+                    return Err(discovery::Error::Registry(error).into());
+                }
+                Err(error) => {
+                    tracing::warn!(attempt = launch.name, %error, "cannot connect a container to services")
+                }
+                Ok(_) => {}
+            }
         }
 
         if is_gated {
@@ -140,28 +149,17 @@ impl EndpointPlan {
     }
 }
 
-/// Registers a container that a previous agent process started, unless it is known to have exited.
-pub(crate) fn recover(registry: &dyn Registry, launch: &Launch) {
-    let is_current_boot = berth_shim::process::boot_id().is_ok_and(|id| id == launch.boot_id);
-    if !is_current_boot || exit::record(&launch.dir).is_some() {
-        return;
-    }
+/// Registers a container that a previous agent process started. Blocks.
+pub(crate) fn recover(registry: &dyn Registry, launch: &Launch) -> io::Result<()> {
+    let read = || berth_durable::if_exists(fs::read(launch.dir.join(ENDPOINT_FILE)));
+    // Without the file, the container was never registered.
+    let Some(bytes) = fault::retry(read)? else { return Ok(()) };
 
-    let endpoint = match read_endpoint(launch) {
-        Ok(endpoint) => endpoint,
-        // The container was never registered.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return,
-        Err(error) => {
-            tracing::warn!(attempt = launch.name, %error, "cannot read {ENDPOINT_FILE}");
-            return;
-        }
-    };
-    if let Err(error) = registry.attach(launch, endpoint) {
+    let attached = serde_json::from_slice(&bytes)
+        .map_err(Into::into)
+        .and_then(|endpoint| registry.attach(launch, endpoint));
+    if let Err(error) = attached {
         tracing::warn!(attempt = launch.name, %error, "cannot reconnect a container to services");
     }
-}
-
-fn read_endpoint(launch: &Launch) -> io::Result<Endpoint> {
-    let bytes = fs::read(launch.dir.join(ENDPOINT_FILE))?;
-    Ok(serde_json::from_slice(&bytes)?)
+    Ok(())
 }

@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use berth_shim::TASK_DIR;
+use berth_shim::fault::if_available;
 
 use super::permissions::{Writable, progress_dir};
 use crate::container::Command;
@@ -38,15 +39,15 @@ pub(crate) enum Ending {
 
 impl Ending {
     /// Reads the markers of the attempt in `dir`.
-    pub(crate) fn of(dir: &Path) -> Ending {
-        let exists = |marker: &str| dir.join(TASK_DIR).join(marker).symlink_metadata().is_ok();
-        if exists(STOPPED_MARKER) {
+    pub(crate) fn of(dir: &Path) -> io::Result<Ending> {
+        let look_up = |marker: &str| if_available(dir.join(TASK_DIR).join(marker).symlink_metadata());
+        Ok(if look_up(STOPPED_MARKER)?.is_some() {
             Ending::Stopped
-        } else if exists(EXITED_MARKER) {
+        } else if look_up(EXITED_MARKER)?.is_some() {
             Ending::Exited
         } else {
             Ending::Unknown
-        }
+        })
     }
 }
 
@@ -61,7 +62,7 @@ pub(super) fn install(dir: &Path) -> io::Result<()> {
 /// task. Returns `false` if the init is running, because the kernel then refuses to truncate it (`ETXTBSY`).
 /// Also returns `false` if the init has already run, because the attempt then has a result.
 pub(crate) fn revoke(dir: &Path) -> bool {
-    File::create(progress_dir(dir).join(FILE_NAME)).is_ok() && Ending::of(dir) == Ending::Unknown
+    File::create(progress_dir(dir).join(FILE_NAME)).is_ok() && matches!(Ending::of(dir), Ok(Ending::Unknown))
 }
 
 /// Returns the entrypoint that starts the container's command under the init.

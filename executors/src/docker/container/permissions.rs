@@ -181,7 +181,8 @@ impl Writable {
 /// Changes a directory's owner to `user`, or makes it world-writable if that is not permitted. Other host
 /// users still cannot access it, because they cannot enter the enclosing attempt directory.
 fn grant_access(path: &Path, user: User) -> io::Result<()> {
-    let is_owned = chown(path, Some(Uid::from_raw(user.id)), Some(Gid::from_raw(user.group))).is_ok();
+    let chowned = chown(path, Some(Uid::from_raw(user.id)), Some(Gid::from_raw(user.group)));
+    let is_owned = berth_shim::fault::if_available(chowned)?.is_some();
     let mode = if is_owned { OWNER_ONLY } else { WORLD_WRITABLE };
     fs::set_permissions(path, Permissions::from_mode(mode))
 }

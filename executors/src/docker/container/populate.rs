@@ -4,8 +4,8 @@
 //! starts, whose volumes are bind mounts of the empty directories.
 
 use std::collections::HashMap;
-use std::fs;
 use std::os::unix::fs::chown;
+use std::{fs, io};
 
 use berth_shim::Owner;
 use bollard::models::{
@@ -13,6 +13,21 @@ use bollard::models::{
 };
 
 use crate::docker::engine::{self, Engine};
+
+/// Returns those of the `targets` at which the container `body` mounts an empty directory.
+pub(crate) fn empty_targets<'a>(body: &'a ContainerCreateBody, targets: &[&str]) -> io::Result<Vec<&'a str>> {
+    let mut empty = Vec::new();
+    for mount in body.host_config.iter().flat_map(|host| &host.mounts).flatten() {
+        if let (Some(source), Some(target)) = (&mount.source, &mount.target)
+            && targets.contains(&target.as_str())
+            && let Some(mut entries) = berth_shim::fault::if_visible(fs::read_dir(source))?
+            && entries.next().transpose()?.is_none()
+        {
+            empty.push(target.as_str());
+        }
+    }
+    Ok(empty)
+}
 
 /// Fills the mounts of the container `body` that have one of the `targets`. `name` is that of the attempt's container.
 pub(crate) async fn fill_empty(
@@ -27,7 +42,6 @@ pub(crate) async fn fill_empty(
     for mount in body.host_config.iter().flat_map(|host| &host.mounts).flatten() {
         if let (Some(source), Some(target)) = (&mount.source, &mount.target)
             && targets.contains(&target.as_str())
-            && fs::read_dir(source).is_ok_and(|mut entries| entries.next().is_none())
         {
             volumes.push(as_volume(source, target));
             dirs.push(source);
@@ -46,7 +60,7 @@ pub(crate) async fn fill_empty(
     // arrange that; under any other, the image's owner applies, as it does for Docker's own volumes.
     if user.user != 0 {
         for dir in dirs {
-            let _ = chown(dir, Some(user.user), Some(user.group));
+            let _ = berth_shim::fault::retry_briefly(|| chown(dir, Some(user.user), Some(user.group)));
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use berth_shim::{EngineMount, EngineMountKind};
+use berth_shim::{EngineMount, EngineMountKind, fault};
 use bollard::models::{Mount, MountType};
 use nix::mount::{MntFlags, umount2};
 
@@ -54,19 +54,26 @@ impl StagingMounts {
         shares: &[PathBuf],
     ) -> Result<StagingMounts, Error> {
         let mut staged = StagingMounts::default();
-        for path in shares.iter().filter(|path| path.is_dir()) {
-            staged.add_dir(config, launch, path, user, launch.files_user());
+        let failed = |dir: &Path| {
+            let volume = dir.display().to_string();
+            move |source| Error::Mount { volume, source }
+        };
+
+        for path in shares {
+            if !fault::if_visible(path.metadata()).map_err(failed(path))?.is_some_and(|found| found.is_dir())
+            {
+                continue;
+            }
+            staged.add_dir(config, launch, path, user, launch.files_user()).map_err(failed(path))?;
 
             if let Some(data_dir) = config.dir.parent() {
-                let mask = mask_data_dir(data_dir, path, &launch.dir)
-                    .map_err(|source| Error::Mount { volume: path.display().to_string(), source })?;
-                staged.mounts.extend(mask);
+                staged.mounts.extend(mask_data_dir(data_dir, path, &launch.dir).map_err(failed(path))?);
             }
         }
 
         if let Some(dir) = run_dir {
             let owner = if user.is_restricted { None } else { launch.user() };
-            staged.add_dir(config, launch, dir, user, owner);
+            staged.add_dir(config, launch, dir, user, owner).map_err(failed(dir))?;
         }
 
         for volume in &launch.params.volumes {
@@ -91,7 +98,7 @@ impl StagingMounts {
 
     /// Mounts a directory at its own path, so that the files of `user` are stored as those of `owner`.
     ///
-    /// If `owner` is `None` or the mapping fails, the directory is mounted without a mapping.
+    /// If `owner` is `None` or the file system does not support ID mapping, the directory is mounted without a mapping.
     fn add_dir(
         &mut self,
         config: &VolumeConfig,
@@ -99,23 +106,27 @@ impl StagingMounts {
         dir: &Path,
         user: User,
         owner: Option<u32>,
-    ) {
-        let mapped = owner.and_then(|owner| {
-            let name = format!("dir-{}", self.mounts.len());
-            let target = self
-                .create_mount_point(config, launch, &name)
-                .inspect_err(|error| tracing::warn!(dir = %dir.display(), %error, "cannot create a staging mount point"))
-                .ok()?;
-
-            // If the file system does not support ID mapping, mount the directory unmapped.
-            let kind = EngineMountKind::OwnedBy(owner);
-            if let Err(error) = mount_mapped(&config.shim_program, dir, &target, user, kind) {
-                tracing::debug!(dir = %dir.display(), %error, "cannot map the owner of a directory");
-                return None;
+    ) -> io::Result<()> {
+        let mut source = dir.to_owned();
+        if let Some(owner) = owner {
+            let target = self.create_mount_point(config, launch, &format!("dir-{}", self.mounts.len()))?;
+            let mapped = mount_mapped(
+                &config.shim_program,
+                dir,
+                &target,
+                user,
+                EngineMountKind::OwnedBy(owner),
+            )
+            .inspect_err(
+                |error| tracing::debug!(dir = %dir.display(), %error, "cannot map the owner of a directory"),
+            );
+            if fault::if_available(mapped)?.is_some() {
+                source = target;
             }
-            Some(target)
-        });
-        self.mounts.push(bind(mapped.as_deref().unwrap_or(dir), dir, false));
+        }
+
+        self.mounts.push(bind(&source, dir, false));
+        Ok(())
     }
 
     /// Creates a staging mount point.
@@ -180,10 +191,15 @@ fn mount_mapped(
         .output()?;
 
     if output.status.success() {
-        Ok(())
-    } else {
-        Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+        return Ok(());
     }
+
+    // The helper's exit code is the number of its error.
+    let cause = io::Error::from_raw_os_error(output.status.code().unwrap_or(nix::libc::EINTR));
+    if fault::is_node_error(&cause) {
+        return Err(cause);
+    }
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }
 
 /// Returns a mount that covers the agent's `data` directory with an empty directory (created in `dir`), if
@@ -197,9 +213,9 @@ fn mask_data_dir(data: &Path, share: &Path, dir: &Path) -> io::Result<Option<Mou
         return Ok(None);
     }
 
-    // Errors are ignored here, because the engine rejects the container if this directory is missing.
     let empty = dir.join("cover");
-    let _ = fs::create_dir(&empty).and_then(|()| fs::set_permissions(&empty, Permissions::from_mode(0o755)));
+    fs::create_dir_all(&empty)?;
+    fs::set_permissions(&empty, Permissions::from_mode(0o755))?;
     Ok(Some(bind(&empty, &share.join(relative), false)))
 }
 

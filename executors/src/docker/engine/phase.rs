@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use berth_shim::fault;
 use berth_shim::process::Process;
 use berth_shim::record::Outcome;
 use berth_types::time::Timestamp;
@@ -51,8 +52,8 @@ pub(crate) fn parse_phase(response: ContainerInspectResponse) -> Phase {
 fn init(id: Option<&str>, pid: Option<i64>) -> Option<Process> {
     let id = id?;
     let pid = i32::try_from(pid?).ok()?;
-    let init = Process::from_pid(pid).ok()?;
-    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let init = fault::retry_briefly(|| Process::from_pid(pid)).ok()?;
+    let groups = fault::retry_briefly(|| fs::read_to_string(format!("/proc/{pid}/cgroup"))).ok()?;
     (!id.is_empty() && groups.contains(id)).then_some(init)
 }
 

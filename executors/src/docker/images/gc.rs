@@ -99,13 +99,15 @@ impl ImageConfig {
     }
 
     pub(in crate::docker) fn was_local(&self, name: &str) -> bool {
-        self.dir.as_ref().is_some_and(|dir| dir.join(LOCAL_DIR).join(encoded(name)).exists())
+        // In doubt, the engine is asked, because the registry may have another image of this name.
+        let marker = self.dir.as_ref().map(|dir| dir.join(LOCAL_DIR).join(encoded(name)));
+        marker.is_some_and(|marker| !matches!(berth_shim::fault::if_available(marker.metadata()), Ok(None)))
     }
 
     /// Returns the record of the last pull of `name`, if the image is tracked.
     pub(in crate::docker) fn pulled(&self, name: &str) -> Option<PulledImage> {
         let path = self.dir.as_ref()?.join(encoded(name));
-        let record = fs::read(path).ok()?;
+        let record = berth_shim::fault::retry_briefly(|| fs::read(&path)).ok()?;
         serde_json::from_slice(&record).ok()
     }
 

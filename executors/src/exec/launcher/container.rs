@@ -42,9 +42,10 @@ impl<'a> ContainerPlan<'a> {
         config: &Config,
         launch: &Launch,
         image: &'a UnpackedImage,
-    ) -> Result<ContainerPlan<'a>, container::Error> {
+    ) -> Result<ContainerPlan<'a>, Error> {
         container::validate(launch)?;
-        let has_project = staging::project_dir(&config.uploads, launch).is_some();
+        let has_project =
+            staging::project_dir(&config.uploads, launch).map_err(Error::host("read the upload"))?.is_some();
         Ok(ContainerPlan {
             image,
             command: Command::new(launch, &image.config, has_project)?,
@@ -101,7 +102,8 @@ impl<'a> ContainerPlan<'a> {
             DEFAULT_CAPABILITIES.into_iter().filter_map(super::launch_spec::capability_number).collect();
 
         let tmpfs: Vec<PathBuf> = options.tmpfs.iter().map(PathBuf::from).collect();
-        sandbox.read_only_paths = mountable_host_paths(sandbox, launch, image, &tmpfs);
+        sandbox.read_only_paths = mountable_host_paths(sandbox, launch, image, &tmpfs)
+            .map_err(Error::host("look up the node's host paths"))?;
 
         spec.command =
             [init::entrypoint(launch, &command, [Path::new(""); 2]), command.words.clone()].concat();
@@ -136,7 +138,7 @@ fn mountable_host_paths(
     launch: &Launch,
     image: &UnpackedImage,
     tmpfs: &[PathBuf],
-) -> Vec<PathBuf> {
+) -> io::Result<Vec<PathBuf>> {
     let mut occupied = [tmpfs, &sandbox.writable_paths, &["/tmp".into()]].concat();
     occupied.extend(sandbox.volumes.iter().map(|volume| volume.target.clone()));
 

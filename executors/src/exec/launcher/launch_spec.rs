@@ -6,9 +6,11 @@
 //! opens volumes and creates the tenant's writable directories.
 
 use std::collections::HashSet;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use berth_shim::cgroup::CgroupSet;
+use berth_shim::fault::if_visible;
 use berth_shim::record::{LaunchSpec, SandboxSpec, VolumeSpec};
 use berth_shim::{
     DEFAULT_PATH, OUTPUT_FILE, PROGRESS_SOCKET, SANDBOX_DIR, SOCKET_IN_SANDBOX, TMP_DIR, WORK_DIR,
@@ -22,14 +24,25 @@ use crate::executor::{self, Launch};
 use crate::{staging, volumes};
 
 /// Returns `berth-transfer` and the connectors next to it: `berth-connect` and `berth-connect-NAME`.
-fn with_connectors(program: &Path) -> Vec<PathBuf> {
-    let Some(Ok(siblings)) = program.parent().map(Path::read_dir) else { return vec![program.to_owned()] };
+fn with_connectors(program: &Path) -> Result<Vec<PathBuf>, Error> {
+    let mut programs =
+        connectors_in(program.parent().unwrap_or(program)).map_err(Error::host("list the connectors"))?;
+    programs.push(program.to_owned());
+    Ok(programs)
+}
 
-    let connectors = siblings.flatten().map(|entry| entry.path()).filter(|path| {
+fn connectors_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut connectors = Vec::new();
+    for entry in if_visible(dir.read_dir())?.into_iter().flatten() {
+        let path = entry?.path();
         let suffix = path.file_name().and_then(|name| name.to_str()?.strip_prefix("berth-connect"));
-        suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('-')) && path.is_file()
-    });
-    connectors.chain([program.to_owned()]).collect()
+        if suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('-'))
+            && berth_durable::is_file(&path)?
+        {
+            connectors.push(path);
+        }
+    }
+    Ok(connectors)
 }
 
 /// The network that a task gets on this node.
@@ -56,8 +69,9 @@ impl Launcher {
         // Other programs expect uploaded files at a fixed path, which only a sandbox can provide. A Python
         // program finds them through its own path and `PYTHONPATH`, wherever they are.
         let is_python = matches!(launch.params.program, executor::Program::Python { .. });
-        let project = staging::project_dir(&config.uploads, launch);
-        if project.is_some() && !is_python && !self.host.isolation.sandbox {
+        let project =
+            staging::project_dir(&config.uploads, launch).map_err(Error::host("read the upload"))?;
+        if project.is_some() && !is_python && !self.host.isolation().sandbox {
             return Err(Error::no_sandbox("uploaded files require"));
         }
         self.check_permissions(launch)?;
@@ -80,7 +94,7 @@ impl Launcher {
                 .collect(),
             run_dir: launch.params.run_dir.as_ref().map(PathBuf::from),
             needs_run_dir: launch.params.needs_run_dir,
-            namespaces: self.host.isolation.namespaces,
+            namespaces: self.host.isolation().namespaces,
             sandbox,
             files: staging::file_specs(&launch.params.files),
             // A transfer only reads the upload, so it needs no copy of its own.
@@ -133,7 +147,7 @@ impl Launcher {
     /// Returns true if the task gets a sandbox with a user of its own. That needs a root agent, because an unprivileged
     /// user namespace maps only one user and grants no privileges on the host.
     fn has_own_user(&self, launch: &Launch) -> bool {
-        self.host.isolation.sandbox && launch.user().is_some()
+        self.host.isolation().sandbox && launch.user().is_some()
     }
 
     /// Checks that the node can and may give the task its `security` settings and its volumes.
@@ -145,8 +159,10 @@ impl Launcher {
         if let Some(rejection) = self.host.config.policy.rejection(security, &launch.params.labels.tenant) {
             return Err(Error::Refused(rejection));
         }
-        if let Some(device) = security.devices.iter().find(|path| !Path::new(path).exists()) {
-            return Err(Error::Refused(format!("device {device} not found on the node")));
+        for device in &security.devices {
+            if if_visible(Path::new(device).metadata()).map_err(Error::host("look up a device"))?.is_none() {
+                return Err(Error::Refused(format!("device {device} not found on the node")));
+            }
         }
 
         if !launch.params.volumes.is_empty() && !self.has_own_user(launch) {
@@ -172,20 +188,25 @@ impl Launcher {
         };
 
         let volumes = self.open_volumes(launch, container)?;
-        config.policy.create_tenant_dirs(launch);
-        if !self.host.isolation.sandbox {
+        config
+            .policy
+            .create_tenant_dirs(launch)
+            .map_err(Error::host("create the tenant's writable directory"))?;
+        if !self.host.isolation().sandbox {
             return Ok(None);
         }
 
-        let resolv_conf = match &self.host.isolation.networks {
-            Some(networks) if network.is_some() => networks.name_servers(),
+        let resolv_conf = match &self.host.isolation().networks {
+            Some(networks) if network.is_some() => {
+                networks.name_servers().map_err(Error::host("provide a name server"))?
+            }
             Some(_) | None => None,
         };
         let mut read_only_paths = config.policy.host_paths_for(launch);
         if launch.params.program == executor::Program::Transfer
             && let Some(program) = &config.transfer_program
         {
-            read_only_paths.extend(with_connectors(program));
+            read_only_paths.extend(with_connectors(program)?);
         }
         if container.is_none()
             && let Some(workstation) = &config.policy.workstation
@@ -259,12 +280,12 @@ impl Launcher {
         }
 
         let run_dir = launch.params.run_dir.as_ref().map(Path::new);
-        Ok(read_grants::apply(sandbox, &paths, with_connectors(program), run_dir)?)
+        Ok(read_grants::apply(sandbox, &paths, with_connectors(program)?, run_dir)?)
     }
 
     /// Selects the task's network, and acquires a namespace if it gets its own.
     fn network(&self, launch: &Launch, slot: &str) -> Result<TaskNetwork, Error> {
-        let isolation = &self.host.isolation;
+        let isolation = self.host.isolation();
         let tenant = &launch.params.labels.tenant;
         let private = || match &isolation.networks {
             Some(networks) => {

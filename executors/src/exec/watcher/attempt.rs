@@ -40,6 +40,10 @@ pub(crate) struct WatchedAttempt {
     pub(crate) name: String,
     pub(crate) dir: PathBuf,
     pub(crate) started: Option<Timestamp>,
+    /// The start time that the shim reported only as it exited.
+    pub(crate) late_start: Option<Timestamp>,
+    /// When the result of the finished attempt first turned out to be unreadable.
+    pub(crate) unreadable_since: Option<Instant>,
     pub(crate) phase: Phase,
     /// The cause of the failure, if the shim reported one.
     pub(crate) failed: Option<String>,
@@ -59,7 +63,8 @@ pub(crate) enum Phase {
     /// Queued or being launched. Setting the flag cancels the launch.
     Queued { stopped: Arc<AtomicBool> },
     /// The shim is alive but is not watched through epoll, so the watcher polls its directory instead. Either
-    /// the agent restarted before the shim reported its status, or epoll registration failed.
+    /// the agent restarted before the shim reported its status, or epoll registration failed. An attempt whose result
+    /// has to be read again is in this phase too.
     Polled,
     /// The shim is running. `status` is the pipe on which it reports the task's start, or `None` once it has
     /// done so.
@@ -89,6 +94,8 @@ impl WatchedAttempt {
             name,
             dir,
             started: None,
+            late_start: None,
+            unreadable_since: None,
             phase,
             failed: None,
             child: None,
@@ -147,7 +154,7 @@ impl WatchedAttempt {
         let Some(mut pipe) = slot.take() else { return ShimStatus::NotStarted };
 
         let mut line = [0; MAX_STATUS_LEN];
-        let count = pipe.read(&mut line).unwrap_or_else(|error| {
+        let count = berth_shim::fault::retry_briefly(|| pipe.read(&mut line)).unwrap_or_else(|error| {
             tracing::debug!(name = self.name, %error, "cannot read the shim's status");
             0
         });
@@ -156,6 +163,13 @@ impl WatchedAttempt {
         self.failed = line.strip_prefix("failed ").map(|cause| cause.trim_end().to_owned());
         let started = line.strip_prefix("started ").and_then(|ms| ms.trim_end().parse().ok());
         started.map_or(ShimStatus::NotStarted, |ms| ShimStatus::Started(Timestamp(ms)))
+    }
+
+    /// Reads the status pipe once more, because the shim's exit can be observed before its last line has been read.
+    pub(crate) fn read_late_start(&mut self) {
+        if let ShimStatus::Started(at) = self.read_status() {
+            self.late_start = Some(at);
+        }
     }
 
     /// Kills the task directly if the shim has not stopped it by the deadline.

@@ -43,7 +43,9 @@ fn test_host() -> Host {
         identities: crate::exec::Identities::new(&config.policy, None),
         python: crate::exec::PythonTasks::new(Default::default(), berth_shim::DEFAULT_PATH),
         config,
-        isolation,
+        isolation: Arc::new(isolation).into(),
+        recovered_networks: Default::default(),
+        unreadable: Default::default(),
         boot_id: boot_id().unwrap(),
         containers: Default::default(),
         stuck: Default::default(),
@@ -62,7 +64,7 @@ fn reported_start_counts_even_without_run_record() {
     let (watcher, handle) = Watcher::new(Arc::new(test_host()), sink);
     let watching = thread::spawn(move || watcher.run());
     File::create(dir.join(LAUNCH_SPEC_FILE)).unwrap();
-    let (status_reader, status_writer) = std::io::pipe().unwrap();
+    let (status_reader, status_writer) = io::pipe().unwrap();
 
     // This shim reports a start at time 5 on its status pipe, and dies before it has written any record.
     let shim = Program::new("/bin/sh")

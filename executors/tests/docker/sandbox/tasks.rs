@@ -110,7 +110,8 @@ fn published_ports_outlast_the_agent_and_end_with_the_task() {
     host.start().start_until_up(&launch);
 
     let mut agent = host.start();
-    let [Recovered::Running { ports, .. }] = &agent.executor.recover(vec![launch.clone()])[..] else {
+    let [Recovered::Running { ports, .. }] = &agent.executor.recover(vec![launch.clone()]).unwrap()[..]
+    else {
         panic!("the container is not running");
     };
 

@@ -221,7 +221,7 @@ impl<'a> Backup<'a> {
             run: short_hash(&task::run_key().unwrap_or_else(|| id.clone())),
             source: short_hash(spec.staged_from.as_ref().unwrap_or(&spec.from)),
             host: host.as_deref().map(short_hash),
-            root: source.private_root(),
+            root: source.private_root()?,
             complete: true,
             ..Trailer::default()
         };

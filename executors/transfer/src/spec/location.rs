@@ -86,11 +86,13 @@ impl Location {
     }
 
     /// Returns `true` if the location is a directory.
-    fn is_dir(&self) -> bool {
+    fn is_dir(&self) -> Result<bool, Error> {
         match self {
-            Location::File(path) => path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir(),
-            Location::Web(_) => false,
-            Location::Store(Address { path, .. }) => path.is_empty() || path.ends_with('/'),
+            Location::File(path) if path.as_os_str().as_encoded_bytes().ends_with(b"/") => Ok(true),
+            Location::File(path) => berth_durable::is_dir(path)
+                .map_err(|error| Error::from_disk(format!("read {}", path.display()), &error)),
+            Location::Web(_) => Ok(false),
+            Location::Store(Address { path, .. }) => Ok(is_directory_path(path)),
         }
     }
 
@@ -109,8 +111,8 @@ impl Location {
 
     /// Treats the location as a directory.
     fn into_dir(mut self) -> Location {
-        if !self.is_dir()
-            && let Location::Store(Address { path, .. }) = &mut self
+        if let Location::Store(Address { path, .. }) = &mut self
+            && !is_directory_path(path)
         {
             path.push('/');
         }
@@ -160,7 +162,7 @@ impl Location {
     fn source(&self, spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
         Ok(match self {
             Location::File(path) => {
-                let files = if self.is_dir() { Files::dir(path) } else { Files::single(path)? };
+                let files = if self.is_dir()? { Files::dir(path) } else { Files::single(path)? };
                 Box::new(if spec.is_staged { files.staged() } else { files })
             }
             Location::Web(url) => Box::new(Web::new(url, self.name(), spec)?),
@@ -197,11 +199,17 @@ pub(crate) fn table(
     open(&address.connection, &address.connection(dir)?, &address.path, query).map(Some)
 }
 
+/// Returns `true` if a path in a store names a directory.
+fn is_directory_path(path: &str) -> bool {
+    path.is_empty() || path.ends_with('/')
+}
+
 /// Returns the file name of a location, unless it is a directory.
 pub(crate) fn name_of(location: &str) -> Option<String> {
     let location = Location::parse(location).ok()?;
     let name = location.name();
-    if name.is_empty() || location.is_dir() {
+    // If that is unknown, opening the location reports why.
+    if name.is_empty() || matches!(location.is_dir(), Ok(true)) {
         return None;
     }
     Some(name.to_owned())
@@ -218,14 +226,15 @@ pub(crate) fn masked(location: &str) -> String {
 /// Rejects a transfer that would copy its own output or delete its own source.
 pub(crate) fn ensure_separate(spec: &TransferSpec, prune: &Prune) -> Result<(), Error> {
     let from = Location::parse(&spec.from)?;
-    let to = destination(&from, Location::parse(&spec.to)?);
+    let to = destination(&from, Location::parse(&spec.to)?)?;
     if spec.is_staged {
         return Ok(());
     }
     let Some((source, target)) = from.canonical(spec).zip(to.canonical(spec)) else { return Ok(()) };
 
+    let is_dir = from.is_dir()?;
     let contains = |outer: &str, inner: &str| {
-        from.is_dir() && inner.strip_prefix(outer).is_some_and(|below| !prune.skips(below))
+        is_dir && inner.strip_prefix(outer).is_some_and(|below| !prune.skips(below))
     };
     let cause = if source == target {
         "they are the same"
@@ -243,7 +252,7 @@ pub(crate) fn ensure_separate(spec: &TransferSpec, prune: &Prune) -> Result<(), 
 pub(crate) fn open_destination(spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
     let from = Location::parse(&spec.from)?;
     let to = Location::parse(&spec.to)?;
-    destination(&from, to).source(&TransferSpec { is_staged: false, ..spec.clone() })
+    destination(&from, to)?.source(&TransferSpec { is_staged: false, ..spec.clone() })
 }
 
 /// Opens a directory for writing.
@@ -253,11 +262,11 @@ pub(crate) fn directory_sink(spec: &TransferSpec, location: &str) -> Result<Box<
 
 /// Resolves the destination. A directory is copied to a directory. A file gets the destination's name, or
 /// keeps its own name if the destination is a directory.
-fn destination(from: &Location, to: Location) -> Location {
-    if from.is_dir() {
-        return to.into_dir();
+fn destination(from: &Location, to: Location) -> Result<Location, Error> {
+    if from.is_dir()? {
+        return Ok(to.into_dir());
     }
-    if to.is_dir() { to.join(from.name()) } else { to }
+    Ok(if to.is_dir()? { to.join(from.name()) } else { to })
 }
 
 /// The source and sink of a transfer.
@@ -292,10 +301,10 @@ pub fn source(spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
 pub(crate) fn find_file(spec: &TransferSpec, file: &Entry) -> Result<Option<Entry>, Error> {
     let from = Location::parse(&spec.from)?;
     let found = match &from {
-        Location::File(dir) if from.is_dir() => return Files::dir(dir).find(file),
+        Location::File(dir) if from.is_dir()? => return Files::dir(dir).find(file),
         // List the file through the `Sink` interface, which does not follow a symlink that has taken its
         // place.
-        _ if from.is_dir() => from.join(&file.path).sink(spec, false)?.list(Prune::default()).next(),
+        _ if from.is_dir()? => from.join(&file.path).sink(spec, false)?.list(Prune::default()).next(),
         _ => from.source(spec)?.list(Prune::default()).next(),
     };
 
@@ -310,13 +319,13 @@ pub(crate) fn find_file(spec: &TransferSpec, file: &Entry) -> Result<Option<Entr
 pub fn open(spec: &TransferSpec) -> Result<Endpoints, Error> {
     let from = Location::parse(&spec.from)?;
     let to = Location::parse(&spec.to)?;
-    let is_dir = from.is_dir();
-    let to = destination(&from, to);
+    let is_dir = from.is_dir()?;
+    let to = destination(&from, to)?;
     let renamed = (!is_dir && to.name() != from.name()).then(|| to.name().to_owned());
 
     let source = source(spec)?;
     let sink: Box<dyn Sink> = match &to {
-        Location::File(path) if is_dir => Box::new(Files::dir(path).with_root_of(&*source)),
+        Location::File(path) if is_dir => Box::new(Files::dir(path).with_root_of(&*source)?),
         _ => to.sink(spec, is_dir)?,
     };
     Ok(Endpoints { source, sink, renamed })
@@ -355,7 +364,7 @@ mod tests {
         );
         assert!(error("az:/lake/x").contains("no `//`"));
 
-        let dir = |text: &str| Location::parse(text).unwrap().is_dir();
+        let dir = |text: &str| Location::parse(text).unwrap().is_dir().unwrap();
         assert!(dir("az://lake/raw") && dir("az://lake/raw/a/") && !dir("az://lake/raw/a"));
         assert!(dir("sftp://lake") && !dir("sftp://lake/in"));
         assert_eq!(Location::parse("az://lake/raw/a").unwrap().join("b").name(), "b");

@@ -1,7 +1,6 @@
 //! Runs shell commands. Each has its own process group, so that killing it also kills its descendants.
 
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,7 +24,11 @@ pub(crate) fn plain(command: &str) -> Command {
 
 /// Builds a command with `pipefail`, if bash is available.
 pub(crate) fn with_pipefail(command: &str) -> Command {
-    if Path::new(BASH).exists() { shell(BASH, &["-o", "pipefail"], command) } else { plain(command) }
+    // Without `pipefail`, a failed pipeline can pass for a success, so only a missing bash may cause that.
+    if matches!(berth_durable::exists(BASH), Ok(false)) {
+        return plain(command);
+    }
+    shell(BASH, &["-o", "pipefail"], command)
 }
 
 fn shell(program: &str, options: &[&str], command: &str) -> Command {

@@ -1,5 +1,6 @@
 //! Integration tests for `berth-transfer`, built as one executable. Each module that needs an external server
 //! documents the environment variable that enables it.
+#![allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")]
 
 mod archives;
 mod backups;

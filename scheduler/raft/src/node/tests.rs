@@ -558,7 +558,7 @@ async fn rejects_directory_of_another_member() {
     let mode = StartMode::Bootstrap { identity: members.identity(2, 200), membership: members.membership() };
     let error = members.start_with(2, listeners.remove(0), mode).err().unwrap();
     assert!(matches!(error, StartError::Recovery(recovery::Error::OtherMember { .. })), "{error}");
-    assert!(Path::new(&members.path(2)).exists());
+    assert!(Path::new(&members.path(2)).try_exists().unwrap());
 }
 
 /// Forwards connections to `target`, each after a delay that exceeds the initial timeout of a handshake.

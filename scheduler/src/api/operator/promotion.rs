@@ -111,7 +111,8 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
              `berth operator standby switch-over` while both sites are running"
         )));
     }
-    if keys.as_ref().is_none_or(|keys| keys.is_mixed()) {
+    let is_mixed = keys.as_ref().map(|keys| keys.is_mixed()).transpose();
+    if is_mixed.map_err(|error| refuse(&error.to_string()))?.unwrap_or(true) {
         return Err(refuse(
             "servers without TLS certificates cannot be fenced; shut down all servers, and run `berth operator \
              recover` on a standby's host",

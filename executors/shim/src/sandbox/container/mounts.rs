@@ -22,13 +22,14 @@ use nix::mount::{MsFlags, mount};
 use nix::unistd::fchdir;
 
 use super::{Error, populate};
+use crate::fault::if_available;
 use crate::launch::WORK_DIR;
 use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
 use crate::project::PROJECT_IN_SANDBOX;
 use crate::record::{ContainerSpec, LaunchSpec, SandboxSpec};
 use crate::sandbox::idmap::{DetachedMount, OwnerMounts, UserNamespace};
 use crate::sandbox::ids::{self, ContainerIds, IdMap, Owner, RANGE_LEN, VOLUME_OWNER};
-use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR};
+use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR, is_host_dir, look_up};
 use crate::sys::MountAttributes;
 
 /// The directories that the kernel provides. Berth's helpers use them as the host's root, so nothing of the
@@ -97,7 +98,7 @@ impl Mounts {
         let unprivileged = (container.user.user != 0).then_some(Owner::both(ids.task_user));
         for volume in &sandbox.volumes {
             let detached = DetachedMount::container_volume(volume, ids.for_files(VOLUME_OWNER), unprivileged)
-                .map_err(|error| volume.mount_error(&error))?;
+                .map_err(|error| volume.mount_error(error))?;
             mounts.add(
                 &volume.target,
                 if volume.read_only { Source::Dir(detached) } else { Source::Volume(detached) },
@@ -137,15 +138,15 @@ impl Mounts {
             [("/etc/resolv.conf", &sandbox.resolv_conf), ("/etc/hosts", &sandbox.hosts)]
         {
             let source = replacement.as_deref().unwrap_or(Path::new(target));
-            if source.exists() {
+            if look_up(source)?.is_some() {
                 self.bind(source, Path::new(target), MountAttributes::READ_ONLY)?;
             }
         }
 
         let mut owner_mounts = sandbox.reads_as_owner.then(|| OwnerMounts::new(ids.task_user, &sandbox.root));
         for path in &sandbox.read_only_paths {
-            match owner_mounts.as_mut().and_then(|mounts| mounts.open(path)) {
-                Some(detached) if path.is_dir() => self.add(path, Source::Dir(detached)),
+            match owner_mounts.as_mut().map(|mounts| mounts.open(path)).transpose()?.flatten() {
+                Some(detached) if is_host_dir(path)? => self.add(path, Source::Dir(detached)),
                 Some(detached) => self.add(path, Source::File(detached)),
                 None => self.bind(path, path, MountAttributes::READ_ONLY)?,
             }
@@ -167,7 +168,10 @@ impl Mounts {
         let mapping = UserNamespace::new(&map.into())?;
 
         let data_dir = sandbox.root.parent().unwrap_or(&sandbox.root).canonicalize()?;
-        for path in sandbox.writable_paths.iter().filter(|path| path.is_dir()) {
+        for path in &sandbox.writable_paths {
+            if !is_host_dir(path)? {
+                continue;
+            }
             self.bind_mapped(path, &mapping)?;
 
             // If the path contains the agent's data directory, cover that with a tmpfs. The task has no
@@ -181,7 +185,7 @@ impl Mounts {
 
     /// Mounts a directory at its own path. A file system without ID mapping, such as NFS, is mounted as it is.
     fn bind_mapped(&mut self, dir: &Path, mapping: &UserNamespace) -> io::Result<()> {
-        let Ok(detached) = DetachedMount::mapped(dir, mapping) else {
+        let Some(detached) = if_available(DetachedMount::mapped(dir, mapping))? else {
             return self.bind(dir, dir, MountAttributes::NONE);
         };
         self.add(dir, Source::Dir(detached));
@@ -190,7 +194,7 @@ impl Mounts {
 
     fn bind(&mut self, source: &Path, target: &Path, attributes: MountAttributes) -> io::Result<()> {
         let detached = DetachedMount::unmapped(source, attributes)?;
-        self.add(target, if source.is_dir() { Source::Dir(detached) } else { Source::File(detached) });
+        self.add(target, if is_host_dir(source)? { Source::Dir(detached) } else { Source::File(detached) });
         Ok(())
     }
 
@@ -229,29 +233,31 @@ impl Mounts {
             fs::create_dir_all(dir)?;
         }
 
-        // Ignore a failure to create the working directory, because the container's init reports it later.
-        if !self.work_dir.exists() && fs::create_dir_all(&self.work_dir).is_ok() {
+        // If the image's files are in the way of the working directory, the container's init reports that later.
+        if !resolves(&self.work_dir)? && if_available(fs::create_dir_all(&self.work_dir))?.is_some() {
             chown(&self.work_dir, Some(self.user.user), Some(self.user.group))?;
         }
 
         for mount in &self.list {
             // An image's `/etc/resolv.conf` often links to a file that only systemd would create.
-            if mount.target.is_symlink() && !mount.target.exists() {
+            let is_symlink =
+                if_available(mount.target.symlink_metadata())?.is_some_and(|found| found.is_symlink());
+            if is_symlink && !resolves(&mount.target)? {
                 fs::remove_file(&mount.target)?;
             }
             // `Mount::attach` tries again, and names the path in its error.
-            let _ = mount.create_target();
+            if_available(mount.create_target())?;
         }
 
         // Create what Docker also provides. If the image's own files prevent that, it runs without.
         for dir in &self.image_volumes {
-            let _ = fs::create_dir_all(dir);
+            if_available(fs::create_dir_all(dir))?;
         }
-        let _ = fs::remove_file("/etc/mtab");
-        let _ = symlink("/proc/mounts", "/etc/mtab");
+        if_available(fs::remove_file("/etc/mtab"))?;
+        if_available(symlink("/proc/mounts", "/etc/mtab"))?;
         if let Some(hostname) = &self.hostname {
-            let _ = fs::remove_file("/etc/hostname");
-            let _ = fs::write("/etc/hostname", format!("{hostname}\n"));
+            if_available(fs::remove_file("/etc/hostname"))?;
+            if_available(fs::write("/etc/hostname", format!("{hostname}\n")))?;
         }
         Ok(())
     }
@@ -260,7 +266,7 @@ impl Mounts {
 impl Mount {
     fn attach(&self, users: &UserNamespace) -> io::Result<()> {
         // The mount point is missing if it is inside an earlier mount.
-        if self.target.canonicalize().is_err() {
+        if if_available(self.target.canonicalize())?.is_none() {
             users.run_without_descriptors(|| self.create_target()).map_err(|error| match error.kind() {
                 io::ErrorKind::AlreadyExists => {
                     io::Error::other("a file or a dangling symlink is in the way")
@@ -278,7 +284,9 @@ impl Mount {
 
         let target = open_target(&path)?;
         match &self.source {
-            Source::File(_) if path.is_dir() => return Err(io::ErrorKind::IsADirectory.into()),
+            Source::File(_) if berth_durable::is_dir(&path)? => {
+                return Err(io::ErrorKind::IsADirectory.into());
+            }
             Source::File(detached) | Source::Dir(detached) | Source::Volume(detached) => {
                 detached.attach_on(target.as_fd())?;
             }
@@ -301,6 +309,11 @@ impl Mount {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns true if a path leads to something in the image, whose symlinks may be broken in any way.
+fn resolves(path: &Path) -> io::Result<bool> {
+    Ok(if_available(path.metadata())?.is_some())
 }
 
 /// Opens a mount point. Another task may be changing a volume on the way, so symlinks are refused.

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use nix::unistd::{fchdir, syncfs};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
+use crate::fault::if_available;
 use crate::sandbox::idmap::DetachedMount;
 use crate::sandbox::ids::Owner;
 
@@ -27,7 +28,7 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Copies the image's directory `source` into `volume`, unless that has files. Changes the current directory.
 pub(super) fn fill_if_empty(volume: &DetachedMount, source: &Path, user: Owner) -> io::Result<()> {
-    if !source.is_dir() {
+    if !if_available(source.metadata())?.is_some_and(|found| found.is_dir()) {
         return Ok(());
     }
     fchdir(volume)?;

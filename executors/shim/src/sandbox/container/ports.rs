@@ -19,6 +19,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, connect, socket};
 
+use crate::fault;
 use crate::launch;
 use crate::record::{LaunchSpec, PortForward};
 use crate::sandbox;
@@ -52,7 +53,8 @@ pub(crate) fn forward(spec: &LaunchSpec) -> io::Result<()> {
             Relay::bind(address, &container.ports).and_then(|relay| confine(spec, user).map(|()| relay));
         let message = match &relay {
             Ok(_) => READY.to_owned(),
-            Err(error) => error.to_string(),
+            // The number tells the shim whose fault the failure is.
+            Err(error) => format!("{} {error}", launch::errno(error) as i32),
         };
 
         // The write fails if the shim has died, and then nothing would stop the relay.
@@ -66,14 +68,21 @@ pub(crate) fn forward(spec: &LaunchSpec) -> io::Result<()> {
 
     let mut message = String::new();
     reader.read_to_string(&mut message)?;
-    if message == READY { Ok(()) } else { Err(io::Error::other(message)) }
+    if message == READY {
+        return Ok(());
+    }
+
+    // A relay that says nothing could not write to its pipe.
+    let (number, text) = message.split_once(' ').unwrap_or_default();
+    let cause = io::Error::from_raw_os_error(number.parse().unwrap_or(libc::EIO));
+    Err(if fault::is_node_error(&cause) { cause } else { io::Error::other(text) })
 }
 
 fn confine(spec: &LaunchSpec, user: u32) -> io::Result<()> {
     for mut tasks_file in launch::open_v1_tasks_files(spec)? {
         tasks_file.write_all(b"0")?;
     }
-    launch::reset_inherited_limits(None);
+    launch::reset_inherited_limits(None)?;
     sandbox::confine_helper(Some(user))?;
     Ok(set_pdeathsig(Signal::SIGKILL)?)
 }

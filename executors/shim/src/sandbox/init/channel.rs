@@ -11,6 +11,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::socket::{MsgFlags, recv};
 use serde::{Deserialize, Serialize};
 
+use crate::fault;
 use crate::launch::Command;
 use crate::record::StopSpec;
 use crate::sandbox::Step;
@@ -63,13 +64,17 @@ impl Request {
     }
 
     /// Waits for a request. Returns `None` if the shim has closed the channel.
-    pub(super) fn receive(channel: BorrowedFd<'_>) -> Option<(Request, [OwnedFd; 2])> {
-        let (_, descriptors) = sys::receive(channel, &mut [0]).ok()?;
-        let [stdout, stderr, file] = <[OwnedFd; 3]>::try_from(descriptors).ok()?;
+    pub(super) fn receive(channel: BorrowedFd<'_>) -> io::Result<Option<(Request, [OwnedFd; 2])>> {
+        let (length, descriptors) = sys::receive(channel, &mut [0])?;
+        if length == 0 {
+            return Ok(None);
+        }
+        // The kernel drops the descriptors for which this process has no room.
+        let [stdout, stderr, file] = <[OwnedFd; 3]>::try_from(descriptors).map_err(|_| Errno::EMFILE)?;
 
         let mut bytes = Vec::new();
-        File::from(file).read_to_end(&mut bytes).ok()?;
-        Some((serde_json::from_slice(&bytes).ok()?, [stdout, stderr]))
+        File::from(file).read_to_end(&mut bytes)?;
+        Ok(Some((serde_json::from_slice(&bytes)?, [stdout, stderr])))
     }
 }
 
@@ -90,14 +95,14 @@ impl Report {
     /// Errors are ignored, because the kernel kills an init whose shim has died.
     pub(super) fn send(&self, channel: BorrowedFd<'_>) {
         if let Ok(bytes) = serde_json::to_vec(self) {
-            let _ = sys::send(channel, &bytes, &[]);
+            let _ = fault::retry(|| sys::send(channel, &bytes, &[]));
         }
     }
 
     /// Waits for the next report. Returns `None` if the init has exited.
     pub(crate) fn receive(channel: BorrowedFd<'_>) -> Option<Report> {
         let mut bytes = [0; REPORT_BYTES_MAX];
-        let length = recv(channel.as_raw_fd(), &mut bytes, MsgFlags::empty()).ok()?;
+        let length = fault::retry(|| recv(channel.as_raw_fd(), &mut bytes, MsgFlags::empty())).ok()?;
         serde_json::from_slice(&bytes[..length]).ok()
     }
 }

@@ -141,7 +141,8 @@ fn terminal_modes() -> [Option<Permissions>; 2] {
 fn count_processes() -> Option<usize> {
     let is_process =
         |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit);
-    Some(fs::read_dir("/proc").ok()?.flatten().filter(is_process).count())
+    let entries: Vec<fs::DirEntry> = fs::read_dir("/proc").ok()?.collect::<Result<_, _>>().ok()?;
+    Some(entries.into_iter().filter(is_process).count())
 }
 
 /// Counts the sockets of all protocols except netlink, in which the kernel has some of its own.
@@ -159,10 +160,15 @@ pub fn has_carried_packets(net_dir: &Path) -> bool {
     let Ok(text) = fs::read_to_string(net_dir.join("snmp")) else { return true };
 
     // These files are missing without IPv6. A flow label outlives its socket.
-    let read_v6 = |name| fs::read_to_string(net_dir.join(name)).unwrap_or_default();
+    let read_v6 = |name| {
+        berth_durable::if_exists(fs::read_to_string(net_dir.join(name))).map(Option::unwrap_or_default)
+    };
+    let (Ok(counters_v6), Ok(flow_labels)) = (read_v6("snmp6"), read_v6("ip6_flowlabel")) else {
+        return true;
+    };
     let has_datagrams =
         |line: &str| line.strip_prefix("Udp6OutDatagrams").is_some_and(|count| count.trim() != "0");
-    if read_v6("snmp6").lines().any(has_datagrams) || read_v6("ip6_flowlabel").lines().count() > 1 {
+    if counters_v6.lines().any(has_datagrams) || flow_labels.lines().count() > 1 {
         return true;
     }
 

@@ -1,6 +1,6 @@
 //! Plans the directories and mounts of a root filesystem, in the order of their creation.
 //!
-//! A task's root is built between clone and exec, where nothing may allocate. So the methods of `Plan` decide
+//! A task's root is built between clone and exec, in a process that already has the task's limits. So the methods of `Plan` decide
 //! everything in advance, and append operations with ready-made C strings to a `Rootfs`. The child later
 //! executes them on an empty tmpfs, and pivots into that. If the tmpfs is at `/x`, the sandbox's `/usr` has
 //! the staged path `/x/usr` until then.
@@ -16,6 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::{MountOp, Rootfs};
+use crate::fault::{if_available, if_visible, with_context};
 use crate::record::{LaunchSpec, SandboxSpec, VolumeSpec};
 use crate::sandbox::idmap::{DetachedMount, UserNamespace};
 use crate::sandbox::ids::Owner;
@@ -149,7 +150,7 @@ impl Plan {
     fn bind_host_file(&mut self, default_path: &Path, replacement: Option<&Path>) -> io::Result<()> {
         // The host's file is often a symlink to a file outside the sandbox, such as one in `/run`. If the
         // sandbox sees that symlink, mount the file at its target, so that it does not dangle.
-        let Ok(file) = fs::canonicalize(default_path) else { return Ok(()) };
+        let Some(file) = if_visible(fs::canonicalize(default_path))? else { return Ok(()) };
         let at = if self.is_visible(default_path) { &file } else { default_path };
         if replacement.is_none() && self.is_visible(at) {
             return Ok(());
@@ -161,7 +162,7 @@ impl Plan {
 
     /// Adds the task's user to a private copy of `/etc/passwd`.
     pub(super) fn add_passwd_entry(&mut self, user: u32, dir: &Path, spec: &LaunchSpec) -> io::Result<()> {
-        if !Path::new(PASSWD).exists() {
+        if look_up(Path::new(PASSWD))?.is_none() {
             return Ok(());
         }
 
@@ -179,18 +180,25 @@ impl Plan {
         }
 
         let users = sandbox.writable_paths_owner.zip(sandbox.user);
-        let mapping =
-            users.and_then(|(owner, user)| UserNamespace::exchanging(owner, Owner::both(user)).ok());
+        let mapping = match users {
+            Some((owner, user)) => if_available(UserNamespace::exchanging(owner, Owner::both(user)))?,
+            None => None,
+        };
 
-        for path in sandbox.writable_paths.iter().filter(|path| path.is_dir()) {
+        for path in &sandbox.writable_paths {
+            if !is_host_dir(path)? {
+                continue;
+            }
+
             self.dir(path)?;
-            match mapping.as_ref().map(|mapping| DetachedMount::mapped(path, mapping)) {
-                Some(Ok(detached)) => {
+            let mapped = mapping.as_ref().map(|mapping| if_available(DetachedMount::mapped(path, mapping)));
+            match mapped.transpose()?.flatten() {
+                Some(detached) => {
                     let at = self.staged_path(path)?;
                     self.root.writable.push(MountOp::Attach { detached, at });
                     self.root.visible.push(path.clone());
                 }
-                Some(Err(_)) | None => self.bind(path, path, Phase::Writable)?,
+                None => self.bind(path, path, Phase::Writable)?,
             }
         }
         Ok(())
@@ -207,7 +215,7 @@ impl Plan {
             Ok(_) | Err(_) => spec.target.as_path(),
         };
         let at = Path::new("/").join(resolved);
-        if self.is_visible(&at) && !at.is_dir() {
+        if self.is_visible(&at) && !is_host_dir(&at)? {
             return Err(io::Error::other(
                 "the directory does not exist on the node, and its parent is mounted from the node",
             ));
@@ -234,7 +242,7 @@ impl Plan {
             return Ok(());
         }
 
-        if path.is_dir() {
+        if is_host_dir(path)? {
             self.dir(path)?
         } else {
             self.file(path)?
@@ -248,20 +256,21 @@ impl Plan {
     /// Mounts a host file or directory read-only at the same path. A symlink is recreated, and its target is
     /// mounted.
     pub(super) fn bind_read_only(&mut self, path: &Path) -> io::Result<()> {
-        let Ok(metadata) = fs::symlink_metadata(path) else { return Ok(()) };
+        let Some(metadata) = if_visible(fs::symlink_metadata(path))? else { return Ok(()) };
         if self.is_visible(path) {
             return Ok(());
         }
 
         if metadata.is_symlink() {
-            if let (Some(parent), Ok(to)) = (path.parent(), fs::read_link(path)) {
+            if let Some(parent) = path.parent() {
+                let to = fs::read_link(path)?;
                 self.dir(parent)?;
                 let op = MountOp::Symlink { at: self.staged_path(path)?, to: c_string(&to)? };
                 self.root.read_only.push(op);
                 self.root.visible.push(path.to_owned());
             }
 
-            let Ok(target) = fs::canonicalize(path) else { return Ok(()) };
+            let Some(target) = if_visible(fs::canonicalize(path))? else { return Ok(()) };
             return self.bind_read_only(&target);
         }
 
@@ -272,6 +281,16 @@ impl Plan {
         }
         self.bind(path, path, Phase::ReadOnly)
     }
+}
+
+/// Returns `None` if the host lacks a path or hides it from the agent, in which case a sandbox goes without it.
+pub(in crate::sandbox) fn look_up(path: &Path) -> io::Result<Option<fs::Metadata>> {
+    if_visible(path.metadata())
+        .map_err(|error| with_context(format!("cannot stat {}", path.display()), error))
+}
+
+pub(in crate::sandbox) fn is_host_dir(path: &Path) -> io::Result<bool> {
+    Ok(look_up(path)?.is_some_and(|found| found.is_dir()))
 }
 
 pub(super) fn c_string(path: &Path) -> io::Result<CString> {

@@ -6,9 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::MountOp;
-use super::plan::{Phase, Plan, c_string};
+use super::plan::{Phase, Plan, c_string, look_up};
 use super::system::DATA_ONLY_FLAGS;
 use crate::cgroup::CgroupSet;
+use crate::fault::if_visible;
 
 const CGROUP_DIR: &str = "/sys/fs/cgroup";
 /// The JVM ignores all v1 limits unless its mount table also has these hierarchies.
@@ -42,7 +43,12 @@ impl Plan {
         self.root.read_only.push(MountOp::Mount { kind: c"sysfs", at, flags: DATA_ONLY_FLAGS, options: c"" });
         self.root.visible.push("/sys".into());
 
-        MASKED_DIRS.iter().map(Path::new).filter(|dir| dir.exists()).try_for_each(|dir| self.cover(dir))
+        for dir in MASKED_DIRS.map(Path::new) {
+            if look_up(dir)?.is_some() {
+                self.cover(dir)?;
+            }
+        }
+        Ok(())
     }
 
     /// Mounts the task's own cgroups read-only, and no others.
@@ -68,7 +74,7 @@ impl Plan {
 
         // The task shares these cgroups with the agent, so their contents are hidden.
         for controller in JVM_CONTROLLERS.into_iter().filter(|name| !cgroups.v1.contains_key(*name)) {
-            let Some(cgroup) = inherited_cgroup(controller) else { continue };
+            let Some(cgroup) = inherited_cgroup(controller)? else { continue };
             let dir = top.join(controller);
             let at = self.staged_path(&dir)?;
             self.root
@@ -86,11 +92,18 @@ impl Plan {
 }
 
 /// Returns the directory of this process's cgroup, if the controller has a v1 hierarchy to itself.
-fn inherited_cgroup(controller: &str) -> Option<PathBuf> {
-    let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
+fn inherited_cgroup(controller: &str) -> io::Result<Option<PathBuf>> {
+    let Some(memberships) = if_visible(fs::read_to_string("/proc/self/cgroup"))? else { return Ok(None) };
     let separator = format!(":{controller}:/");
-    let (_, path) = memberships.lines().find_map(|line| line.split_once(&separator))?;
+    let Some((_, path)) = memberships.lines().find_map(|line| line.split_once(&separator)) else {
+        return Ok(None);
+    };
 
     let hierarchy = Path::new(CGROUP_DIR).join(controller);
-    [hierarchy.join(path), hierarchy].into_iter().find(|dir| dir.exists())
+    for dir in [hierarchy.join(path), hierarchy] {
+        if look_up(&dir)?.is_some() {
+            return Ok(Some(dir));
+        }
+    }
+    Ok(None)
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::MsFlags;
 
 use super::MountOp;
-use super::plan::{Phase, Plan, c_string};
+use super::plan::{Phase, Plan, c_string, look_up};
 
 /// `/proc` files that expose or control the whole host. They are masked with `/dev/null`.
 const MASKED: [&str; 7] =
@@ -51,7 +51,7 @@ impl Plan {
     fn mask_proc_files(&mut self, names: &[&str]) -> io::Result<()> {
         for name in names {
             let path = Path::new("/proc").join(name);
-            if !path.exists() {
+            if look_up(&path)?.is_none() {
                 continue;
             }
 
@@ -95,7 +95,7 @@ impl Plan {
         self.mask_proc_files(&MASKED)?;
         for name in READ_ONLY {
             let path = proc.join(name);
-            if path.exists() {
+            if look_up(&path)?.is_some() {
                 let staged = self.staged_path(&path)?;
                 self.root.read_only.push(MountOp::Bind { from: staged.clone(), at: staged });
             }
@@ -107,7 +107,7 @@ impl Plan {
     pub(super) fn devices(&mut self, extra: &[PathBuf]) -> io::Result<()> {
         let standard = DEVICES.iter().map(|name| Path::new("/dev").join(name));
         for path in standard.chain(extra.iter().cloned()) {
-            if path.exists() {
+            if look_up(&path)?.is_some() {
                 self.file(&path)?;
                 self.bind(&path, &path, Phase::Devices)?;
             }

@@ -175,8 +175,8 @@ impl Source for Snapshot {
         Box::new(self.manifest.records().map(move |record| Ok(Entry { changed, ..entry_of(record?) })))
     }
 
-    fn private_root(&self) -> Option<PrivateRoot> {
-        self.manifest.trailer.root
+    fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
+        Ok(self.manifest.trailer.root)
     }
 
     fn read(&self, file: &Entry, mut offset: u64, mut buffer: &mut [u8]) -> Result<Option<()>, Error> {

@@ -84,8 +84,8 @@ impl Files {
     }
 
     /// Makes a destination directory that does not exist yet as private as the source's.
-    pub(crate) fn with_root_of(self, source: &dyn Source) -> Files {
-        Files { new_root: source.private_root(), ..self }
+    pub(crate) fn with_root_of(self, source: &dyn Source) -> Result<Files, Error> {
+        Ok(Files { new_root: source.private_root()?, ..self })
     }
 
     /// Returns `true` if Berth chose the directory to hold intermediate files. Its mode and its host then say
@@ -302,11 +302,12 @@ impl Source for Files {
         true
     }
 
-    fn private_root(&self) -> Option<PrivateRoot> {
+    fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
         if self.only.is_some() || self.is_temporary() {
-            return None;
+            return Ok(None);
         }
         root::find_private(&self.dir)
+            .map_err(|error| Error::from_disk(format!("read {}", self.dir.display()), &error))
     }
 
     fn host(&self) -> Option<String> {

@@ -9,6 +9,7 @@
 //!
 //! A symlink is uploaded as its target's content, so the target must be selected too, or be tracked elsewhere in the
 //! repository. Only a pattern that names the file includes another symlink, or a `.env` file.
+#![allow(clippy::disallowed_methods, reason = "this is not a daemon, and its user sees the outcome")]
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;

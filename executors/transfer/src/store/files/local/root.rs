@@ -23,18 +23,18 @@ pub(super) fn belongs_to_run(dir: &Path) -> bool {
 }
 
 /// Returns the mode and owner of a directory, unless all users may read it.
-pub(super) fn find_private(dir: &Path) -> Option<PrivateRoot> {
-    let found = fs::metadata(dir).ok()?;
+pub(super) fn find_private(dir: &Path) -> io::Result<Option<PrivateRoot>> {
+    let Some(found) = berth_durable::if_exists(fs::metadata(dir))? else { return Ok(None) };
     if found.mode() & PUBLIC_BITS == PUBLIC_BITS {
-        return None;
+        return Ok(None);
     }
 
-    Some(PrivateRoot { mode: found.mode() & 0o777, owner: Owner { uid: found.uid(), gid: found.gid() } })
+    Ok(Some(PrivateRoot { mode: found.mode() & 0o777, owner: Owner { uid: found.uid(), gid: found.gid() } }))
 }
 
 /// Creates a directory that is as private as `source`, but writable for its owner. An existing one is not changed.
 pub(super) fn create_private(dir: &Path, source: PrivateRoot) -> io::Result<()> {
-    if dir.exists() {
+    if berth_durable::exists(dir)? {
         return Ok(());
     }
 

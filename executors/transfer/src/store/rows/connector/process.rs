@@ -37,8 +37,9 @@ impl Program {
             Program::External(_) => (self.to_string(), None),
         };
 
-        let sibling =
-            env::current_exe().ok().map(|own| own.with_file_name(&file)).filter(|path| path.is_file());
+        // If it is unknown whether the file exists, running it reports why.
+        let may_exist = |path: &std::path::PathBuf| berth_durable::is_file(path).unwrap_or(true);
+        let sibling = env::current_exe().ok().map(|own| own.with_file_name(&file)).filter(may_exist);
         let mut command = Command::new(sibling.unwrap_or_else(|| file.into()));
         command.args(argument);
         command
