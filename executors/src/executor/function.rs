@@ -68,7 +68,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join(NOT_CALLED_FILE)).unwrap();
 
-        assert!(failure(dir.path()).unwrap().unwrap().starts_with("cannot check"));
+        assert!(failure(dir.path()).is_err());
     }
 
     #[test]
