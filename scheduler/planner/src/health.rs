@@ -16,11 +16,11 @@ use crate::explain::lasting_obstacle;
 
 /// The time between the beginnings of two passes.
 const PASS_INTERVAL: Millis = Millis::from_secs(5);
-/// The work of one slice, in records read. An idle job costs one, and takes about a microsecond.
+/// The work of one slice, in records read. An idle job costs one.
 const SLICE_WORK: usize = 500;
 /// The work of one tenant's turn.
 const TURN_WORK: usize = 50;
-/// The checks rest for a millisecond after this much work, which limits them to about 1% of the leader's time.
+/// The checks rest for a millisecond after this much work, which bounds their share of the leader's time.
 const WORK_PER_MS: usize = 10;
 /// The size of the reports after which a slice ends, in bytes.
 const COMMAND_BYTES_MAX: u64 = 128 << 10;
@@ -186,6 +186,19 @@ mod tests {
 
         // This task is merely pending.
         assert_eq!(report_for(large(1000), |_| {}), None);
+    }
+
+    #[test]
+    fn task_that_finds_no_room_for_a_week_is_reported() {
+        let mut cluster = Cluster::new();
+        cluster.node("n1");
+        cluster.run(test_job("crowded", vec![test_task("t", &[])]));
+        cluster.execute(submit(test_job("crowded", vec![test_task("t", &[])]), None));
+
+        for (days, reports) in [(6, 0), (8, 1)] {
+            let now = cluster.now + Millis::from_secs(days * 24 * 3600);
+            assert_eq!(check_all(&cluster.state, &mut SimpleCalendar, now).len(), reports);
+        }
     }
 
     #[test]

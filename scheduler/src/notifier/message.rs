@@ -71,7 +71,7 @@ impl Message<'_> {
             NotificationEvent::Stalled { description, .. } => format!("{subject} is stalled: {description}"),
             NotificationEvent::StallEnded { remaining: 0, .. } => format!("{subject} is no longer stalled"),
             NotificationEvent::StallEnded { remaining, .. } => {
-                format!("{subject} has one problem fewer, but is still stalled by {remaining} more")
+                format!("{subject} is still stalled: one cause is resolved, and {remaining} more must be")
             }
             NotificationEvent::CrashLoop { index, reason, .. } => {
                 let cause =

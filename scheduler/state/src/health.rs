@@ -19,13 +19,13 @@ use std::collections::{BTreeSet, VecDeque};
 use berth_types::command::StallReport;
 use berth_types::encoding::hash;
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{Calendar, UpstreamResult};
-use berth_types::model::{Stall, StallKind, Step};
+use berth_types::job_spec::{Calendar, Overlap, UpstreamResult};
+use berth_types::model::{Stall, StallKind, StalledDate, Step};
 use berth_types::time::Timestamp;
 
 use self::trace::Trace;
 use crate::triggers::LimitedCalendar;
-use crate::{State, notifications, store};
+use crate::{State, notifications, runs, store};
 
 pub use self::warnings::warnings;
 
@@ -33,6 +33,8 @@ pub use self::warnings::warnings;
 const SEARCHED_MAX: usize = 100;
 /// Maximum number of stalls per job. The oldest make way for new ones.
 const STALLS_MAX: usize = 100;
+/// Number of stalls that a job may have even if its tenant has used up its share of memory.
+const STALLS_MIN: usize = 4;
 /// Maximum number of stalls that a job's health describes.
 const DESCRIBED_MAX: usize = 5;
 
@@ -56,9 +58,11 @@ pub fn check(
     job: JobHandle,
     now: Timestamp,
 ) -> Checked {
-    // A job that is paused or stopped keeps its stalls, because that neither runs nor dismisses their dates.
-    if stoppage::is_plainly_idle(state, job) || !is_watched(state, job) {
+    if stoppage::is_plainly_idle(state, job) {
         return Checked { report: None, work: 1 };
+    }
+    if !is_watched(state, job) {
+        return check_unwatched(state, job);
     }
 
     let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
@@ -73,6 +77,27 @@ pub fn check(
     carry_over(&mut trace, &mut stalls);
     let report = report_for(&mut trace, stalls);
     Checked { report, work: trace.work() }
+}
+
+/// A job that is paused or stopped keeps its stalls until their dates have succeeded all the same.
+fn check_unwatched(state: &State, job: JobHandle) -> Checked {
+    let mut work = 1;
+    let (over, stalls): (Vec<Stall>, Vec<Stall>) =
+        state.job(job).stalls().iter().cloned().partition(|stall| {
+            work += stall.dates.len();
+            let has_succeeded = |stalled: &StalledDate| {
+                runs::outcome_for(state, job, stalled.date, stalled.key)
+                    .is_some_and(|outcome| outcome.succeeded)
+            };
+            !stall.dates.is_empty() && stall.dates.iter().all(has_succeeded)
+        });
+    if over.is_empty() {
+        return Checked { report: None, work };
+    }
+
+    let resolved = over.iter().map(|stall| stall.id).collect();
+    let replaces = notifications::stalls_fingerprint(state, job);
+    Checked { report: Some(StallReport { job, replaces, stalls, resolved }), work }
 }
 
 /// Gives a stall the identity of the recorded one with the same cause, or else a new one.
@@ -118,10 +143,13 @@ fn report_for(trace: &mut Trace<'_>, mut stalls: Vec<Stall>) -> Option<StallRepo
     let Trace { state, job, .. } = *trace;
     let recorded = state.job(job).stalls();
 
-    // Even a tenant without memory to spare learns of its newest stall.
-    let limit =
-        if store::has_memory(state, state.job(job).tenant) { STALLS_MAX } else { recorded.len().max(1) };
-    stalls.sort_by_key(|stall| (stall.dates.first().map(|date| date.date), stall.cause));
+    let is_over = |id: &u64| stalls.iter().all(|stall| stall.id != *id);
+    let resolved = recorded.iter().map(|old| old.id).filter(is_over).collect();
+
+    // A stall that makes way for newer ones is not resolved. It is found again once there is room.
+    let has_memory = store::has_memory(state, state.job(job).tenant);
+    let limit = if has_memory { STALLS_MAX } else { recorded.len().max(STALLS_MIN) };
+    stalls.sort_by_key(|stall| (stall.dates.first().map_or(Timestamp::MAX, |date| date.date), stall.cause));
     stalls.drain(..stalls.len().saturating_sub(limit));
 
     let mut has_news =
@@ -130,8 +158,6 @@ fn report_for(trace: &mut Trace<'_>, mut stalls: Vec<Stall>) -> Option<StallRepo
         return None;
     }
 
-    let is_over = |id: &u64| stalls.iter().all(|stall| stall.id != *id);
-    let resolved = recorded.iter().map(|old| old.id).filter(is_over).collect();
     Some(StallReport { job, replaces: notifications::stalls_fingerprint(state, job), stalls, resolved })
 }
 
@@ -214,6 +240,12 @@ fn is_watched(state: &State, handle: JobHandle) -> bool {
 /// Returns the stalls of a job that need a person now.
 fn open_stalls(state: &State, job: JobHandle) -> impl Iterator<Item = &Stall> {
     state.job(job).stalls().iter().filter(move |stall| stall.needs_person() && is_watched(state, job))
+}
+
+fn cancels_own_runs(state: &State, job: JobHandle) -> bool {
+    let spec = state.spec(state.job(job).spec);
+    spec.schedule.as_ref().is_some_and(|schedule| schedule.overlap == Overlap::CancelOther)
+        || spec.deadline.is_some_and(|deadline| deadline.cancel)
 }
 
 fn has_schedule_ended(state: &State, handle: JobHandle) -> bool {

@@ -44,9 +44,9 @@ pub(crate) use crate::services::{
 };
 pub(crate) use crate::triggers::{
     LimitedCalendar, awaited_times, begin_schedule, check_not_poller, end_schedule, has_fired, known_files,
-    matching_dates, owner_of_poller, poller_checkpoint, poller_of, remap_join, revoke_unused_successes,
-    stop_backfills, sync_event_queue, track_backfill_run, trigger_task_dependents, wake_downstream,
-    wake_gap_readers,
+    matching_dates, owner_of_poller, poller_checkpoint, poller_of, rejoin_current_day, remap_join,
+    revoke_unused_successes, stop_backfills, sync_event_queue, track_backfill_run, trigger_task_dependents,
+    wake_downstream, wake_gap_readers,
 };
 
 // Used by `triggers`.

@@ -40,7 +40,8 @@ use crate::store::{Change, Check, Shift, ensure};
 use crate::{Index, State, runs};
 
 pub(crate) use self::stalls::{
-    channels_to_tell, dismiss_dates, is_same_cause, record_stalls, resolve_all_stalls, stalls_fingerprint,
+    DATES_MAX, channels_to_tell, dismiss_dates, is_same_cause, record_stalls, resolve_all_stalls,
+    stalls_fingerprint,
 };
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 

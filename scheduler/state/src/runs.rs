@@ -95,7 +95,7 @@ pub(crate) use self::retry::{continue_retry, retry_downstream, retry_run};
 pub(crate) use self::rewind::{rearm_run_timeouts, rewind_job, rewind_runs};
 pub(crate) use self::run::flow::{release_items, resolve_conditions};
 pub(crate) use self::run::kill::{kill_attempts_of, kill_run};
-pub(crate) use self::run::params::{inheritable, inherited_params};
+pub(crate) use self::run::params::{inheritable, inherited_params, value_reads};
 pub(crate) use self::run::step::{open_queued_step, open_step, open_steps, open_with_size};
 pub(crate) use self::run::stop::{cancel_runs, existing_runs, is_caused_by_backfill, stop_reason, sweep_run};
 pub(crate) use self::run::timeout::{check_queue_timeout, times_out_at};

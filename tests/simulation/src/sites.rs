@@ -169,11 +169,11 @@ impl Simulation {
         let before = state.clone();
         let resumed = Timestamp(EPOCH + resume_at);
         simulate(&mut state, Command::Resume { force: true, catch_up: false }, resumed);
-        while let Some(command) = berth_state::adoption(&state, berth_calendar::format_date) {
+        let mut calendar = ScheduleCache::default();
+        while let Some(command) = berth_state::adoption(&state, berth_calendar::format_date, &mut calendar) {
             simulate(&mut state, command, resumed);
         }
 
-        let mut calendar = ScheduleCache::default();
         for now in (resume_at..=self.now).step_by(1_000).map(|at| Timestamp(EPOCH + at)) {
             let fires = due::fires(&state, &mut calendar, now, usize::MAX);
             simulate(&mut state, Command::Fire(fires), now);

@@ -64,6 +64,8 @@ pub(crate) struct Checker {
     /// The due dates that have not succeeded or been excused yet, up to `listed_until`.
     open: BTreeSet<(usize, u64)>,
     listed_until: u64,
+    /// When an edit of `after` last changed each job's dates. It makes no earlier date due.
+    rejoined: BTreeMap<usize, u64>,
     /// Since when each open date has needed a person without a report.
     unreported: BTreeMap<(usize, u64), u64>,
 }
@@ -89,6 +91,7 @@ impl Checker {
             unhandled: BTreeMap::new(),
             open: BTreeSet::new(),
             listed_until: start,
+            rejoined: BTreeMap::new(),
             unreported: BTreeMap::new(),
         }
     }
@@ -316,16 +319,41 @@ impl Checker {
         self.failing.contains(&culprit) || self.reports.values().any(names_culprit)
     }
 
+    fn list_dates(&mut self, now: u64) {
+        for job in 0..self.model.jobs.len() {
+            let from =
+                self.rejoined.get(&job).unwrap_or(&self.start).max(&(self.listed_until - DAY)).to_owned();
+            self.open.extend(self.model.times(job, from, now).into_iter().map(|time| (job, time)));
+        }
+        self.listed_until = now;
+    }
+
+    /// Gives a job other upstream jobs. The days that are open stay so, under their new dates.
+    pub(crate) fn edit_upstream_jobs(&mut self, edited: usize, upstream: Vec<usize>, now: u64) {
+        self.list_dates(now);
+        let mut affected = BTreeSet::from([edited]);
+        for (job, record) in self.model.jobs.iter().enumerate() {
+            if record.joined().iter().any(|upstream| affected.contains(upstream)) {
+                affected.insert(job);
+            }
+        }
+
+        let open = self.open.extract_if(.., |(job, _)| affected.contains(job));
+        let days = Vec::from_iter(open.map(|(job, date)| (job, date, self.model.day_of(job, date))));
+        let days = Vec::from_iter(days.into_iter().filter(|(job, date, _)| !self.is_excused(*job, *date)));
+        self.model.jobs[edited].follows = Follows::After(upstream);
+
+        for (job, _, day) in days {
+            self.open.extend(self.model.dates_on(job, day).into_iter().map(|date| (job, date)));
+        }
+        self.rejoined.extend(affected.into_iter().map(|job| (job, now)));
+    }
+
     /// Checks that each due date has succeeded, is excused, waits in an ordinary way, or has been reported.
     /// `stalled` has the jobs that `berth job list` shows as such.
     pub(crate) fn check_dates(&mut self, now: u64, stalled: &BTreeSet<usize>) {
         if now >= self.listed_until + 8 * HOUR {
-            for job in 0..self.model.jobs.len() {
-                let from = self.start.max(self.listed_until - DAY);
-                let times = self.model.times(job, from, now);
-                self.open.extend(times.into_iter().map(|time| (job, time)));
-            }
-            self.listed_until = now;
+            self.list_dates(now);
         }
 
         for (job, date) in self.open.clone() {
@@ -333,6 +361,16 @@ impl Checker {
             if self.is_done(job, date) || !is_due() || self.is_excused(job, date) {
                 self.open.remove(&(job, date));
                 self.unreported.remove(&(job, date));
+                continue;
+            }
+
+            // Until one of its upstream runs has ended, a join has nothing to report beyond their own dates.
+            let has_ended = |(upstream, time): (usize, u64)| {
+                self.is_done(upstream, time) || self.has_failed(upstream, time)
+            };
+            if !self.model.jobs[job].joined().is_empty()
+                && !self.model.needs(job, date).into_iter().any(has_ended)
+            {
                 continue;
             }
 

@@ -312,7 +312,7 @@ impl Cluster {
 
     pub(crate) fn edit_upstream_jobs(&mut self, job: usize, upstream: Vec<usize>) {
         self.checker.count("edit of `after`");
-        self.checker.model.jobs[job].follows = Follows::After(upstream);
+        self.checker.edit_upstream_jobs(job, upstream, self.now);
         self.apply(job);
     }
 

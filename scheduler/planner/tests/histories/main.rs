@@ -5,7 +5,7 @@
 //! periods (`model.rs`), which shares no code with the product.
 //!
 //! `BERTH_TEST_SIZE=full` or `long` runs whole years, and `BERTH_TEST_SEED` replays one history and prints its events.
-//! `BERTH_TEST_SEEDS` and `BERTH_TEST_DAYS` set the number and the length of the histories.
+//! `BERTH_TEST_FIRST_SEED`, `BERTH_TEST_SEEDS` and `BERTH_TEST_DAYS` choose other histories.
 
 #![allow(clippy::print_stdout, reason = "the tests print their coverage counters")]
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
@@ -81,7 +81,8 @@ fn check_histories(has_trouble: bool, short_seeds: u64, common: &[&str], rare: &
 
     let mut counts = Counts::new();
     let mut failed_seeds = Vec::new();
-    for seed in only.map_or(0..seeds, |seed| seed..seed + 1) {
+    let first = only.or_else(|| number("BERTH_TEST_FIRST_SEED")).unwrap_or(0);
+    for seed in first..first + if only.is_some() { 1 } else { seeds } {
         let checker = play(seed, days, has_trouble);
         for (name, count) in &checker.counts {
             *counts.entry(name).or_default() += count;

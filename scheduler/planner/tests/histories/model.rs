@@ -218,7 +218,15 @@ impl Model {
     fn period(&self, job: usize, date: u64, upstream: usize) -> Vec<u64> {
         let end = self.last_time(job, date).unwrap();
         let previous = self.last_time(job, end - 1).unwrap();
-        let times = self.times(upstream, previous, date);
+        let mut times = self.times(upstream, previous, date);
+        let days = self.day_of(upstream, previous).yesterday().unwrap().series(jiff::Span::new().days(1));
+        for day in days.take_while(|day| day_start(*day) < date + DAY) {
+            if self.scheduled_on(upstream, day).is_empty() && self.is_daily(upstream) {
+                times.extend(
+                    self.dates_on(upstream, day).into_iter().filter(|time| previous < *time && *time <= date),
+                );
+            }
+        }
         if !times.is_empty() {
             return times;
         }

@@ -5,18 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::JobHandle;
-use berth_types::model::{ParamsKey, Stall, StallCause, StallKind, StalledDate};
+use berth_types::model::{OutcomeKind, ParamsKey, Stall, StallCause, StallKind, StalledDate};
 use berth_types::name::pluralize;
+use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
 use super::full_name;
 use super::trace::{Gap, Trace};
+use crate::notifications::DATES_MAX;
 use crate::runs::{DateStatus, Need};
 use crate::triggers::Timetable;
 use crate::{State, notifications, runs};
 
-/// Maximum number of dates that a stall lists. Those that follow are listed once these have been dealt with.
-pub(super) const DATES_MAX: usize = 250;
 /// Maximum number of commands in a remedy, for times that no single command covers.
 const COMMANDS_MAX: usize = 5;
 /// Maximum number of times that are added to a remedy although nothing needs them yet.
@@ -173,13 +173,23 @@ impl Finding {
 }
 
 fn commands_for(state: &State, name: &str, mut needs: &[Need]) -> Vec<String> {
+    // A backfill would skip a time with an empty period again, which a run that a user starts does not.
+    let has_empty_period = needs.iter().any(|need| {
+        let outcome = state.tables.outcomes().get(&(need.job, need.time));
+        outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Skipped(SkipReason::Upstream))
+            && state.spec(state.job(need.job).spec).schedule.is_some()
+    });
+
     let mut commands = Vec::new();
     while let [first, rest @ ..] = needs
         && commands.len() < COMMANDS_MAX
     {
         // A retry keeps the tasks that have succeeded. One backfill is simpler for several times, but a job with
         // `depends_on_past` has one failure, and the rest have merely waited for it.
-        let is_backfill = !rest.is_empty() && first.values.is_none() && first.status != DateStatus::Succeeded;
+        let is_backfill = !rest.is_empty()
+            && !has_empty_period
+            && first.values.is_none()
+            && first.status != DateStatus::Succeeded;
         let prefers_retry = !is_backfill || (commands.is_empty() && runs::depends_on_past(state, first.job));
         match first.status {
             DateStatus::Failed(run) if prefers_retry && state.run_with_id(run).is_some() => {

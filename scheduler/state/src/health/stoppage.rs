@@ -2,21 +2,24 @@
 //! run, and upstream jobs that will never start it.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::job_spec::{Control, JoinPolicy, Overlap, ProgramSpec, UpstreamResult};
+use berth_types::job_spec::{JoinPolicy, ProgramSpec, UpstreamResult};
 use berth_types::model::{
-    Outcome, OutcomeKind, RootCause, Run, RunState, RunWait, Stall, StallCause, StallKind, StalledDate, Step,
-    StepState, TaskState,
+    ControlSubject, Outcome, OutcomeKind, RootCause, Run, RunState, RunWait, Stall, StallCause, StallKind,
+    StalledDate, Step, StepState, TaskState,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use super::findings::{DATES_MAX, new_stall};
+use super::findings::new_stall;
 use super::trace::Trace;
-use super::{Obstacle, SEARCHED_MAX, full_name, has_schedule_ended, open_stalls, required_upstream};
+use super::{
+    Obstacle, SEARCHED_MAX, cancels_own_runs, full_name, has_schedule_ended, open_stalls, required_upstream,
+};
+use crate::notifications::DATES_MAX;
 use crate::runs::DateStatus;
 use crate::runs::admission::{Admission, Hold};
 use crate::triggers::Timetable;
@@ -30,6 +33,12 @@ const ADMISSION_GRACE: Millis = Millis::from_secs(300);
 const DURATION_MIN: Millis = Millis::from_secs(3600);
 /// How long a run may take if no success shows how long it should.
 const FIRST_DURATION: Millis = Millis::from_secs(24 * 3600);
+/// How long a task may wait for room while later times come due. Services, for example, never make room.
+const CROWDED_OUT: Millis = Millis::from_secs(24 * 3600);
+/// The same for a task that holds up nothing, as that of a monthly job.
+const CROWDED_OUT_ALONE: Millis = Millis::from_secs(7 * 24 * 3600);
+/// Skips by the catch-up policy that lie this close together can come from a few leader elections.
+const BURST: Millis = Millis::from_secs(3600);
 /// Maximum number of skipped times that are read to see for how long a job has been skipping.
 const SKIPS_MAX: usize = 4_000;
 
@@ -56,17 +65,38 @@ pub(super) fn add_stalls(trace: &mut Trace<'_>, stalls: &mut Vec<Stall>) {
     stalls.extend(discarded_dates(trace));
     stalls.extend(unjoined(trace));
 
+    let mut inherited = stuck_awaited_runs(trace);
     for upstream in required_upstream(trace.state, trace.job) {
-        for stall in idle_upstream(trace, upstream) {
-            let is_known = |other: &Stall| {
-                other.cause == stall.cause
-                    || (other.cause.job == stall.cause.job && other.cause.kind.is_about_times())
-            };
-            if !stalls.iter().any(is_known) {
-                stalls.push(stall);
-            }
+        inherited.extend(idle_upstream(trace, upstream));
+    }
+
+    for stall in inherited {
+        let is_known = |other: &Stall| {
+            other.cause == stall.cause
+                || (other.cause.job == stall.cause.job && other.cause.kind.is_about_times())
+        };
+        if !stalls.iter().any(is_known) {
+            stalls.push(stall);
         }
     }
+}
+
+/// Returns the stalls of other jobs whose hung or unadmittable runs this one waits for.
+fn stuck_awaited_runs(trace: &mut Trace<'_>) -> Vec<Stall> {
+    let state = trace.state;
+    let awaited = || trace.awaited_runs.iter().map(|run| state.run(*run));
+    let ids = BTreeSet::from_iter(awaited().map(|run| run.id));
+    let jobs = BTreeSet::from_iter(awaited().map(|run| run.job).filter(|job| *job != trace.job));
+
+    let mut stalls = Vec::new();
+    for stall in jobs.into_iter().take(SEARCHED_MAX).flat_map(|job| open_stalls(state, job)) {
+        trace.reads += 1;
+        let is_about_runs = matches!(stall.cause.kind, StallKind::Hung | StallKind::Unplaceable);
+        if is_about_runs && stall.dates.iter().filter_map(|date| date.run).any(|run| ids.contains(&run)) {
+            stalls.push(new_stall(stall.cause, Vec::new(), stall.description.clone()));
+        }
+    }
+    stalls
 }
 
 fn cause(job: JobHandle, kind: StallKind) -> StallCause {
@@ -134,77 +164,99 @@ impl Backlog {
     }
 }
 
+fn is_overdue(trace: &mut Trace<'_>, run: RunHandle, since: Timestamp) -> bool {
+    trace.now.since(since) > ADMISSION_GRACE || Backlog::behind(trace, run, since).is_long()
+}
+
 fn unadmittable(
     trace: &mut Trace<'_>,
     obstacle: Obstacle,
     handle: RunHandle,
 ) -> Option<(StallCause, String)> {
-    let Trace { state, job, now, .. } = *trace;
+    let Trace { state, job, .. } = *trace;
     let run = state.run(handle);
-    let tenant = state.job(job).tenant;
-    let is_overdue = |trace: &mut Trace<'_>, since: Timestamp| {
-        now.since(since) > ADMISSION_GRACE || Backlog::behind(trace, handle, since).is_long()
-    };
-    let stall = |subject: &str, problem: String| {
-        let id = run.id;
-        let name = &state.job(job).name;
-        let key = hash::fingerprint(&subject.to_owned());
-        let description =
-            format!("run {id} of job {name} cannot start{problem}; to give up, run `berth run cancel {id}`");
-        Some((StallCause { key, ..cause(job, StallKind::Unplaceable) }, description))
-    };
 
-    match run.state {
-        RunState::Waiting(RunWait::Queued) => {
-            let shortage = runs::lasting_shortage(state, tenant, &state.spec(run.spec).semaphores, 1)?;
-            if !is_overdue(trace, requested_at(run)) {
-                return None;
-            }
-            stall("", format!(": {shortage}"))
-        }
-        RunState::Waiting(RunWait::Interval) if is_overdue(trace, requested_at(run)) => {
-            stall("", format!(": {}", lack_of_interval(trace, run)?))
-        }
-        RunState::Waiting(RunWait::Runs)
-            if run.interval.as_ref().is_some_and(|interval| interval.overflowed) =>
-        {
-            let is_held = state.admission(run) == Admission::Wait(Hold::IntervalOverflow);
-            stall("", format!(": {}", state.run_wait_reason(run).filter(|_| is_held)?))
-        }
+    let (task, problem) = match run.state {
+        RunState::Waiting(wait) => ("", format!("cannot start: {}", obstacle_of_run(trace, handle, wait)?)),
         RunState::Active | RunState::Cancelling { .. } => state.task_steps(run).find_map(|step| {
-            let spec = state.task_spec(step);
-            if let Some(Control::Await(awaited)) = spec.control()
-                && step.live > 0
-                && state.job_named(tenant, &awaited.job).is_none()
-            {
-                return stall(
-                    &spec.name,
-                    format!(" the tasks after {}: job {} was deleted", spec.name, awaited.job),
-                );
-            }
+            let name = state.task_spec(step).name.as_str();
+            Some((name, format!("is stuck at task {name}: {}", obstacle_of_step(trace, obstacle, step)?)))
+        })?,
+        RunState::Ended { .. } => return None,
+    };
 
-            let is_ready =
-                step.state == StepState::Open && step.ready() > 0 && step.live == 0 && state.may_run(step);
-            if !is_ready
-                || spec.control().is_some()
-                || !is_overdue(trace, step.times.ready()?.max(requested_at(run)))
-            {
-                return None;
-            }
+    let id = run.id;
+    let name = &state.job(job).name;
+    let key = hash::fingerprint(&task.to_owned());
+    let description = format!("run {id} of job {name} {problem}; to give up, run `berth run cancel {id}`");
+    Some((StallCause { key, ..cause(job, StallKind::Unplaceable) }, description))
+}
 
-            let shortage = runs::lasting_shortage(
-                state,
-                tenant,
-                &spec.placement.semaphores,
-                state.placed_together(step),
-            );
-            let problem =
-                shortage.map(|shortage| shortage.to_string()).or_else(|| obstacle(state, step, now))?;
-            trace.reads += state.tables.nodes().len();
-            stall(&spec.name, format!(" task {}: {problem}", spec.name))
-        }),
-        RunState::Waiting(_) | RunState::Ended { .. } => None,
+fn obstacle_of_run(trace: &mut Trace<'_>, handle: RunHandle, wait: RunWait) -> Option<String> {
+    let state = trace.state;
+    let run = state.run(handle);
+
+    if wait == RunWait::Queued {
+        let shortage =
+            runs::lasting_shortage(state, state.job(run.job).tenant, &state.spec(run.spec).semaphores, 1)?;
+        return is_overdue(trace, handle, requested_at(run)).then(|| shortage.to_string());
     }
+    if wait == RunWait::Interval && is_overdue(trace, handle, requested_at(run)) {
+        return lack_of_interval(trace, run).map(str::to_owned);
+    }
+
+    let has_overflowed = run.interval.as_ref().is_some_and(|interval| interval.overflowed);
+    if has_overflowed && state.admission(run) == Admission::Wait(Hold::IntervalOverflow) {
+        return state.run_wait_reason(run).map(|reason| reason.to_string());
+    }
+    None
+}
+
+fn obstacle_of_step(trace: &mut Trace<'_>, obstacle: Obstacle, step: &Step) -> Option<String> {
+    let Trace { state, job, now, .. } = *trace;
+    let spec = state.task_spec(step);
+    if spec.control().is_some() {
+        return waits_for_deleted_job(state, step)
+            .then(|| "the job that it waits for was deleted".to_owned());
+    }
+
+    let is_ready = step.state == StepState::Open && step.ready() > 0 && step.live == 0 && state.may_run(step);
+    let run = state.run(step.run);
+    let since = step.times.ready().filter(|_| is_ready)?.max(requested_at(run));
+    if !is_overdue(trace, step.run, since) {
+        return None;
+    }
+
+    let tenant = state.job(job).tenant;
+    if let Some(shortage) =
+        runs::lasting_shortage(state, tenant, &spec.placement.semaphores, state.placed_together(step))
+    {
+        return Some(shortage.to_string());
+    }
+    trace.reads += state.tables.nodes().len();
+    if let Some(problem) = obstacle(state, step, now) {
+        return Some(problem);
+    }
+
+    // Runs of batches wait behind all others.
+    let limit =
+        if Backlog::behind(trace, step.run, since).is_long() { CROWDED_OUT } else { CROWDED_OUT_ALONE };
+    let is_crowded_out = step.attempts == 0 && now.since(since) > limit && !run.cause.root().is_batch();
+    is_crowded_out
+        .then(|| format!("it has found no room since {}; see `berth why {}`", whole_seconds(since), run.id))
+}
+
+/// A new job of the same name does not end such a wait.
+fn waits_for_deleted_job(state: &State, step: &Step) -> bool {
+    let task = state.index.open_tasks_of(step).next().filter(|_| step.live > 0);
+    match task.and_then(|task| state.live_control_attempt(task)).map(|attempt| &attempt.subject) {
+        Some(ControlSubject::Date { job, .. }) => state.tables.jobs().get(*job).is_none_or(|job| job.deleted),
+        Some(_) | None => false,
+    }
+}
+
+fn whole_seconds(time: Timestamp) -> String {
+    Timestamp(time.0 / 1000 * 1000).rfc3339()
 }
 
 /// Explains why the leader does not list a run's upstream times. Returns `None` if it is about to.
@@ -260,9 +312,10 @@ impl Durations {
     }
 }
 
-/// Returns since when a step has been on nodes. While some of its tasks wait for room, only a single attempt counts.
+/// Returns since when a step has been on a node. The tasks of an array may have waited for room in turn, so only its
+/// oldest attempt counts.
 fn executing_since(state: &State, step: &Step) -> Option<Timestamp> {
-    if step.ready() == 0 {
+    if step.size == 1 && step.ready() == 0 {
         return step.times.placed();
     }
 
@@ -292,7 +345,13 @@ fn hung(trace: &mut Trace<'_>, durations: &Durations, handle: RunHandle) -> Opti
     let (placed, step) =
         executing.filter_map(|step| Some((executing_since(state, step)?, step))).min_by_key(|(at, _)| *at)?;
     let since = placed.max(requested_at(run));
-    let elapsed = now.since(since);
+
+    // The limit is that of a whole run, so the tasks that have finished count too.
+    let finished =
+        state.task_steps(run).filter(|step| step.size == 1 && state.task_spec(step).control().is_none());
+    let earlier =
+        finished.filter_map(|step| step.times.duration()).fold(Millis(0), |sum, duration| sum + duration);
+    let elapsed = now.since(since) + earlier.min(since.since(requested_at(run)));
 
     // A run that holds up nothing is watched only if nobody has started it by hand, and unless its task is to wait.
     let backlog = Backlog::behind(trace, handle, since);
@@ -314,20 +373,20 @@ fn hung(trace: &mut Trace<'_>, durations: &Durations, handle: RunHandle) -> Opti
     };
 
     let id = run.id;
-    let since = Timestamp(since.0 / 1000 * 1000).rfc3339();
+    let since = whole_seconds(since);
+    let key = hash::fingerprint(&state.task_spec(step).name);
     let description = format!(
         "run {id} of job {} has been running task {} since {since}; if it hangs, run `berth run cancel {id}`",
         state.job(job).name,
         state.task_spec(step).name
     );
-    is_hung.then(|| (cause(job, StallKind::Hung), description))
+    is_hung.then(|| (StallCause { key, ..cause(job, StallKind::Hung) }, description))
 }
 
 /// Finds out whether the job's latest dates were all cancelled or skipped by its own policies.
 fn discarded_dates(trace: &mut Trace<'_>) -> Option<Stall> {
     let Trace { state, job, .. } = *trace;
     let record = state.job(job);
-    let spec = state.spec(record.spec);
 
     let is_over = |(_, outcome): &(Timestamp, &Outcome)| {
         !matches!(runs::status_of(state, Some(outcome)), DateStatus::Unfinished(_))
@@ -335,12 +394,12 @@ fn discarded_dates(trace: &mut Trace<'_>) -> Option<Stall> {
     let latest = || history(state, job).take(SKIPS_MAX).filter(is_over);
     let (newest, last) = latest().next()?;
 
-    let cancels_own_runs =
-        spec.schedule.as_ref().is_some_and(|schedule| schedule.overlap == Overlap::CancelOther)
-            || spec.deadline.is_some_and(|deadline| deadline.cancel);
-    let is_cancelled = |outcome: &Outcome| matches!(outcome.kind, OutcomeKind::Run(id) if matches!(state.run_result(id), Some(EndReason::Cancelled(_))));
+    let is_cancelled = |outcome: &Outcome| {
+        let OutcomeKind::Run(id) = outcome.kind else { return false };
+        matches!(state.run_result(id), Some(EndReason::Cancelled(_)))
+    };
     let problem = match last.kind {
-        OutcomeKind::Run(_) if cancels_own_runs && is_cancelled(last) => {
+        OutcomeKind::Run(_) if cancels_own_runs(state, job) && is_cancelled(last) => {
             "are cancelled before they finish; allow them more time, or change `overlap` or `deadline`"
         }
         OutcomeKind::Skipped(SkipReason::CatchUp) => {
@@ -360,9 +419,8 @@ fn discarded_dates(trace: &mut Trace<'_>) -> Option<Stall> {
     let dates: Vec<Timestamp> = latest().take_while(is_alike).map(|(date, _)| date).collect();
     trace.reads += dates.len();
 
-    // A few leader elections in a row can each skip a time of a frequent job.
-    let is_burst = last.kind == OutcomeKind::Skipped(SkipReason::CatchUp)
-        && newest.since(*dates.last()?) <= DURATION_MIN;
+    let is_burst =
+        last.kind == OutcomeKind::Skipped(SkipReason::CatchUp) && newest.since(*dates.last()?) <= BURST;
     if dates.len() < REPEATS_MIN || is_burst {
         return None;
     }

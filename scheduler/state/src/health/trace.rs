@@ -6,16 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_types::id::{JobHandle, RunHandle};
+use berth_types::id::{JobHandle, RunHandle, TaskHandle};
 use berth_types::job_spec::{Calendar, Control, JoinPolicy, UpstreamResult, Values};
 use berth_types::model::{
-    Cursor, DateState, OpenDate, OutcomeKind, ParamsKey, Run, RunState, RunWait, StallKind, StalledDate,
-    Window,
+    BatchState, ControlSubject, Cursor, DateState, OpenDate, OutcomeKind, ParamsKey, Run, RunState, RunWait,
+    StallKind, StalledDate, Window,
 };
-use berth_types::reason::SkipReason;
+use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use super::SEARCHED_MAX;
+use super::{SEARCHED_MAX, cancels_own_runs};
 use crate::runs::admission::{Admission, Hold};
 use crate::runs::{ALL_DATES, DAY_MARGIN, DateStatus, Need};
 use crate::triggers::{LimitedCalendar, Timetable};
@@ -49,6 +49,8 @@ pub(super) struct Trace<'a> {
     pub(super) reads: usize,
     /// Set if something was left out, because it is about to change or exceeds its share of the work.
     is_partial: bool,
+    /// The unfinished runs that the job's dates wait for.
+    pub(super) awaited_runs: BTreeSet<RunHandle>,
     evaluations_before: u64,
     depth: usize,
     of_runs: BTreeMap<RunHandle, Vec<Gap>>,
@@ -75,6 +77,7 @@ impl<'a> Trace<'a> {
             calendar,
             reads: 1,
             is_partial: false,
+            awaited_runs: BTreeSet::new(),
             depth: 0,
             of_runs: BTreeMap::new(),
             of_dates: BTreeMap::new(),
@@ -115,30 +118,64 @@ impl<'a> Trace<'a> {
             blocked.extend(self.overdue(StalledDate::without_run(date), date, gaps));
         }
         blocked.extend(self.blocked_runs());
+        blocked.extend(self.blocked_cancelled_dates());
         blocked
     }
 
     fn blocked_open_dates(&mut self) -> Vec<(StalledDate, Gap)> {
         let Trace { state, job, .. } = *self;
         let open_dates = self.open_dates();
-        self.owed.extend(open_dates.keys());
 
         let start = self.work();
         let mut blocked = Vec::new();
-        for (stalled, open) in open_dates.into_iter().rev() {
+        for (recorded, open) in open_dates.into_iter().rev() {
             if !self.has_share_left(start) {
-                break;
-            }
-            if self.is_superseded(stalled) {
-                self.owed.remove(&stalled);
+                self.owed.insert(recorded);
                 continue;
             }
 
-            let gaps = match open.values.as_deref() {
-                None => self.gaps_of_need(&Need::of_date(state, job, stalled.date)),
-                Some(values) => self.gaps_of_partial_join(stalled.date, values),
+            for stalled in self.current_dates(recorded) {
+                self.owed.insert(stalled);
+                let gaps = match open.values.as_deref() {
+                    None => self.gaps_of_need(&Need::of_date(state, job, stalled.date)),
+                    Some(values) => self.gaps_of_partial_join(stalled.date, values),
+                };
+                blocked.extend(self.overdue(stalled, open.since, gaps));
+            }
+        }
+        blocked
+    }
+
+    /// Returns the stalled dates whose runs the job's own policy has cancelled since. They are still owed.
+    fn blocked_cancelled_dates(&mut self) -> Vec<(StalledDate, Gap)> {
+        let Trace { state, job, .. } = *self;
+        if !cancels_own_runs(state, job) {
+            return Vec::new();
+        }
+
+        let start = self.work();
+        let mut blocked = Vec::new();
+        let stalls = state.job(job).stalls().iter().filter(|stall| stall.cause.kind.is_about_times());
+        for stalled in BTreeSet::from_iter(stalls.flat_map(|stall| &stall.dates)).into_iter().rev() {
+            let Some(run) = stalled.run else { continue };
+            let is_outcome = state.tables.outcomes().get(&(job, stalled.date)).is_some_and(|outcome| {
+                outcome.kind == OutcomeKind::Run(run) && !outcome.ad_hoc && !outcome.succeeded
+            });
+            let is_cancelled = match state.run_result(run) {
+                Some(reason) => matches!(reason, EndReason::Cancelled(_)),
+                None => state.run_with_id(run).is_none(),
             };
-            blocked.extend(self.overdue(stalled, open.since, gaps));
+            if !is_outcome || !is_cancelled {
+                continue;
+            }
+
+            self.owed.insert(*stalled);
+            if self.has_share_left(start) {
+                let needs = self.needs_of_date(job, stalled.date).unwrap_or_default();
+                let needs =
+                    if needs.is_empty() { vec![Need::of_date(state, job, stalled.date)] } else { needs };
+                blocked.extend(self.gaps_of_needs(&needs).into_iter().map(|gap| (*stalled, gap)));
+            }
         }
         blocked
     }
@@ -193,11 +230,11 @@ impl<'a> Trace<'a> {
     pub(super) fn is_unsettled(&mut self, stalled: StalledDate) -> bool {
         let Trace { state, job, .. } = *self;
         let StalledDate { date, run, key } = stalled;
-        if let Some(run) = run {
-            return state.run_with_id(run).is_some() && state.run_result(run).is_none();
-        }
         if self.owed.contains(&stalled) {
             return true;
+        }
+        if let Some(run) = run {
+            return state.run_with_id(run).is_some() && state.run_result(run).is_none();
         }
 
         if key != ParamsKey::DEFAULTS {
@@ -236,21 +273,31 @@ impl<'a> Trace<'a> {
         dates
     }
 
-    /// Returns true if an edit has given the day of an open date another date, which has had the run.
-    fn is_superseded(&mut self, open: StalledDate) -> bool {
+    /// Returns the dates that an open date stands for. That is itself, unless an edit has given its day another date.
+    fn current_dates(&mut self, open: StalledDate) -> Vec<StalledDate> {
+        const DAY: Millis = Millis::from_secs(24 * 3600);
         let Trace { state, job, .. } = *self;
         let record = state.job(job);
         if open.date >= record.retimed + DAY_MARGIN || state.spec(record.spec).schedule.is_some() {
-            return false;
+            return vec![open];
         }
 
         let timetable = Timetable::of(state, job);
-        let Some(day) = timetable.daily_day(&mut self.calendar, open.date) else { return false };
-        let Some(current) = timetable.dates_on(&mut self.calendar, day).pop() else { return false };
-        let has_run = state.date_status(job, current) != DateStatus::Missing
-            || self.is_dismissed(job, current)
-            || Some(current) <= record.evicted_until;
-        current != open.date && has_run
+        let day =
+            timetable.daily_day(&mut self.calendar, open.date).filter(|_| runs::has_timetable(state, job));
+        let Some(day) = day else { return vec![open] };
+        if timetable.dates_on(&mut self.calendar, day).contains(&open.date) {
+            return vec![open];
+        }
+
+        // In the job's former time zone, the date may have been on another day.
+        let days = if open.key == ParamsKey::DEFAULTS { vec![day - DAY, day, day + DAY] } else { vec![day] };
+        let dates = days.into_iter().flat_map(|day| timetable.dates_on(&mut self.calendar, day));
+        let is_owed = |date: &Timestamp| {
+            let is_retained = *date >= record.created && Some(*date) > record.evicted_until;
+            is_retained && !runs::outcome_for(state, job, *date, open.key).is_some_and(runs::closes_date)
+        };
+        dates.filter(is_owed).map(|date| StalledDate { date, ..open }).collect()
     }
 
     /// Returns the gaps of an open date for which some upstream jobs have run with other values than the defaults.
@@ -373,13 +420,21 @@ impl<'a> Trace<'a> {
     }
 
     pub(super) fn gaps_of_needs(&mut self, needs: &[Need]) -> Vec<Gap> {
-        needs.iter().flat_map(|need| self.gaps_of_need(need)).collect()
+        let mut gaps = Vec::new();
+        for need in needs {
+            if self.is_cut_short() {
+                break;
+            }
+            gaps.extend(self.gaps_of_need(need));
+        }
+        gaps
     }
 
     /// Returns the gaps that keep an unfinished run from proceeding.
     fn gaps_of_run(&mut self, handle: RunHandle) -> Vec<Gap> {
         let state = self.state;
         let run = state.run(handle);
+        self.awaited_runs.insert(handle);
         let mut gaps = self.gaps_of_inputs(handle);
 
         // The runs that wait for each other form a chain, whose first link has the cause.
@@ -395,7 +450,7 @@ impl<'a> Trace<'a> {
         gaps
     }
 
-    /// Returns the gaps in what a run needs from other runs: by `after`, by `inputs` and by `wait_for_run`.
+    /// Returns the gaps in what a run needs from other runs: by `after`, `inputs`, `wait_for_run` and `job`.
     fn gaps_of_inputs(&mut self, handle: RunHandle) -> Vec<Gap> {
         let state = self.state;
         let run = state.run(handle);
@@ -418,11 +473,15 @@ impl<'a> Trace<'a> {
             RunState::Active => {
                 trace.reads += usize::from(run.steps);
                 let waits = state.task_steps(run).filter(|step| {
-                    step.live > 0 && matches!(state.task_spec(step).control(), Some(Control::Await(_)))
+                    step.live > 0
+                        && matches!(
+                            state.task_spec(step).control(),
+                            Some(Control::Await(_) | Control::Job(_))
+                        )
                 });
                 let mut gaps = Vec::new();
                 for task in waits.flat_map(|step| state.index.open_tasks_of(step)).take(SEARCHED_MAX) {
-                    gaps.extend(trace.gaps_of_needs(&runs::awaited_needs(state, task)));
+                    gaps.extend(trace.gaps_of_task(task));
                 }
                 gaps
             }
@@ -439,11 +498,27 @@ impl<'a> Trace<'a> {
         gaps
     }
 
+    fn gaps_of_task(&mut self, task: TaskHandle) -> Vec<Gap> {
+        let state = self.state;
+        match state.live_control_attempt(task).map(|attempt| &attempt.subject) {
+            Some(ControlSubject::Child { run, .. }) => {
+                state.run_with_id(*run).map_or_else(Vec::new, |child| self.gaps_of_run(child))
+            }
+            Some(ControlSubject::Date { .. }) if self.is_cut_short() => Vec::new(),
+            Some(ControlSubject::Date { is_outdated, awaited, .. }) => {
+                self.reads += awaited.times.len();
+                self.is_partial |= is_outdated;
+                self.gaps_of_needs(&runs::awaited_needs(state, task))
+            }
+            Some(ControlSubject::None | ControlSubject::Approval { .. }) | None => Vec::new(),
+        }
+    }
+
     /// Returns the gaps that keep a job from succeeding for a time. That can be the time itself.
     pub(super) fn gaps_of_need(&mut self, need: &Need) -> Vec<Gap> {
         let state = self.state;
         let Need { job, time, .. } = *need;
-        self.reads += 1;
+        self.reads += 1 + runs::value_reads(need.values.as_ref());
 
         if let DateStatus::Unfinished(run) = need.status {
             return state.run_with_id(run).map_or_else(Vec::new, |run| self.gaps_of_run(run));
@@ -556,9 +631,11 @@ impl<'a> Trace<'a> {
         for (name, times) in after.jobs.iter().zip(times) {
             let upstream = state.job_named(record.tenant, name)?;
             self.reads += times.len();
-            for time in times {
-                needs.extend(runs::unmet_input(state, job, values, upstream, time, &mut self.reads));
-            }
+            let reads = &mut self.reads;
+            let unmet = times
+                .into_iter()
+                .filter_map(|time| runs::unmet_input(state, job, values, upstream, time, reads));
+            needs.extend(Need::collect(unmet));
         }
 
         needs.retain(|need| !after.allow_gaps || need.status != DateStatus::Missing);
@@ -645,9 +722,16 @@ impl<'a> Trace<'a> {
 
         self.backfilled.entry(job).or_insert_with(|| {
             let ids = state.index.batches_by_tenant().range((tenant, 0)..=(tenant, u64::MAX));
-            let batches = ids.filter_map(|(_, id)| state.tables.batches().get(id)).inspect(|_| *reads += 1);
-            let backfills =
-                batches.filter(|batch| batch.ended.is_none()).filter_map(|batch| batch.backfill());
+            let batches = ids.filter_map(|(_, id)| state.tables.batches().get(id)).inspect(|batch| {
+                *reads += 1 + batch
+                    .backfill()
+                    .filter(|backfill| backfill.job == job)
+                    .map_or(0, |backfill| backfill.dates.len());
+            });
+
+            // A backfill that has failed requests nothing more until a person resumes it.
+            let batches = batches.filter(|batch| batch.ended.is_none() && batch.state != BatchState::Failed);
+            let backfills = batches.filter_map(|batch| batch.backfill());
             let dates =
                 backfills.filter(|backfill| backfill.job == job).flat_map(|backfill| backfill.dates.iter());
             dates.filter(|(_, progress)| *progress == DateState::Pending).map(|(date, _)| *date).collect()

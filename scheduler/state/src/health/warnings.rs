@@ -17,6 +17,8 @@ use crate::{State, notifications, runs, triggers};
 
 /// Maximum number of jobs, and of dates and of tasks per job, that are examined.
 const EXAMINED_MAX: usize = 20;
+/// The work after which no further job is examined. The health check still finds what it would strand.
+const WORK_MAX: usize = 100_000;
 const YEAR: Millis = Millis::from_secs(366 * 24 * 3600);
 /// Changes of daylight saving time move two schedules by at most this much against each other.
 const SHIFT_MAX: Millis = Millis::from_secs(2 * 3600);
@@ -40,10 +42,16 @@ pub fn warnings(
     }
 
     let mut warnings = Vec::new();
+    let mut work = 0;
     for job in jobs.into_iter().filter(|job| is_watched(state, *job)) {
         let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
         warnings.extend(stranded_dates(&mut trace, format_date));
         warnings.extend(changes_of_order(&mut trace));
+
+        work += trace.work();
+        if work > WORK_MAX {
+            break;
+        }
     }
     warnings
 }

@@ -23,6 +23,8 @@ use crate::{State, runs};
 
 /// Maximum number of other jobs, or of outcomes, that are read to recognize a cause.
 const SEARCHED_MAX: usize = 1_000;
+/// Maximum number of dates that a stall lists. Those that follow are listed once these have been dealt with.
+pub(crate) const DATES_MAX: usize = 250;
 
 pub(crate) fn stalls_fingerprint(state: &State, job: JobHandle) -> u128 {
     hash::fingerprint(&state.job(job).stalls)
@@ -70,6 +72,11 @@ pub(crate) fn channels_to_tell(
         *reads += 1 + other.stalls().len();
         if *reads > limit {
             break;
+        }
+
+        // The stalls of a paused or stopped job are not kept up to date.
+        if !other.enabled || other.pause.is_some() {
+            continue;
         }
         for theirs in
             other.stalls().iter().filter(|theirs| theirs.needs_person() && !theirs.channels.is_empty())
@@ -227,9 +234,15 @@ pub(crate) fn dismiss_dates(
 
     let mut stalls = before.clone();
     stalls.retain_mut(|stall| {
-        let had_dates = !stall.dates.is_empty();
+        let listed = stall.dates.len();
         stall.dates.retain(|date| !dismissed.contains(date));
-        !had_dates || !stall.dates.is_empty()
+        if listed == 0 || !stall.dates.is_empty() {
+            return true;
+        }
+
+        // Only the next check can tell whether a full list has left out further dates.
+        stall.is_remedied = true;
+        listed >= DATES_MAX
     });
     for stall in stalls.iter_mut().filter(|stall| is_silenced(stall)) {
         stall.is_dismissed = true;

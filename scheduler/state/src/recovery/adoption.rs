@@ -1,11 +1,13 @@
 //! The commands with which a restored cluster adopts the attempts that its nodes have reported.
 
 use berth_expression::COST_MAX;
-use berth_types::command::Command;
+use berth_types::command::{Command, IntervalSubject};
+use berth_types::job_spec::Calendar;
 use berth_types::model::Restore;
 
 use crate::State;
 use crate::runs::{DateFormatter, conditions};
+use crate::triggers::due;
 
 /// Maximum number of commands for one run's conditions. The rest are evaluated once the cluster has resumed, so that a
 /// run cannot hold up the restore.
@@ -14,7 +16,7 @@ const ROUNDS_MAX: u32 = 16;
 const RESULTS_MAX: usize = 1_000;
 
 /// Returns the next command, or `None` if there is nothing to adopt.
-pub fn adoption(state: &State, format_date: DateFormatter) -> Option<Command> {
+pub fn adoption(state: &State, format_date: DateFormatter, calendar: &mut dyn Calendar) -> Option<Command> {
     let restore = state.restore().filter(Restore::is_adopting)?;
     let replayed = restore.replayed.filter(|replayed| replayed.rounds < ROUNDS_MAX);
     let pending = replayed.into_iter().flat_map(|replayed| conditions::pending_in(state, replayed.run));
@@ -29,8 +31,16 @@ pub fn adoption(state: &State, format_date: DateFormatter) -> Option<Command> {
         }
     }
 
-    if results.is_empty() {
-        return Some(Command::Adopt);
+    if !results.is_empty() {
+        return Some(Command::ResolveConditions(results));
     }
-    Some(Command::ResolveConditions(results))
+
+    if restore.is_frozen() && !state.tables.pending_joins().is_empty() {
+        let mut joins = due::intervals(state, calendar);
+        joins.retain(|found| matches!(found.subject, IntervalSubject::Join { .. }));
+        if !joins.is_empty() {
+            return Some(Command::SetIntervals(joins));
+        }
+    }
+    Some(Command::Adopt)
 }

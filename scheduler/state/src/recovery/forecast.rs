@@ -93,7 +93,7 @@ pub fn plan_resume(
     let mut after = before.clone();
     simulate(&mut after, Command::Resume { force: true, catch_up }, now);
     while after.is_frozen()
-        && let Some(command) = adoption(&after, format_date)
+        && let Some(command) = adoption(&after, format_date, calendar)
     {
         simulate(&mut after, command, now);
     }

@@ -102,6 +102,12 @@ pub(crate) fn adopt_all(cx: &mut Change<'_>) -> Reply {
             set_replayed(cx, Some(replayed));
             return Reply::Done;
         }
+
+        // Likewise, only the leader can match a result with a downstream date. That must happen while
+        // `latest_recovered` still shows which downstream runs have started, and in the order of the results.
+        if restore.is_frozen() && !cx.state.tables.pending_joins().is_empty() {
+            return Reply::Done;
+        }
     }
 
     let nodes = cx.state.tables.nodes().iter().filter(|(_, node)| node.recovery == RecoveryState::Received);

@@ -241,6 +241,33 @@ fn skipped_times_are_recorded_even_if_a_later_one_was_recovered() {
     }
 }
 
+/// The upstream jobs have no common period, so each result waits for the leader before `latest` takes it.
+#[test]
+fn run_of_a_join_is_not_repeated() {
+    let mut original = OriginalCluster::new();
+    for (name, period) in [("slow", HOUR + HOUR), ("fast", HOUR)] {
+        original
+            .cluster
+            .execute(submit(JobSpec { schedule: every(period, Overlap::AllowAll), ..single(name) }, None));
+    }
+    let after = UpstreamJobs { join: JoinPolicy::Latest, ..UpstreamJobs::from_entries(["slow", "fast"]) };
+    original.cluster.execute(submit(JobSpec { after: Some(after), ..single("both") }, None));
+    original.save();
+
+    for _ in 0..5 {
+        original.cluster.sleep(HOUR);
+        original.cluster.fire_all();
+        while let Some(&run) = original.cluster.active().first() {
+            original.finish(run, (0, 0), 0, OK);
+            original.cluster.fire_all();
+        }
+    }
+
+    let mut restored = original.restore(&[0, 1]).resumed();
+    restored.fire_all();
+    assert_eq!(restored.state.tables().runs().len(), original.cluster.state.tables().runs().len());
+}
+
 #[test]
 fn fired_and_downstream_runs_are_not_repeated() {
     for join in [JoinPolicy::SameRun, JoinPolicy::Latest] {

@@ -38,8 +38,8 @@ use crate::{State, hooks};
 /// Maximum number of waiting runs per job. At this limit, requests from users are rejected, scheduled and
 /// downstream runs are recorded as skipped, and events and batches wait.
 pub(crate) const WAITING_MAX: usize = 10_000;
-/// Maximum number of upstream jobs that are searched for a run that may yet fill a gap.
-const UNDER_WAY_JOBS_MAX: usize = 8;
+/// Maximum number of dates, or of upstream jobs, that one search reads to tell whether a gap may yet be filled.
+const GAP_READS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
@@ -313,12 +313,13 @@ fn is_decided(state: &State, handle: JobHandle, time: Timestamp) -> bool {
     }
 
     // The job inherits its times. One that was passed over may still get a run while the upstream runs are under way.
-    let mut history = state.tables.outcomes().range((handle, time)..=(handle, Timestamp::MAX));
-    let is_passed = history.any(|(_, outcome)| !outcome.ad_hoc) || time + DAY_MARGIN < job.created;
+    let later = || state.tables.outcomes().range((handle, time)..=(handle, Timestamp::MAX));
+    let mut history = later().take(GAP_READS_MAX).chain(later().rev().take(GAP_READS_MAX));
+    let is_passed = time + DAY_MARGIN < job.created || history.any(|(_, outcome)| !outcome.ad_hoc);
     let is_under_way = |upstream| matches!(state.date_status(upstream, time), DateStatus::Unfinished(_));
     is_passed
         && state.tables.open_dates().get(&((handle, time), ParamsKey::DEFAULTS)).is_none()
-        && !ancestors(state, handle).take(UNDER_WAY_JOBS_MAX).any(is_under_way)
+        && !ancestors(state, handle).take(GAP_READS_MAX).any(is_under_way)
 }
 
 /// Returns true if no upstream job has produced anything in the interval of a run with `join: window`.
@@ -471,7 +472,7 @@ fn admission_cost(state: &State, run: &Run) -> usize {
     if let Some(after) = required_upstream(state, run).filter(|after| after.allow_gaps) {
         let jobs = after.jobs.iter().filter_map(|name| state.job_named(state.job(run.job).tenant, name));
         if jobs.map(|job| state.spec(state.job(job).spec)).any(|spec| spec.schedule.is_none()) {
-            reads += times * UNDER_WAY_JOBS_MAX;
+            reads += times * 3 * GAP_READS_MAX;
         }
     }
     if let Some(after) = required_upstream(state, run)

@@ -375,7 +375,8 @@ fn add_job(
     cx.state.tables.header.next.job += 1;
 
     let names = spec.after.iter().flat_map(|after| &after.jobs);
-    let upstream = Vec::from_iter(names.filter_map(|name| cx.state.job_named(tenant, name))).into_iter();
+    let upstream = names.filter_map(|name| cx.state.job_named(tenant, name));
+    let retimed = upstream.map(|job| cx.state.job(job).retimed).max().unwrap_or_default();
     let record = Job {
         tenant,
         name: spec.name.clone(),
@@ -400,7 +401,7 @@ fn add_job(
         past_schedules: Vec::new(),
         suspended_count: None,
         evicted_until: None,
-        retimed: upstream.map(|job| cx.state.job(job).retimed).max().unwrap_or_default(),
+        retimed,
     };
 
     tables::jobs::insert(cx.state, handle, record);
@@ -451,6 +452,12 @@ fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabl
     if times_of(&old) != times_of(spec) || old.after != spec.after {
         let at = store::unique_timestamp(cx);
         retime(cx, handle, at);
+    }
+
+    let was_triggered =
+        was_enabled && !cx.state.job(handle).draft && (old.schedule.is_some() || old.after.is_some());
+    if was_triggered && old.after != spec.after {
+        hooks::rejoin_current_day(cx, handle);
     }
     wake_job(cx, handle);
     cx.emit(StateEvent::JobApplied { job: handle, version });

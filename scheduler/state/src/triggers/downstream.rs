@@ -40,8 +40,8 @@ use crate::{State, hooks, runs, store};
 const OPEN_JOINS_MAX: usize = 1_000;
 /// Number of upstream results per job that may wait for the leader even if the tenant has used up its share of memory.
 const PENDING_JOINS_MIN: usize = 64;
-/// Maximum number of dates that are searched for a newer success.
-const NEWER_DATES_MAX: usize = 16;
+/// Maximum number of dates that are searched for a newer success, or for the previous date.
+const NEARBY_DATES_MAX: usize = 16;
 
 /// The input of `join: same_run`. See [`WorkItem::Join`].
 #[derive(Debug, Clone, Copy)]
@@ -224,15 +224,58 @@ pub(crate) fn wake_downstream(cx: &mut Change<'_>, job: JobHandle, dates: RangeI
 pub(crate) fn wake_gap_readers(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
     let state = &*cx.state;
     let after_of = |job| state.spec(state.job(job).spec).after.as_ref();
-    if after_of(job).is_none() || !state.downstream_of(job).filter_map(after_of).any(|after| after.allow_gaps)
-    {
+    if after_of(job).is_none() {
         return;
     }
 
-    let mut earlier = state.tables.outcomes().range((job, Timestamp(0))..(job, date));
-    let previous = earlier.rfind(|(_, outcome)| !outcome.ad_hoc).map_or(Timestamp(0), |((_, date), _)| *date);
-    drop(earlier);
-    wake_downstream(cx, job, previous..=date);
+    let mut reads = 0;
+    let has_readers =
+        state.downstream_of(job).inspect(|_| reads += 1).filter_map(after_of).any(|after| after.allow_gaps);
+    let previous = has_readers.then(|| previous_regular_date(state, job, date).unwrap_or_default());
+    cx.spend_on_reads(reads);
+    if let Some(previous) = previous {
+        wake_downstream(cx, job, previous..=date);
+    }
+}
+
+/// Returns the last date in a job's history before `date` that is not ad hoc, unless it is far back.
+fn previous_regular_date(state: &State, job: JobHandle, date: Timestamp) -> Option<Timestamp> {
+    let earlier = state.tables.outcomes().range((job, Timestamp(0))..(job, date));
+    earlier.rev().take(NEARBY_DATES_MAX).find(|(_, outcome)| !outcome.ad_hoc).map(|((_, date), _)| *date)
+}
+
+/// Joins the current day again after a job has got other upstream jobs. They may have succeeded for it already, while
+/// the former triggers had yet to start its run. A day that has had a run is not repeated.
+pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle) {
+    const HALF_DAY: Millis = Millis::from_secs(12 * 3600);
+    let spec = Arc::clone(cx.state.spec(cx.state.job(job).spec));
+    let Some(after) = spec.after.as_ref().filter(|after| after.joins_by_date()) else { return };
+
+    for name in &after.jobs {
+        let state = &*cx.state;
+        let record = state.job(job);
+        let Some(upstream) = state.job_named(record.tenant, name) else { continue };
+        let Some(date) = previous_regular_date(state, upstream, cx.now) else { continue };
+
+        let is_current = cx.now.since(date) < HALF_DAY + HALF_DAY && date >= record.created;
+        let is_daily =
+            previous_regular_date(state, upstream, date).is_none_or(|other| date.since(other) > HALF_DAY);
+        let is_closed = state.tables.outcomes().get(&(job, date)).is_some_and(runs::closes_date);
+        let success = state
+            .tables
+            .outcomes()
+            .get(&(upstream, date))
+            .filter(|outcome| outcome.succeeded && !outcome.no_downstream);
+        if let Some(&Outcome { kind: OutcomeKind::Run(id), .. }) = success
+            && let Some(run) = state.run_with_id(id)
+            && is_current
+            && is_daily
+            && !is_closed
+        {
+            let join = DateJoin::of(state, job, run).pending(cx);
+            ask_leader(cx, after, join, false);
+        }
+    }
 }
 
 /// Withdraws from jobs with `join: latest` the successes that a retry undoes. `is_rerun` tells whether the step at
@@ -390,8 +433,9 @@ pub(crate) fn resolve_join(
 
     // A day that has run before an edit of `after` has not read the first result of a new upstream job.
     let is_edited = date.is_some_and(|date| date < cx.state.job(job).retimed);
+    let record = cx.state.tables.runs().get(run);
     let is_first_result =
-        cx.state.tables.runs().get(run).is_some_and(|run| run.root_cause() == RootCause::Schedule);
+        record.is_some_and(|run| run.root_cause() == RootCause::Schedule && run.retries.is_none());
     let is_new = is_new && !(is_edited && is_first_result);
 
     let join =
@@ -401,6 +445,7 @@ pub(crate) fn resolve_join(
     match (date, after.join) {
         _ if !is_retained || needs.overflowed => abandon_join(cx, join),
         (Some(_), _) => join_same_date(cx, after, join, Some(&Matched { dates, outdates })),
+        (None, JoinPolicy::Latest) if !needs.times.is_empty() => {}
         (None, JoinPolicy::Latest) => join_latest(cx, job, after, run),
         (None, _) => join_same_date(cx, after, join, None),
     }
@@ -621,7 +666,7 @@ fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstre
 fn has_newer_success(state: &State, run: &Run) -> bool {
     let later =
         state.tables.outcomes().range((run.job, run.logical_date + Millis(1))..=(run.job, Timestamp::MAX));
-    let mut past = later.take(NEWER_DATES_MAX).take_while(|((_, date), _)| *date <= state.time());
+    let mut past = later.take(NEARBY_DATES_MAX).take_while(|((_, date), _)| *date <= state.time());
     past.any(|(_, outcome)| outcome.succeeded && !outcome.ad_hoc)
 }
 

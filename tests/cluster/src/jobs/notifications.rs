@@ -202,6 +202,33 @@ fn stalled_job_is_reported_everywhere() {
 }
 
 #[test]
+fn applying_a_job_or_a_tenant_says_what_it_will_strand() {
+    with_cluster(1, async |cluster| {
+        let directory = cluster.directory("jobs")?;
+
+        // The invoice is for a day that is half a month away, so its period has long begun.
+        let day = (jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).day() + 13) % 28 + 1;
+        let invoice = format!("schedule: {{ cron: '0 0 {day} * *' }}\nafter: [ingest]");
+        let jobs = [("ingest", "schedule: { cron: '0 */6 * * *' }"), ("invoice", invoice.as_str())];
+        for (name, triggers) in jobs {
+            let task = "{ name: t, exec: { command: ['true'] }, resources: { cpu: 2, memory: 16Mi } }";
+            let spec = format!("apiVersion: berth/v1\nkind: Job\nname: {name}\n{triggers}\ntasks: [{task}]");
+            fs::write(directory.join(format!("{name}.yaml")), spec)?;
+        }
+
+        let applied = cluster.berth(&["job", "apply", &directory.to_string_lossy()])?;
+        check_output(
+            &applied,
+            exit::OK,
+            &["default/invoice will wait", "berth job backfill default/ingest"],
+        )?;
+
+        let limited = cluster.berth(&["tenant", "apply", "default", "--limit", "cpu=1"])?;
+        check_output(&limited, exit::OK, &["default/invoice can never start", "--limit cpu=2"])
+    });
+}
+
+#[test]
 fn tenant_channel_triggers_and_resolves_a_pagerduty_alert() {
     with_cluster(0, async |cluster| {
         let receiver = Receiver::start(202).await?;

@@ -294,6 +294,136 @@ fn monthly_run_that_hangs_is_reported_after_an_hour() {
 }
 
 #[test]
+fn job_that_waits_for_a_hung_run_is_stalled_by_the_same_cause() {
+    for task in ["wait_for_run: load", "job: { name: load }"] {
+        let mut site = Site::new("2027-03-01T00");
+        site.hanging.insert("load");
+        let schedule = if task.starts_with("job") { String::new() } else { cron("0 2 * * *") };
+        site.apply("load", &[&schedule]);
+        site.apply("report", &[&cron("0 3 1 * *"), &format!("tasks: [{{ name: t, {task} }}]")]);
+
+        site.until("2027-03-02T12");
+        assert_contains(&site.health("report"), "of job load has been running");
+        assert_eq!(site.sent(), ["load late"], "{task}");
+    }
+}
+
+#[test]
+fn backfill_that_has_failed_hides_none_of_its_remaining_dates() {
+    let mut site = Site::new("2027-03-05T00");
+    site.apply("load", &[&cron("0 2 * * *")]);
+    site.apply("report", &[&wait_for("load", "2027-03-02")]);
+    site.failing.insert("load");
+    site.backfill("load", &["2027-03-01T02", "2027-03-02T02"]);
+    site.run("report", "2027-03-02T00", None);
+    assert_contains(&site.health("report"), "needs job load for 2027-03-02T02:00:00Z");
+}
+
+#[test]
+fn stranded_run_that_its_deadline_cancels_is_still_owed() {
+    let mut site = Site::new("2027-03-01T13");
+    site.apply("ingest", &[&cron("0 */12 * * *")]);
+    site.apply("report", &[&cron("5 0 * * *"), "after: [ingest]", "deadline: { after: 1h, cancel: true }"]);
+    site.until("2027-03-03T12");
+    assert_eq!(site.sent(), ["report late"]);
+
+    site.run("ingest", "2027-03-01T12", None);
+    assert_contains(&site.health("report"), "`berth job run default/report --as-of 2027-03-02T00:05:00Z`");
+    assert_eq!(site.sent(), ["report late"; 2]);
+
+    site.run("report", "2027-03-02T00:05", None);
+    assert_eq!(site.sent()[2..], ["report resolved"; 2]);
+}
+
+#[test]
+fn paused_job_is_resolved_once_its_date_has_run() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("a", &[&cron("0 2 * * *")]);
+    site.apply("next", &["after: [a]"]);
+    site.failing.insert("a");
+    site.until("2027-03-01T12");
+    site.failing.clear();
+    site.until("2027-03-02T12");
+    site.pause("next", "2027-04-01T00");
+
+    site.run("a", "2027-03-01T02", None);
+    assert_eq!(site.sent(), ["next late"]);
+    site.run("next", "2027-03-01T02", None);
+    assert_eq!(site.sent(), ["next late", "next resolved"]);
+}
+
+#[test]
+fn wait_for_a_job_that_was_deleted_is_reported_even_if_its_name_is_reused() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("load", &[]);
+    site.apply("report", &[&wait_for("load", "2027-03-01")]);
+    site.run("report", "2027-03-01T00", None);
+    site.apply("report", &[]);
+    assert_eq!(
+        site.execute(Command::DeleteJob { tenant: "default".into(), job: "load".into() }),
+        Reply::Done
+    );
+    site.apply("load", &[]);
+    assert_contains(&site.health("report"), "the job that it waits for was deleted");
+}
+
+#[test]
+fn edit_of_after_does_not_lose_the_current_day() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("late", &[&cron("0 20 * * *")]);
+    site.apply("early", &[&cron("0 2 * * *")]);
+    site.apply("next", &["after: [late]"]);
+    site.until("2027-03-02T12");
+    site.apply("next", &["after: [early]"]);
+    site.until("2027-03-03T12");
+    assert_eq!(site.succeeded("next"), ["03-01T20:00", "03-02T02:00", "03-03T02:00"]);
+}
+
+#[test]
+fn edit_of_after_to_another_zone_loses_no_day_further_down() {
+    let mut site = Site::new("2027-03-09T12");
+    site.apply("us", &[&cron_in("0 23 * * *", "America/New_York")]);
+    site.apply("eu", &[&cron_in("30 8 * * *", "Europe/Berlin")]);
+    site.apply("next", &["after: [us]"]);
+    site.apply("last", &["after: [next]"]);
+    site.until("2027-03-10T05");
+    site.apply("next", &["after: [eu]"]);
+    site.until("2027-03-10T12");
+    assert_eq!(site.succeeded("last"), ["03-10T04:00", "03-10T07:30"]);
+}
+
+#[test]
+fn retry_of_a_date_from_before_an_edit_still_outdates_what_has_read_it() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("load", &[&cron("0 2 * * *")]);
+    site.apply("report", &["after: [load]"]);
+    site.until("2027-03-01T12");
+    site.apply("load", &[&cron("0 3 * * *")]);
+
+    let state = &site.cluster.state;
+    let run = state.run(state.index().runs_of(site.job("load")).next().unwrap()).id;
+    let retry = RetryRun { run, from: vec!["t".into()], current: false, downstream: false, repair: None };
+    site.execute(Command::RetryRun(retry));
+    let read = site.cluster.state.tables().outcomes().get(&(site.job("report"), timestamp("2027-03-01T02")));
+    assert!(read.unwrap().stale);
+}
+
+#[test]
+fn period_needs_a_day_that_an_edit_has_left_without_a_time() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("load", &[&cron("0 5 * * *")]);
+    site.apply("report", &[&cron("0 6 * * *"), "after: [load]"]);
+    site.until("2027-03-02T04");
+    let remedy = "berth job run default/load --as-of 2027-03-02T00:00:00Z";
+    assert_contains(&site.apply("load", &[&cron("0 3 * * *")]), remedy);
+
+    site.until("2027-03-02T07");
+    assert_contains(&site.health("report"), remedy);
+    site.run("load", "2027-03-02T00", None);
+    assert_eq!(site.succeeded("report"), ["03-01T06:00", "03-02T06:00"]);
+}
+
+#[test]
 fn approvals_and_delays_stay_quiet() {
     for task in ["approval: { message: ok }", "delay: 30d"] {
         let mut site = Site::new("2027-03-01T00:10");

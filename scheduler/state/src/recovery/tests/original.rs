@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use berth_types::assignment::Intent;
 use berth_types::command::reply::Reply;
 use berth_types::command::{AttemptUpdate, Command, RecoveredAttempt, RecoveredAttempts, Registration};
-use berth_types::fixtures::test_node;
+use berth_types::fixtures::{SimpleCalendar, test_node};
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle};
 use berth_types::model::{AttemptState, Usage};
 use berth_types::reason::{EndReason, FailureSource};
@@ -126,7 +126,7 @@ impl Cluster {
     /// Resumes the cluster and adopts all recovered attempts.
     pub(crate) fn resumed(mut self) -> Cluster {
         self.execute(Command::Resume { force: true, catch_up: false });
-        while let Some(command) = adoption(&self.state, assignment::date_in_utc) {
+        while let Some(command) = adoption(&self.state, assignment::date_in_utc, &mut SimpleCalendar) {
             self.execute(command);
         }
         self

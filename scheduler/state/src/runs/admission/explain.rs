@@ -4,7 +4,7 @@
 //! whether the run may start, and describes the first obstacle (`Hold`) that it finds.
 
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{RunLimit, Values};
+use berth_types::job_spec::{JoinPolicy, RunLimit, Values};
 use berth_types::model::{BatchState, DateState, Interval, ParamsKey, Run, RunCause};
 use berth_types::reason::WaitReason;
 use berth_types::time::Timestamp;
@@ -155,9 +155,15 @@ pub(crate) fn unmet_needs(state: &State, run: &Run) -> Vec<Need> {
     let mut needs = Vec::new();
     for (position, name) in after.jobs.iter().enumerate() {
         let Some(job) = state.job_named(state.job(run.job).tenant, name) else { continue };
-        needs.extend(
-            unmet_dates(state, run, after, position).map(|(time, _)| Need::of(state, run, job, time)),
-        );
+        needs.extend(Need::collect(unmet_dates(state, run, after, position).map(|(time, status)| {
+            // A period can build on the ordinary runs whatever its values, and one backfill supplies all of those.
+            let lacks_any_run = status == DateStatus::Missing && state.date_status(job, time) == status;
+            if after.join == JoinPolicy::Window && lacks_any_run {
+                Need::of_date(state, job, time)
+            } else {
+                Need::of(state, run, job, time)
+            }
+        })));
     }
     needs
 }
@@ -174,6 +180,20 @@ pub(crate) struct Need {
 }
 
 impl Need {
+    /// Collects needs up to a few with values, which can be large. Each of those takes a command of its own anyway.
+    pub(crate) fn collect(needs: impl Iterator<Item = Need>) -> Vec<Need> {
+        let mut collected = Vec::new();
+        let mut with_values = 0;
+        for need in needs {
+            with_values += usize::from(need.values.is_some());
+            collected.push(need);
+            if with_values == LISTED_DATES_MAX {
+                break;
+            }
+        }
+        collected
+    }
+
     /// Describes a time of an upstream job, for the parameters that it shares with a run.
     pub(crate) fn of(state: &State, run: &Run, job: JobHandle, time: Timestamp) -> Need {
         let input = input_of(state, run, job, time, &mut 0);

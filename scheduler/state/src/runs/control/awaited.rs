@@ -236,7 +236,7 @@ pub(crate) fn awaited_needs(state: &State, task: TaskHandle) -> Vec<Need> {
 
     let run = run_of_task(state, task);
     let unmet = awaited.times.iter().filter(|time| !is_met(state, run, job, **time, &mut 0));
-    unmet.map(|time| Need::of(state, run, job, *time)).collect()
+    Need::collect(unmet.map(|time| Need::of(state, run, job, *time)))
 }
 
 /// Explains why a task still waits for a job. `date` is the time by which it is indexed.

@@ -261,8 +261,14 @@ fn count_new_date(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp) 
     let count = *count;
 
     let limits = cx.state.limits;
-    let is_allowed = count <= limits.outcomes_per_job
-        || (count <= limits.outcomes_per_upstream_job && cx.state.downstream_of(job).next().is_some());
+    let mut reads = 0;
+    let mut is_followed = || {
+        cx.state.downstream_of(job).next().is_some()
+            || !jobs_waiting_for(cx.state, job, &mut reads).is_empty()
+    };
+    let is_allowed =
+        count <= limits.outcomes_per_job || (count <= limits.outcomes_per_upstream_job && is_followed());
+    cx.spend_on_reads(reads);
     if is_allowed && (count <= OUTCOMES_MIN || store::has_memory(cx.state, tenant)) {
         return;
     }

@@ -9,7 +9,7 @@
 
 use berth_types::command::{FoundInterval, IntervalSubject};
 use berth_types::id::{RunHandle, TaskHandle, TenantHandle};
-use berth_types::job_spec::Calendar;
+use berth_types::job_spec::{Calendar, JoinPolicy};
 use berth_types::model::{ControlSubject, Interval, PendingJoin};
 
 use super::timetable::{EVALUATIONS_MAX, LimitedCalendar, Timetable};
@@ -126,7 +126,16 @@ fn interval_of_join(
         found = period::date_for(state, calendar, join.job, join.upstream, join.time);
     }
 
-    let (date, interval) = found.unzip();
+    let (date, mut interval) = found.unzip();
+
+    // Jobs that are matched by day list the time even if it has no date, so that `join: latest` does not keep it.
+    let after = state.spec(state.job(join.job).spec).after.as_ref();
+    if let Some(after) = after.filter(|after| date.is_none() && after.join == JoinPolicy::Latest)
+        && period::have_same_days(state, calendar, join.job, after)?
+    {
+        interval = Some(Interval { times: vec![vec![join.time]], ..Interval::default() });
+    }
+
     let retimed = state.job(join.job).retimed;
     let interval = Interval { retimed, overflowed: calendar.is_exhausted(), ..interval.unwrap_or_default() };
     Some(FoundInterval { subject: IntervalSubject::Join { join, date }, interval })

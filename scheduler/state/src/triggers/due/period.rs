@@ -7,6 +7,8 @@
 //! All of this needs a calendar, so only the leader and the API call it. A result is incomplete if it has exhausted the
 //! calendar, and `None` if a schedule cannot be evaluated now.
 
+use std::ops::RangeInclusive;
+
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, JoinPolicy, UpstreamJobs};
 use berth_types::model::Interval;
@@ -42,52 +44,66 @@ fn upstream_times(
         return None;
     }
 
-    let range = match period {
-        Period::Span { from, until } if timetable.inherits_days(calendar, until) => {
-            return Some(timetable.inherited_dates(
-                calendar,
-                from + Millis(1)..=until,
-                Interval::TIMES_MAX + 1,
-            ));
+    match period {
+        Period::Span { from, until } => {
+            Some(dates_in(state, calendar, upstream, &timetable, from + Millis(1)..=until))
         }
-        Period::Span { from, until } => from + Millis(1)..=until,
         Period::Day(day) => {
             let range = timetable.span(calendar, DayOrTime::Day(day));
             if timetable.daily_day(calendar, *range.end()).is_some() {
                 return Some(timetable.dates_on(calendar, day));
             }
-            range
+            Some(dates_in(state, calendar, upstream, &timetable, range))
         }
-        Period::Until(until) => {
-            let Some(time) = timetable.last_before(calendar, until + Millis(1)) else {
-                return Some(Vec::new());
-            };
-            if timetable.inherits_days(calendar, time) {
-                let earlier = timetable.last_before(calendar, time).unwrap_or(time) - runs::DAY_MARGIN;
-                let last = timetable.inherited_dates(calendar, earlier..=until, usize::MAX).pop();
-                return Some(vec![last.unwrap_or(time)]);
-            }
-            let former = timetable.former_time(calendar, time).ok().flatten();
-            return Some(vec![former.unwrap_or(time)]);
+        Period::Until(until) => Some(Vec::from_iter(last_date(calendar, &timetable, until))),
+    }
+}
+
+fn dates_in(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    timetable: &Timetable<'_>,
+    range: RangeInclusive<Timestamp>,
+) -> Vec<Timestamp> {
+    let mut times;
+    if timetable.inherits_days(calendar, *range.end()) {
+        times = timetable.inherited_dates(calendar, range.clone(), Interval::TIMES_MAX + 1);
+    } else {
+        times = timetable.times(calendar, range.clone(), Interval::TIMES_MAX + 1);
+
+        // A schedule with a `count` has no times beyond it.
+        if let Some(cursor) = state.job(job).cursor
+            && let Some(remaining) = cursor.remaining
+        {
+            let fired = times.partition_point(|time| *time <= cursor.last);
+            times.truncate(fired + remaining as usize);
         }
-    };
 
-    let mut times = timetable.times(calendar, range.clone(), Interval::TIMES_MAX + 1);
-
-    // A schedule with a `count` has no times beyond it.
-    if let Some(cursor) = state.job(upstream).cursor
-        && let Some(remaining) = cursor.remaining
-    {
-        let fired = times.partition_point(|time| *time <= cursor.last);
-        times.truncate(fired + remaining as usize);
+        // If the job was edited, wait for the dates that it really ran for, and not for past times that only its new
+        // triggers produce.
+        if times.len() <= Interval::TIMES_MAX {
+            times = timetable.with_former_times(range.clone(), times);
+        }
     }
 
-    // If the upstream job was edited, wait for the dates that it really ran for, and not for past times that only its
-    // new triggers produce.
-    if times.len() <= Interval::TIMES_MAX {
-        times = timetable.with_former_times(range, times);
+    times.extend(timetable.lost_dates(calendar, &range));
+    times.sort_unstable();
+    times.dedup();
+    times
+}
+
+fn last_date(
+    calendar: &mut LimitedCalendar<'_>,
+    timetable: &Timetable<'_>,
+    until: Timestamp,
+) -> Option<Timestamp> {
+    let time = timetable.last_before(calendar, until + Millis(1))?;
+    if timetable.inherits_days(calendar, time) {
+        let earlier = timetable.last_before(calendar, time).unwrap_or(time) - runs::DAY_MARGIN;
+        return timetable.inherited_dates(calendar, earlier..=until, usize::MAX).pop().or(Some(time));
     }
-    Some(times)
+    timetable.former_time(calendar, time).ok().flatten().or(Some(time))
 }
 
 /// Returns the times of the jobs in `after` that the run of `job` for `date` needs.
@@ -202,7 +218,7 @@ fn needs_of_join(
 }
 
 /// Returns true if all upstream jobs are daily and run on the same days, so that `join: latest` has a common period.
-fn have_same_days(
+pub(super) fn have_same_days(
     state: &State,
     calendar: &mut LimitedCalendar<'_>,
     job: JobHandle,

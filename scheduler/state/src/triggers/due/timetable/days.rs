@@ -102,9 +102,11 @@ impl<'a> Timetable<'a> {
 
     /// Returns the date under which the day of an inherited time has had its run, or else that time.
     pub(super) fn date_of_day(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> Timestamp {
-        let Some(lead) = self.lead(calendar, time).filter(|_| self.outcome(time).is_none()) else {
+        if self.outcome(time).is_some_and(|outcome| matches!(outcome.kind, OutcomeKind::Run(_))) {
             return time;
-        };
+        }
+
+        let Some(lead) = self.lead(calendar, time) else { return time };
         let day = lead.day_of(calendar, time);
         match self.recorded_on(calendar, lead, day)[..] {
             [date] => date,
@@ -129,6 +131,33 @@ impl<'a> Timetable<'a> {
         let times = self.times(calendar, from - DAY_MARGIN..=until + DAY_MARGIN, max.saturating_add(6));
         let dates = BTreeSet::from_iter(times.into_iter().map(|time| self.date_of_day(calendar, time)));
         dates.into_iter().filter(|date| range.contains(date)).take(max).collect()
+    }
+
+    /// Returns the dates in a range that stand for days which an edit has left without a time.
+    pub(crate) fn lost_dates(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        range: &RangeInclusive<Timestamp>,
+    ) -> Vec<Timestamp> {
+        let nearby = *range.start() - DAY_MARGIN..=*range.end() + DAY_MARGIN;
+        let mut dates = Vec::new();
+        for source in &self.sources {
+            for edit in source.eras.iter().map(|era| era.until).filter(|edit| nearby.contains(edit)) {
+                // A new time zone can have another day than the old one.
+                for day in BTreeSet::from([edit, edit + Millis(1)].map(|time| source.day_of(calendar, time)))
+                {
+                    let is_lost = source.is_daily(calendar, edit)
+                        && source.is_daily(calendar, edit + Millis(1))
+                        && source.times_on(self.state, calendar, day).is_empty();
+                    if is_lost {
+                        dates.extend(
+                            self.dates_on(calendar, day).into_iter().filter(|date| range.contains(date)),
+                        );
+                    }
+                }
+            }
+        }
+        dates
     }
 
     fn inherited_date_on(
@@ -165,15 +194,12 @@ impl<'a> Timetable<'a> {
 
             // An edit of `after` can have given the job another zone than the run had.
             let run = self.state.run_with_id(id).map(|run| self.state.run(run));
-            Some(
-                match run.filter(|run| run.target.is_none() && run.created < self.state.job(self.job).updated)
-                {
-                    Some(run) if lead.job != self.job => {
-                        day_in(calendar, run.timezone.as_deref().map_or("", String::as_str), date)
-                    }
-                    Some(_) | None => lead.day_of(calendar, date),
-                },
-            )
+            let record = self.state.job(self.job);
+            let edited = record.updated.max(record.retimed);
+            match run.filter(|run| run.target.is_none() && run.created < edited && lead.job != self.job) {
+                Some(run) => Some(day_in(calendar, run.timezone.as_deref().map_or("", String::as_str), date)),
+                None => Some(lead.day_of(calendar, date)),
+            }
         };
 
         let (from, until) = around(day).into_inner();
