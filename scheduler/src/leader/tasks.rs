@@ -109,7 +109,7 @@ pub(super) struct LeaderTasks {
     planner: Planner,
     calendar: SharedCalendar,
     job_checks: HealthChecks,
-    /// The checks limit their own work, and must not use up the shares with which schedules fire.
+    /// The checks and a restore limit their own work, and must not use up the shares with which schedules fire.
     calendar_of_checks: ScheduleCache,
     conditions: ConditionEvaluator,
     control_queues: WorkShares,
@@ -264,7 +264,9 @@ impl LeaderTasks {
     fn command(&mut self, task: LeaderTask, view: &View, now: Now) -> Option<Command> {
         match task {
             // After a restore, adds the attempts that the nodes have reported to the state.
-            LeaderTask::Adopt => berth_state::adoption(&view.state, berth_calendar::format_date),
+            LeaderTask::Adopt => {
+                berth_state::adoption(&view.state, berth_calendar::format_date, &mut self.calendar_of_checks)
+            }
             LeaderTask::RecordHealth => {
                 self.health.due(&view.state, now.monotonic).map(Command::RecordHealth)
             }
