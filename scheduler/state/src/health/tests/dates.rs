@@ -393,6 +393,18 @@ fn edit_of_after_to_another_zone_loses_no_day_further_down() {
 }
 
 #[test]
+fn edit_of_after_to_another_zone_repeats_no_day() {
+    let mut site = Site::new("2027-03-13T12");
+    site.apply("eu", &[&cron_in("30 20 * * *", "Europe/Berlin")]);
+    site.apply("jp", &[&cron_in("30 8 * * *", "Asia/Tokyo")]);
+    site.apply("next", &["after: [eu]"]);
+    site.until("2027-03-14T20");
+    site.apply("next", &["after: [jp]"]);
+    site.until("2027-03-15T12");
+    assert_eq!(site.succeeded("next"), ["03-13T19:30", "03-14T19:30", "03-14T23:30"]);
+}
+
+#[test]
 fn retry_of_a_date_from_before_an_edit_still_outdates_what_has_read_it() {
     let mut site = Site::new("2027-03-01T00");
     site.apply("load", &[&cron("0 2 * * *")]);

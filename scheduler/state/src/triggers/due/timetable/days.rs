@@ -36,7 +36,22 @@ impl<'a> Timetable<'a> {
 
     /// Returns the day to which a time belongs, or `None` if the job can have several times a day.
     pub(crate) fn daily_day(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> Option<Timestamp> {
-        Some(self.lead(calendar, time)?.day_of(calendar, time))
+        let lead = self.lead(calendar, time)?;
+        Some(self.day_of_date(calendar, lead, time))
+    }
+
+    /// Returns the day of a logical date. An edit of `after` can have given the job another zone than the date's run had.
+    fn day_of_date(&self, calendar: &LimitedCalendar<'_>, lead: &Source<'_>, date: Timestamp) -> Timestamp {
+        let record = self.state.job(self.job);
+        if lead.job != self.job
+            && let Some(&Outcome { kind: OutcomeKind::Run(id), .. }) = self.outcome(date)
+            && let Some(run) = self.state.run_with_id(id).map(|run| self.state.run(run))
+            && run.target.is_none()
+            && run.created < record.updated.max(record.retimed)
+        {
+            return day_in(calendar, run.timezone.as_deref().map_or("", String::as_str), date);
+        }
+        lead.day_of(calendar, date)
     }
 
     /// Returns `time` if the sources share it. Otherwise, returns a later time before which they share none, or `None`
@@ -189,23 +204,12 @@ impl<'a> Timetable<'a> {
         lead: &Source<'_>,
         day: Timestamp,
     ) -> Vec<Timestamp> {
-        let day_of_run = |date: Timestamp, outcome: &Outcome| {
-            let OutcomeKind::Run(id) = outcome.kind else { return None };
-
-            // An edit of `after` can have given the job another zone than the run had.
-            let run = self.state.run_with_id(id).map(|run| self.state.run(run));
-            let record = self.state.job(self.job);
-            let edited = record.updated.max(record.retimed);
-            match run.filter(|run| run.target.is_none() && run.created < edited && lead.job != self.job) {
-                Some(run) => Some(day_in(calendar, run.timezone.as_deref().map_or("", String::as_str), date)),
-                None => Some(lead.day_of(calendar, date)),
-            }
-        };
-
         let (from, until) = around(day).into_inner();
         let history = self.state.tables().outcomes().range((self.job, from)..=(self.job, until));
-        let runs =
-            history.filter(|((_, date), outcome)| !outcome.ad_hoc && day_of_run(*date, outcome) == Some(day));
+        let runs = history.filter(|((_, date), outcome)| {
+            let has_run = matches!(outcome.kind, OutcomeKind::Run(_)) && !outcome.ad_hoc;
+            has_run && self.day_of_date(calendar, lead, *date) == day
+        });
         runs.map(|((_, date), _)| *date).take(2).collect()
     }
 
