@@ -57,6 +57,8 @@ fn play(seed: u64, days: u64, has_trouble: bool) -> Checker {
         }
     }
 
+    // A weekly or monthly run can have come due in the last hours.
+    cluster.follow_reports();
     cluster.checker.check_end(cluster.now, has_trouble);
     cluster.checker
 }

@@ -214,7 +214,7 @@ impl Model {
     }
 
     /// Returns the times of `upstream` since the previous time of `job`. If there is none although `upstream` runs
-    /// every day, its next time stands in.
+    /// every day, its next time stands in, except for a second run on the day of an edit.
     fn period(&self, job: usize, date: u64, upstream: usize) -> Vec<u64> {
         let end = self.last_time(job, date).unwrap();
         let previous = self.last_time(job, end - 1).unwrap();
@@ -227,7 +227,7 @@ impl Model {
                 );
             }
         }
-        if !times.is_empty() {
+        if !times.is_empty() || self.day_of(job, previous) == self.day_of(job, date) {
             return times;
         }
 

@@ -286,18 +286,34 @@ impl<'a> Trace<'a> {
         let day =
             timetable.daily_day(&mut self.calendar, open.date).filter(|_| runs::has_timetable(state, job));
         let Some(day) = day else { return vec![open] };
-        if timetable.dates_on(&mut self.calendar, day).contains(&open.date) {
-            return vec![open];
+
+        let mut dates = vec![open.date];
+        if !timetable.dates_on(&mut self.calendar, day).contains(&open.date) {
+            // In the job's former time zone, the date may have been on another day.
+            let days =
+                if open.key == ParamsKey::DEFAULTS { vec![day - DAY, day, day + DAY] } else { vec![day] };
+            dates = days.into_iter().flat_map(|day| timetable.dates_on(&mut self.calendar, day)).collect();
+            dates.retain(|date| {
+                let is_retained = *date >= record.created && Some(*date) > record.evicted_until;
+                is_retained && !runs::outcome_for(state, job, *date, open.key).is_some_and(runs::closes_date)
+            });
         }
 
-        // In the job's former time zone, the date may have been on another day.
-        let days = if open.key == ParamsKey::DEFAULTS { vec![day - DAY, day, day + DAY] } else { vec![day] };
-        let dates = days.into_iter().flat_map(|day| timetable.dates_on(&mut self.calendar, day));
-        let is_owed = |date: &Timestamp| {
-            let is_retained = *date >= record.created && Some(*date) > record.evicted_until;
-            is_retained && !runs::outcome_for(state, job, *date, open.key).is_some_and(runs::closes_date)
-        };
-        dates.filter(is_owed).map(|date| StalledDate { date, ..open }).collect()
+        dates.retain(|date| self.was_stalled(*date) || !self.may_have_run_as_former_date(&timetable, *date));
+        dates.into_iter().map(|date| StalledDate { date, ..open }).collect()
+    }
+
+    /// Returns true if a run near a date has followed another timetable, and has lost the record of its time zone.
+    fn may_have_run_as_former_date(&mut self, timetable: &Timetable<'_>, date: Timestamp) -> bool {
+        let Trace { state, job, .. } = *self;
+        let nearby = state.tables.outcomes().range((job, date - DAY_MARGIN)..=(job, date + DAY_MARGIN));
+        nearby.take(SEARCHED_MAX).any(|((_, other), outcome)| {
+            let is_compacted =
+                matches!(outcome.kind, OutcomeKind::Run(id) if state.run_with_id(id).is_none());
+            is_compacted
+                && !outcome.ad_hoc
+                && timetable.times(&mut self.calendar, *other..=*other, 1).is_empty()
+        })
     }
 
     /// Returns the gaps of an open date for which some upstream jobs have run with other values than the defaults.

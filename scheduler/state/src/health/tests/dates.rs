@@ -626,6 +626,17 @@ fn join_for_other_values_is_reported_after_a_day_until_it_has_run_or_is_dismisse
 }
 
 #[test]
+fn remedy_for_a_run_with_chosen_values_starts_no_second_one() {
+    let mut site = Site::new("2027-03-05T00");
+    site.apply("load", &[&cron("0 2 * * *"), CUSTOMER]);
+    site.apply("report", &["after: [load]", CUSTOMER]);
+    let run = site.run("report", "2027-03-01T02", Some("x"));
+    site.run("load", "2027-03-01T02", Some("x"));
+    assert_eq!(site.cluster.result_of(run), Some(EndReason::Succeeded));
+    assert_eq!(site.cluster.state.index().runs_of(site.job("report")).count(), 1);
+}
+
+#[test]
 fn join_whose_members_supply_different_values_leaves_no_date_open() {
     let mut site = Site::new("2027-03-01T00");
     site.apply("a", &[CUSTOMER]);
