@@ -124,7 +124,7 @@ fn every_date_runs_or_is_reported() {
         "allowed gap",
         "run for a customer",
     ];
-    check_histories(true, 3, &common, &rare);
+    check_histories(true, 2, &common, &rare);
 }
 
 #[test]
