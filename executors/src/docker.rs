@@ -55,7 +55,7 @@ use engine::Engine;
 use images::Pulls;
 use inspect::DockerInspector;
 use monitor::{Monitor, Request};
-use recovery::Known;
+use recovery::RecordedAttempt;
 
 use container::volumes;
 pub use container::volumes::VolumeConfig;
@@ -230,8 +230,14 @@ impl Executor for DockerExecutor {
 
     fn recover(&mut self, known: Vec<Launch>) -> io::Result<Vec<Recovered>> {
         let boot_id = self.shared.boot_id.as_deref();
-        let read = |launch| fault::retry(|| Known::read(&self.shared.config, Launch::clone(launch), boot_id));
-        let known: Vec<Known> = known.iter().map(read).collect::<io::Result<_>>()?;
+        if boot_id.is_none() && !known.is_empty() {
+            return Err(io::Error::other("cannot read the boot ID"));
+        }
+
+        let read = |launch| {
+            fault::retry(|| RecordedAttempt::read(&self.shared.config, Launch::clone(launch), boot_id))
+        };
+        let known: Vec<RecordedAttempt> = known.iter().map(read).collect::<io::Result<_>>()?;
 
         // This comes first, because the monitor may report the end of a container at any time from here on.
         if let Some(registry) = &self.shared.config.registry {
@@ -252,7 +258,7 @@ impl Executor for DockerExecutor {
 
         // Release the secrets and devices of the attempts that ended while no agent was running.
         let names: HashMap<_, _> =
-            known.into_iter().map(|Known { launch, .. }| (launch.attempt, launch.name)).collect();
+            known.into_iter().map(|RecordedAttempt { launch, .. }| (launch.attempt, launch.name)).collect();
         let running =
             found.iter().filter(|found| matches!(found, Recovered::Running { .. })).map(Recovered::attempt);
         let live: Vec<AttemptHandle> = running.collect();

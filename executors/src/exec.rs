@@ -14,7 +14,7 @@
 //! lock on the launch spec `order.rec`, and records the start in `run.rec` and the result in `exit.rec`. A
 //! slot is the cgroups, network, shim and sandbox in which the attempts of one run follow each other.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -152,8 +152,9 @@ struct Host {
     isolation: Mutex<Arc<Isolation>>,
     /// The network of each recovered slot, while the node has no pool of networks to hand them to.
     recovered_networks: Mutex<HashMap<String, PathBuf>>,
-    /// The directories of attempts whose files could not be read, until a self-test can read their records.
-    unreadable: Mutex<BTreeSet<PathBuf>>,
+    /// The directories of attempts whose files could not be read, until a self-test can read their records, with the
+    /// time of the latest try.
+    unreadable: Mutex<BTreeMap<PathBuf, Instant>>,
     boot_id: String,
     stuck: StuckCount,
     /// The fork server, which spawns shims faster than this process can. `None` if it is unavailable.
@@ -388,9 +389,28 @@ impl Host {
         *lock(&self.isolation) = Arc::new(isolation);
     }
 
+    /// Settles whether this host has cgroups, without which recovery would overlook an attempt's processes.
+    fn find_cgroups(&self) -> io::Result<()> {
+        if !self.isolation().is_inconclusive || self.config.isolation == IsolationChoice::Plain {
+            return Ok(());
+        }
+
+        fault::retry(|| match self.cgroups() {
+            Some(_) => Ok(()),
+            None => {
+                self.probe_again();
+                self.isolation().cgroup_error.map_or(Ok(()), Err)
+            }
+        })
+        .map_err(|errno| fault::with_context("cannot find the node's cgroups", errno.into()))
+    }
+
     /// Reads the records that were unreadable. No task can reach them, so a failure is the node's own.
     fn read_records_again(&self) -> io::Result<()> {
-        let dirs = lock(&self.unreadable).clone();
+        // A disk that has lost one file and passes the rest of the self-test can take work again.
+        lock(&self.unreadable).retain(|_, last_read| last_read.elapsed() < fault::RETRY_PERIOD);
+
+        let dirs = Vec::from_iter(lock(&self.unreadable).keys().cloned());
         for dir in dirs {
             exit::record(&dir)?;
             recovery::shim_state(&dir)?;
@@ -519,6 +539,9 @@ impl Executor for ExecExecutor {
 
         for launch in &known {
             self.known.insert(launch.attempt, launch.name.clone());
+        }
+        if !known.is_empty() {
+            self.host.find_cgroups()?;
         }
         let found = recovery::recover(&self.host, &self.watcher, known)?;
         self.remove_unused_slots();

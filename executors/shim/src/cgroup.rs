@@ -192,8 +192,11 @@ impl CgroupSet {
     /// # Errors
     /// Returns an error if the cgroup cannot be read. A removed cgroup has none.
     pub fn oom_kills(&self) -> io::Result<u64> {
-        let events = read_control_file(&self.file("memory", "memory.events", "memory.oom_control"))?;
-        Ok(events.and_then(|text| parse_counter(&text, "oom_kill")).unwrap_or(0))
+        let events = read_control_file(&self.file("memory", "memory.events", "memory.oom_control"));
+        Ok(fault::if_available(events)?
+            .flatten()
+            .and_then(|text| parse_counter(&text, "oom_kill"))
+            .unwrap_or(0))
     }
 
     /// Returns the path of a control file. Without a cgroup, the path is empty, so its counter reads as zero.
@@ -231,7 +234,7 @@ impl CgroupSet {
     /// Freezes the cgroup to prevent forks, then kills its processes one by one. On v1, the signals take
     /// effect after the thaw.
     fn kill_each(&self) -> io::Result<()> {
-        let frozen = fault::if_available(self.freeze(true))?.is_some();
+        let frozen = fault::if_available(self.freeze(true));
         let killed = self.pids().map(|pids| {
             for pid in pids {
                 // The process may already have exited.
@@ -239,7 +242,7 @@ impl CgroupSet {
             }
         });
         // Thaw even after an error, because a frozen process can never exit.
-        let thawed = if frozen { self.freeze(false) } else { Ok(()) };
+        let thawed = frozen.and_then(|frozen| frozen.map_or(Ok(()), |()| self.freeze(false)));
         killed.and(thawed)
     }
 }

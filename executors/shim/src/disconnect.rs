@@ -147,10 +147,18 @@ impl DisconnectTimeout {
                 // Contact that cannot be shown does not count.
                 Ok(None) | Err(_) => {}
             }
+        } else if self.deadline_ms - now_ms < self.spec.deadline_after(0) / 2
+            && let Ok(Some(deadline_ms)) = read_deadline(&self.spec, &self.boot_id)
+        {
+            // Reading it early as well means that a passing error at the deadline does not stop the task.
+            self.deadline_ms = self.deadline_ms.max(deadline_ms);
         }
 
         if now_ms < self.deadline_ms {
-            self.set_frozen(false).ok()?;
+            match self.set_frozen(false) {
+                Err(error) if fault::is_node_error(&error) => return Some(THAW_CHECK_INTERVAL),
+                thawed => thawed.ok()?,
+            }
             return Some(Duration::from_millis(self.deadline_ms - now_ms).min(SLEEP_MAX));
         }
 

@@ -5,8 +5,9 @@
 //! a *node error*, and only [`is_node_error`] tells the two apart.
 
 use std::error::Error;
+use std::path::Path;
 use std::time::{Duration, Instant};
-use std::{io, thread};
+use std::{fs, io, thread};
 
 use nix::errno::Errno;
 
@@ -20,8 +21,9 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(5);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// The errors of a disk or a network file system that has failed, and of a host that has run out of something.
-const NODE_ERRORS: [Errno; 13] = [
+const NODE_ERRORS: [Errno; 15] = [
     Errno::EAGAIN,
+    Errno::EBADMSG,
     Errno::EDQUOT,
     Errno::EHOSTDOWN,
     Errno::EINTR,
@@ -32,6 +34,7 @@ const NODE_ERRORS: [Errno; 13] = [
     Errno::ENOMEM,
     Errno::ENOSPC,
     Errno::ENOTCONN,
+    Errno::EREMOTEIO,
     Errno::ESTALE,
     Errno::EUCLEAN,
 ];
@@ -109,6 +112,20 @@ pub fn if_visible<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match berth_durable::if_exists(result) {
         Err(error) if matches!(errno_of(&error), Some(Errno::EACCES | Errno::EPERM | Errno::ELOOP)) => {
             Ok(None)
+        }
+        result => result,
+    }
+}
+
+/// Like [`fs::create_dir_all`], which takes a directory that it cannot examine for a file that is in the way.
+pub(crate) fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
+    let path = path.as_ref();
+    match fs::create_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            for dir in path.ancestors() {
+                if_available(fs::metadata(dir))?;
+            }
+            fs::create_dir_all(path)
         }
         result => result,
     }

@@ -265,7 +265,7 @@ fn mark_as_fenced(attempt_dir: &Path) {
 
     if is_done.recv_timeout(DISK_TIMEOUT) != Ok(true) {
         // The kill must go ahead even if this fails too.
-        let _ = fs::create_dir_all(fallback_marker(attempt_dir));
+        let _ = fault::create_dir_all(fallback_marker(attempt_dir));
     }
 }
 

@@ -131,7 +131,7 @@ pub(crate) enum Error {
         errno: Errno,
     },
     /// The error number is no source, because it is the task's own cgroup that has run out.
-    #[error("cannot start a process; the task may have reached its limit on processes or memory: {0}")]
+    #[error("cannot start a process; the task may have reached its limit on processes: {0}")]
     TaskLimit(Errno),
     #[error("cannot {what}: {errno}")]
     Child {
@@ -149,9 +149,9 @@ impl Error {
     fn at_step(step: Step, errno: Errno, spec: &LaunchSpec) -> Error {
         let what = match step {
             Step::JoinCgroup => "join the cgroup",
-            // This fork happens inside the task's cgroup, so these errors point to the task's own limits.
-            // They must not be reported as a fault of the node.
-            Step::Fork if matches!(errno, Errno::EAGAIN | Errno::ENOMEM) => return Error::TaskLimit(errno),
+            // This fork happens inside the task's cgroup, whose limit on processes is not a fault of the node.
+            Step::Fork if errno == Errno::EAGAIN => return Error::TaskLimit(errno),
+            Step::Fork if errno == Errno::ENOMEM => "start a process; the task or its node is out of memory",
             Step::Fork => "fork in the new namespace",
             Step::WorkDir => "enter the working directory",
             Step::Exec => return Error::Exec { program: spec.command[0].clone(), errno },
@@ -719,12 +719,12 @@ mod tests {
     }
 
     #[test]
-    fn fork_that_exceeds_the_limits_of_the_task_is_not_a_node_failure() {
+    fn fork_that_exceeds_the_process_limit_of_the_task_is_not_a_node_failure() {
         let spec = crate::record::tests::sample_spec();
         let source = |step, errno| Error::at_step(step, errno, &spec).failure_source();
 
         assert_eq!(source(Step::Fork, Errno::EAGAIN), FailureSource::Task);
-        assert_eq!(source(Step::Fork, Errno::ENOMEM), FailureSource::Task);
+        assert_eq!(source(Step::Fork, Errno::ENOMEM), FailureSource::Node);
         assert_eq!(source(Step::Fork, Errno::ENFILE), FailureSource::Node);
         assert_eq!(source(Step::JoinCgroup, Errno::ENOMEM), FailureSource::Node);
     }

@@ -39,7 +39,7 @@ pub mod exec;
 pub mod fault;
 pub mod fence;
 pub mod image;
-pub mod lasting;
+pub mod durable_dirs;
 pub mod launch;
 pub mod log;
 pub mod process;

@@ -156,7 +156,7 @@ impl Project {
                 let original = entry.metadata()?;
                 if original.is_dir() {
                     // The directory exists if one of the task's files is in it.
-                    fs::create_dir_all(&target)?;
+                    fault::create_dir_all(&target)?;
                     fs::set_permissions(&target, Permissions::from_mode(0o755))?;
                     lchown(&target, user, group)?;
                     pending.push(path);

@@ -232,7 +232,7 @@ impl Sandbox {
 
 /// Converts an error from creating a namespace. `ENOSPC` is how a host denies that, by setting a limit in
 /// `/proc/sys/user` to zero, so it is not a node error here. See namespaces(7).
-fn namespace_error(error: impl Into<io::Error>) -> io::Error {
+pub(crate) fn namespace_error(error: impl Into<io::Error>) -> io::Error {
     let error = error.into();
     if error.raw_os_error() != Some(libc::ENOSPC) {
         return error;

@@ -105,6 +105,8 @@ pub(crate) struct Supervisor<'a> {
     is_preparing: bool,
     /// When to call [`Supervisor::periodic_check`]; `None` if it is not needed.
     next_periodic_check: Option<Instant>,
+    /// The run record, if it could not be written. Each periodic check tries again.
+    pending_record: Option<lifecycle::PendingRecord>,
     /// The task was stopped because its disconnect timeout expired, or because the host is shutting down.
     disconnected: bool,
     /// When the task was frozen, if it has not been thawed since.
@@ -175,6 +177,7 @@ impl<'a> Supervisor<'a> {
             watchdog: None,
             is_preparing: false,
             next_periodic_check: None,
+            pending_record: None,
             disconnected: false,
             frozen_since: None,
             exit_status: None,
@@ -241,8 +244,20 @@ impl<'a> Supervisor<'a> {
         }
 
         let listening = self.control.listen();
-        self.next_periodic_check = (is_v1 || listening.is_err()).then(|| Instant::now() + CHECK_INTERVAL);
+        self.pending_record.take_if(|record| record.write().is_ok());
+
+        let is_needed = is_v1 || listening.is_err() || self.pending_record.is_some();
+        self.next_periodic_check = is_needed.then(|| Instant::now() + CHECK_INTERVAL);
         listening
+    }
+
+    /// Writes the run record now, or else at a periodic check.
+    fn write_record(&mut self, record: lifecycle::PendingRecord) -> io::Result<()> {
+        self.pending_record = None;
+        record.write().inspect_err(|_| {
+            self.pending_record = Some(record);
+            self.next_periodic_check = Some(Instant::now() + CHECK_INTERVAL);
+        })
     }
 
     fn event_loop(&mut self, until: Option<Instant>) {

@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use berth_shim::disconnect::containers::DISCONNECTED_FILE;
-use berth_shim::lasting::LastingDirs;
+use berth_shim::durable_dirs::DurableDirs;
 use berth_shim::project::{Comparison, Project};
 use berth_shim::record::{ExitRecord, FailureSource, Outcome};
 use berth_shim::{TASK_DIR, clock, fault};
@@ -95,7 +95,7 @@ impl Attempt {
     pub(super) async fn watch(mut self, started_at: Option<Timestamp>) -> Result<(), SinkClosed> {
         let (shared, launch) = (Arc::clone(&self.shared), self.launch.clone());
         // The directories are opened in the background, because a hung mount must not keep a stop from the container.
-        let lasting = spawn_blocking(move || fault::retry(|| open_lasting_dirs(&shared, &launch)));
+        let durable_dirs = spawn_blocking(move || fault::retry(|| open_durable_dirs(&shared, &launch)));
 
         let mut log = OutputLog::resume(&self.launch.dir, self.shared.config.log);
         let secrets =
@@ -104,7 +104,10 @@ impl Attempt {
         let socket = self.socket.take();
         match secrets {
             Ok(secrets) => log.mask(secrets),
-            Err(error) => tracing::warn!(%error, "cannot read the secrets to mask in the task's progress"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the secrets to mask; discarding the task's progress");
+                log.discard_progress();
+            }
         }
 
         // Copy the output and sample the usage for as long as the container runs.
@@ -129,8 +132,8 @@ impl Attempt {
                         exited.outcome = Outcome::Failed { cause };
                     }
                 }
-                let lasting = lasting.await.expect("the blocking task does not panic");
-                self.record_exit(log, exited, usage, lasting).await
+                let durable_dirs = durable_dirs.await.expect("the blocking task does not panic");
+                self.record_exit(log, exited, usage, durable_dirs).await
             }
             Some(Phase::NotStarted(_)) => {
                 self.force_remove().await;
@@ -171,7 +174,7 @@ impl Attempt {
         mut log: OutputLog,
         exited: Exit,
         usage: Usage,
-        lasting: io::Result<LastingDirs>,
+        durable_dirs: io::Result<DurableDirs>,
     ) -> AttemptResult {
         let Attempt { shared, launch, .. } = self;
         log.drain(&shared.engine, &self.container).await;
@@ -203,7 +206,7 @@ impl Attempt {
             log_ends: log.ends(),
         };
         let launch = launch.clone();
-        let writing = spawn_blocking(move || write_result(&launch, record, comparison, lasting));
+        let writing = spawn_blocking(move || write_result(&launch, record, comparison, durable_dirs));
         writing.await.expect("the blocking task does not panic")
     }
 
@@ -350,11 +353,11 @@ fn is_lost_with_engine(exit: &Exit, ending: Ending, missed_engine: bool) -> bool
     }
 }
 
-fn open_lasting_dirs(shared: &Shared, launch: &Launch) -> io::Result<LastingDirs> {
+fn open_durable_dirs(shared: &Shared, launch: &Launch) -> io::Result<DurableDirs> {
     let writable = launch.params.volumes.iter().filter(|volume| !volume.read_only);
     let volumes: Vec<PathBuf> =
         writable.map(|volume| volumes::files_dir(&shared.config.volumes.dir, volume)).collect();
-    LastingDirs::open(launch.params.run_dir.as_ref().map(AsRef::as_ref), volumes.iter().map(PathBuf::as_path))
+    DurableDirs::open(launch.params.run_dir.as_ref().map(AsRef::as_ref), volumes.iter().map(PathBuf::as_path))
 }
 
 /// Makes the task's files and then its exit record durable, and returns its result. Blocks.
@@ -362,7 +365,7 @@ fn write_result(
     launch: &Launch,
     mut record: ExitRecord,
     comparison: Option<Comparison>,
-    lasting: io::Result<LastingDirs>,
+    durable_dirs: io::Result<DurableDirs>,
 ) -> AttemptResult {
     if record.outcome == Outcome::Exited(0)
         && let Some(comparison) = &comparison
@@ -371,9 +374,9 @@ fn write_result(
         tracing::warn!(attempt = launch.name, %error, "cannot report the files that the task left behind");
     }
 
-    match lasting {
-        Ok(lasting) => lasting.sync_before(&mut record, &launch.dir),
-        Err(error) => LastingDirs::fail(&mut record, &error),
+    match durable_dirs {
+        Ok(durable_dirs) => durable_dirs.sync_before(&mut record, &launch.dir),
+        Err(error) => DurableDirs::fail(&mut record, &error),
     }
     exit::write(&launch.dir, &record);
 
@@ -413,7 +416,10 @@ pub(super) fn record_removed(
         ..ExitRecord::new(outcome, finished_ms)
     };
     exit::write(&launch.dir, &record);
-    exit::wait_for_end(&launch.dir, &record)
+
+    // This runs on the monitor's thread, and the attempt has not succeeded anyway.
+    fault::retry_briefly(|| exit::end(&launch.dir, record.clone()))
+        .unwrap_or_else(|error| exit::unreadable(&error, started))
 }
 
 /// Outcome of sending a signal to a container.
@@ -429,11 +435,15 @@ enum SignalOutcome {
 /// Signals a container's init. A frozen container is killed instead, and not through the engine, which with cgroup v1
 /// would thaw all of its processes after signaling only the init.
 async fn signal(shared: &Shared, container: &str, signal: &str) -> SignalOutcome {
-    if let Some(timeouts) = &shared.config.disconnect_timeouts
-        && let Ok(Some(cgroups)) = fault::retry_briefly(|| timeouts.frozen_cgroups(container))
-        && cgroups.kill(Duration::ZERO).is_ok()
-    {
-        return SignalOutcome::Delivered;
+    if let Some(timeouts) = &shared.config.disconnect_timeouts {
+        let killed = timeouts
+            .frozen_cgroups(container)
+            .and_then(|frozen| frozen.map(|cgroups| cgroups.kill(Duration::ZERO)).transpose());
+        match killed {
+            Ok(Some(_)) => return SignalOutcome::Delivered,
+            Err(error) if fault::is_node_error(&error) => return SignalOutcome::Unconfirmed,
+            Ok(None) | Err(_) => {}
+        }
     }
 
     match shared.engine.kill(container, signal).await {

@@ -193,7 +193,12 @@ impl Connection {
         };
 
         // The parent cgroup must be known before attempts can use the client to create containers.
-        self.limit_processes(driver).await;
+        if let Err(error) = self.limit_processes(driver).await {
+            self.client.send_replace(None);
+            return Health::Unavailable {
+                reason: format!("cannot limit the processes of containers: {error}"),
+            };
+        }
         self.client.send_replace(Some(client));
         self.has_responded.store(true, Ordering::Relaxed);
 
@@ -206,28 +211,30 @@ impl Connection {
         health(detail, rules, self.host_network)
     }
 
-    /// Sets up the containers' parent cgroup, unless that was already tried for this driver.
-    async fn limit_processes(&self, driver: Option<CgroupDriver>) {
+    /// Sets up the containers' parent cgroup, unless that was already done or refused for this driver. Fails if it
+    /// is worth another try.
+    async fn limit_processes(&self, driver: Option<CgroupDriver>) -> std::io::Result<()> {
         if self.parent.borrow().driver == driver || !Uid::effective().is_root() {
-            return;
+            return Ok(());
         }
 
         let limiting = spawn_blocking(move || match driver {
-            Some(CgroupDriver::CGROUPFS) => containers::limit_cgroup().map_err(|error| error.to_string()),
-            Some(CgroupDriver::SYSTEMD) => containers::limit_slice().map_err(|error| error.to_string()),
+            Some(CgroupDriver::CGROUPFS) => containers::limit_cgroup().map_err(std::io::Error::other),
+            Some(CgroupDriver::SYSTEMD) => containers::limit_slice().map_err(std::io::Error::other),
             Some(CgroupDriver::EMPTY | CgroupDriver::NONE) | None => {
-                Err("the engine uses no cgroups".to_owned())
+                Err(std::io::Error::other("the engine uses no cgroups"))
             }
         });
-        let name = match timeout(WRITE_TIMEOUT, limiting).await {
-            Ok(result) => result.expect("the blocking task does not panic"),
-            Err(elapsed) => Err(elapsed.to_string()),
+        let name = match timeout(WRITE_TIMEOUT, limiting).await?.expect("the blocking task does not panic") {
+            Ok(name) => Some(name),
+            Err(error) if berth_shim::fault::is_node_error(&error) => return Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "cannot limit the processes of all containers; each has only its own limit");
+                None
+            }
         };
-
-        if let Err(error) = &name {
-            tracing::warn!(%error, "cannot limit the processes of all containers; each has only its own limit");
-        }
-        self.parent.send_replace(CgroupParent { driver, name: name.ok() });
+        self.parent.send_replace(CgroupParent { driver, name });
+        Ok(())
     }
 
     /// Installs the container firewall rules if necessary. This requires root; unprivileged agents leave it

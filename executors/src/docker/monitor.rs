@@ -29,7 +29,7 @@ use super::attempt::record::ContainerRecord;
 use super::disconnect::DisconnectEnforcer;
 use super::engine::{self, Connection};
 use super::ownership::{self, Owners};
-use super::recovery::{self, Known, Recovery};
+use super::recovery::{self, RecordedAttempt, Recovery};
 use super::{Shared, container, orphans};
 use crate::executor::{Event, Health, Launch, Recovered, Registration, exit};
 
@@ -60,7 +60,7 @@ pub(super) enum Request {
     /// The agent has registered with a cluster.
     Registered(Registration),
     /// Determines the state of these attempts after a restart.
-    Recover { known: Vec<Known>, reply: SyncSender<Vec<Recovered>> },
+    Recover { known: Vec<RecordedAttempt>, reply: SyncSender<Vec<Recovered>> },
 }
 
 #[derive(Debug)]
@@ -335,7 +335,7 @@ impl Monitor {
         }
     }
 
-    async fn recover(&mut self, known: Vec<Known>) -> Vec<Recovered> {
+    async fn recover(&mut self, known: Vec<RecordedAttempt>) -> Vec<Recovered> {
         let results = recovery::recover_all(&self.shared, &known, RECOVERY_BUDGET).await;
         let mut found = Vec::with_capacity(known.len());
         for (known, Recovery { found: state, started_at }) in known.into_iter().zip(results) {
@@ -369,7 +369,7 @@ impl Monitor {
         });
     }
 
-    fn adopt(&mut self, known: Known, started_at: Option<Timestamp>, handle: AttemptHandle) {
+    fn adopt(&mut self, known: RecordedAttempt, started_at: Option<Timestamp>, handle: AttemptHandle) {
         let span = known.launch.span();
         let attempt = self.register_attempt(known.launch, known.container, known.record);
         self.tasks.spawn(async move {

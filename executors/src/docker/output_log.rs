@@ -49,12 +49,16 @@ const NANOS_PER_SECOND: i64 = 1_000_000_000;
 #[derive(Debug)]
 pub(super) struct OutputLog {
     cursor_path: PathBuf,
+    /// False until the saved cursor has been read.
+    has_cursor: bool,
     streams: [StreamState; 2],
     saved: Option<Instant>,
     /// The attempt's directory.
     dir: PathBuf,
     marks: MarkerScanner,
     progress: Tracker,
+    /// False if the progress could contain secrets that are not masked.
+    may_save_progress: bool,
 }
 
 impl OutputLog {
@@ -65,20 +69,22 @@ impl OutputLog {
             tracing::error!(dir = %dir.display(), %error, "cannot create log directory");
         }
 
-        let Cursor(positions) =
-            fault::retry_briefly(|| Cursor::find(&cursor_path)).ok().flatten().unwrap_or_default();
-        let track = |stream, position| StreamState::new(dir, stream, sizes, position);
-        let [stdout, stderr] = positions;
-        let streams = [track(Stream::Stdout, stdout), track(Stream::Stderr, stderr)];
+        let streams = [Stream::Stdout, Stream::Stderr]
+            .map(|stream| StreamState::new(dir, stream, sizes, Position::default()));
 
-        OutputLog {
+        let mut log = OutputLog {
             cursor_path,
+            has_cursor: false,
+            may_save_progress: true,
             streams,
             saved: None,
             dir: dir.to_owned(),
             marks: MarkerScanner::default(),
             progress: Tracker::resume(dir),
-        }
+        };
+        // After an error, `find_ends` tries again.
+        let _ = log.read_cursor();
+        log
     }
 
     /// Makes the output of a new container follow that of the attempt's earlier ones.
@@ -88,18 +94,39 @@ impl OutputLog {
         for stream in &mut self.streams {
             stream.position = Position { time: 0, offset: stream.writer.offset() };
         }
-        self.save();
-        Ok(())
+        self.write_cursor()
     }
 
     /// Finds out how much of each stream is on disk. Until then, new output cannot be told from replayed output.
     fn find_ends(&mut self) -> io::Result<()> {
+        self.read_cursor()?;
         self.streams.iter_mut().try_for_each(|stream| stream.writer.find_end())
+    }
+
+    fn read_cursor(&mut self) -> io::Result<()> {
+        if self.has_cursor {
+            return Ok(());
+        }
+
+        let Cursor(positions) = Cursor::find(&self.cursor_path)?.unwrap_or_default();
+        self.streams.iter_mut().zip(positions).for_each(|(stream, position)| stream.position = position);
+        self.has_cursor = true;
+        Ok(())
     }
 
     /// Masks these secrets in the container's progress reports.
     pub(super) fn mask(&mut self, secrets: SecretValues) {
         self.progress.mask_secrets(secrets);
+    }
+
+    pub(super) fn discard_progress(&mut self) {
+        self.may_save_progress = false;
+    }
+
+    fn save_progress(&mut self, is_final: bool) {
+        if self.may_save_progress {
+            self.progress.save(&self.dir, is_final);
+        }
     }
 
     /// Returns the number of bytes that could not be written to disk.
@@ -152,7 +179,7 @@ impl OutputLog {
             sleep(RETRY_DELAY).await;
         }
 
-        self.progress.save(&self.dir, true);
+        self.save_progress(true);
         self.save();
     }
 
@@ -203,11 +230,11 @@ impl OutputLog {
                     next = messages.next() => next,
                     socket = readable(socket) => {
                         berth_shim::drain_datagrams(|buffer| socket.try_recv(buffer), &mut self.progress);
-                        self.progress.save(&self.dir, false);
+                        self.save_progress(false);
                         continue;
                     }
                     () = sleep(RETRY_DELAY), if self.progress.due_in_ms().is_some() => {
-                        self.progress.save(&self.dir, false);
+                        self.save_progress(false);
                         continue;
                     }
                 }
@@ -239,7 +266,7 @@ impl OutputLog {
                 for report in self.marks.scan(new_bytes) {
                     self.progress.apply(report);
                 }
-                self.progress.save(&self.dir, false);
+                self.save_progress(false);
             }
             LogOutput::StdErr { message } => {
                 stderr.append(&message);
@@ -254,16 +281,21 @@ impl OutputLog {
 
     fn save(&mut self) {
         self.saved = Some(Instant::now());
+        if self.has_cursor
+            && let Err(error) = self.write_cursor()
+        {
+            tracing::debug!(path = %self.cursor_path.display(), %error, "cannot save the log cursor");
+        }
+    }
+
+    fn write_cursor(&self) -> io::Result<()> {
         let cursor = Cursor(self.streams.each_ref().map(|track| track.position));
 
         // No fsync is needed, because containers do not survive a power loss. A stale or missing cursor only
         // causes more of the engine's log to be replayed.
         let temp_path = self.cursor_path.with_extension("tmp");
-        let saved =
-            fs::write(&temp_path, cursor.encode()).and_then(|()| fs::rename(&temp_path, &self.cursor_path));
-        if let Err(error) = saved {
-            tracing::debug!(path = %self.cursor_path.display(), %error, "cannot save the log cursor");
-        }
+        fs::write(&temp_path, cursor.encode())?;
+        fs::rename(&temp_path, &self.cursor_path)
     }
 }
 

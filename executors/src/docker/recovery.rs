@@ -49,24 +49,29 @@ pub(super) struct Recovery {
 
 /// An attempt of the agent's journal, with everything that its directory says about it.
 #[derive(Debug, Clone)]
-pub(super) struct Known {
+pub(super) struct RecordedAttempt {
     pub(super) launch: Launch,
     pub(super) container: String,
     pub(super) record: Option<ContainerRecord>,
     state: RecordedState,
 }
 
-impl Known {
-    pub(super) fn read(config: &Config, launch: Launch, boot_id: Option<&str>) -> io::Result<Known> {
+impl RecordedAttempt {
+    pub(super) fn read(
+        config: &Config,
+        launch: Launch,
+        boot_id: Option<&str>,
+    ) -> io::Result<RecordedAttempt> {
         let derived_name = container::name_of(config, &launch);
-        Known::read_dir(launch, derived_name, boot_id)
+        RecordedAttempt::read_dir(launch, derived_name, boot_id)
     }
 
     /// `derived_name` stands for the container unless its record has one, which holds whatever the configuration is now.
-    fn read_dir(launch: Launch, derived_name: String, boot_id: Option<&str>) -> io::Result<Known> {
+    fn read_dir(launch: Launch, derived_name: String, boot_id: Option<&str>) -> io::Result<RecordedAttempt> {
         let record = ContainerRecord::load(&launch.dir)?;
-        let state = match (exit::recorded(&launch.dir)?, &record) {
-            (Some(end), _) => RecordedState::Finished(end),
+        let state = match (exit::record(&launch.dir)?, &record) {
+            // An output that stays unreadable fails only its own attempt.
+            (Some(exit), _) => RecordedState::Finished(exit::wait_for_end(&launch.dir, &exit)),
             (None, Some(record)) if is_from_other_boot(record, boot_id) => {
                 RecordedState::Finished(AttemptResult {
                     started: record.started,
@@ -82,7 +87,7 @@ impl Known {
         };
 
         let container = record.as_ref().map_or(derived_name, |record| record.container.clone());
-        Ok(Known { launch, container, record, state })
+        Ok(RecordedAttempt { launch, container, record, state })
     }
 
     pub(super) fn may_be_running(&self, boot_id: Option<&str>) -> bool {
@@ -115,7 +120,11 @@ impl Listing {
 }
 
 /// Recovers the given attempts and returns the outcomes in the same order. Waits for the engine for at most `within`.
-pub(super) async fn recover_all(shared: &Shared, known: &[Known], within: Duration) -> Vec<Recovery> {
+pub(super) async fn recover_all(
+    shared: &Shared,
+    known: &[RecordedAttempt],
+    within: Duration,
+) -> Vec<Recovery> {
     let deadline = Instant::now() + within;
     let all_finished = known.iter().all(|known| matches!(known.state, RecordedState::Finished(_)));
     let listed = if all_finished { None } else { list(shared, deadline).await };
@@ -131,7 +140,7 @@ pub(super) async fn recover_all(shared: &Shared, known: &[Known], within: Durati
 }
 
 /// Recovers an attempt using only the files in its directory, without contacting the engine.
-pub(super) fn without_engine(known: &Known, boot_id: Option<&str>) -> Recovery {
+pub(super) fn without_engine(known: &RecordedAttempt, boot_id: Option<&str>) -> Recovery {
     match &known.state {
         RecordedState::Finished(end) => ended(&known.launch, end.clone()),
         RecordedState::Started { started } => assume_running(known, *started),
@@ -169,7 +178,12 @@ async fn list(shared: &Shared, deadline: Instant) -> Option<BTreeMap<String, Lis
 }
 
 /// Reconciles the recorded state with the engine's listing. `state` is `None` if the container is not listed.
-async fn reconcile(shared: &Shared, known: &Known, state: Option<Listing>, deadline: Instant) -> Recovery {
+async fn reconcile(
+    shared: &Shared,
+    known: &RecordedAttempt,
+    state: Option<Listing>,
+    deadline: Instant,
+) -> Recovery {
     let started = match (&known.state, state) {
         (RecordedState::Finished(_), _) | (RecordedState::Absent, None) => {
             return without_engine(known, shared.boot_id.as_deref());
@@ -189,8 +203,8 @@ async fn reconcile(shared: &Shared, known: &Known, state: Option<Listing>, deadl
 }
 
 /// Inspects a single container.
-async fn inspect(shared: &Shared, known: &Known, recorded: Option<Timestamp>) -> Recovery {
-    let Known { launch, container: name, .. } = known;
+async fn inspect(shared: &Shared, known: &RecordedAttempt, recorded: Option<Timestamp>) -> Recovery {
+    let RecordedAttempt { launch, container: name, .. } = known;
     let log = || OutputLog::resume(&launch.dir, shared.config.log);
 
     let end = match shared.engine.inspect(name).await {
@@ -230,7 +244,7 @@ fn ended(launch: &Launch, end: AttemptResult) -> Recovery {
 }
 
 /// Returns the outcome for an attempt that is assumed to be running because its actual state is unknown.
-fn assume_running(known: &Known, started_at: Option<Timestamp>) -> Recovery {
+fn assume_running(known: &RecordedAttempt, started_at: Option<Timestamp>) -> Recovery {
     let started = started_at.unwrap_or(Timestamp(clock::wall_ms()));
     let ports = known.record.as_ref().map(|record| record.ports.clone()).unwrap_or_default();
     Recovery { found: Some(Recovered::Running { attempt: known.launch.attempt, started, ports }), started_at }
@@ -277,7 +291,7 @@ mod tests {
     }
 
     fn recover(launch: &Launch, boot_id: Option<&str>) -> Recovery {
-        without_engine(&Known::read_dir(launch.clone(), String::new(), boot_id).unwrap(), boot_id)
+        without_engine(&RecordedAttempt::read_dir(launch.clone(), String::new(), boot_id).unwrap(), boot_id)
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use berth_shim::{KERNEL_MIN, Probe, fault};
+use nix::errno::Errno;
 use nix::unistd::geteuid;
 
 use super::{Config, IsolationChoice};
@@ -59,6 +60,8 @@ pub(super) struct Isolation {
     pub(super) unusable: Option<String>,
     /// True if the host is unusable only because the probe has no result.
     pub(super) is_inconclusive: bool,
+    /// The node error that has left open whether the host has cgroups.
+    pub(super) cgroup_error: Option<Errno>,
 }
 
 impl Isolation {
@@ -160,14 +163,22 @@ impl Isolation {
             detail,
             unusable,
             is_inconclusive,
+            cgroup_error: None,
         }
     }
 
     /// Determines the isolation from the result of cgroup detection (`None` if isolation is disabled) and the
     /// result of the shim's feature probe.
     fn from_probe(found: Option<Result<Cgroups, cgroups::Error>>, probe: Result<Probe, Error>) -> Isolation {
+        // `EAGAIN` is how a host denies further cgroups; see `cgroup.max.descendants` in cgroups(7).
+        let cgroup_error = match &found {
+            Some(Err(cause)) if fault::is_node_error(cause) => {
+                fault::errno_of(cause).filter(|errno| *errno != Errno::EAGAIN)
+            }
+            Some(_) | None => None,
+        };
         let failure = match (&found, &probe) {
-            (Some(Err(cause)), _) if fault::is_node_error(cause) => Some(cause.to_string()),
+            (Some(Err(cause)), _) if cgroup_error.is_some() => Some(cause.to_string()),
             (_, Err(cause)) => Some(cause.to_string()),
             (_, Ok(_)) => None,
         };
@@ -215,7 +226,17 @@ impl Isolation {
         }
 
         let detail = format!("{cgroup_detail}, {sandbox_detail}");
-        Isolation { cgroups, namespaces, sandbox, networks: None, missing, detail, unusable, is_inconclusive }
+        Isolation {
+            cgroups,
+            namespaces,
+            sandbox,
+            networks: None,
+            missing,
+            detail,
+            unusable,
+            is_inconclusive,
+            cgroup_error,
+        }
     }
 }
 

@@ -156,10 +156,11 @@ impl Launcher {
     }
 
     /// Turns the result of a launch into a message for the watcher.
-    fn outcome(&self, launch: &Launch, launched: Result<Spawned, Error>) -> Request {
+    fn outcome(&self, launch: &Launch, launched: Result<Option<Spawned>, Error>) -> Request {
         let attempt = launch.attempt;
         match launched {
-            Ok(spawned) => Request::Spawned { attempt, spawned },
+            Ok(Some(spawned)) => Request::Spawned { attempt, spawned },
+            Ok(None) => Request::MaybeSpawned { attempt },
             Err(error) => {
                 if !matches!(error, Error::StartedBefore) {
                     // Record the result so that log readers and a restarted agent see it too.
@@ -175,7 +176,9 @@ impl Launcher {
     ///
     /// This does not clean up after an error, because a shim may already have started the task. The watcher
     /// kills whatever runs in the slot, and then removes the slot.
-    fn launch(&self, launch: &Launch, image: Option<UnpackedImage>) -> Result<Spawned, Error> {
+    ///
+    /// Returns `None` if it is unknown whether the shim has started.
+    fn launch(&self, launch: &Launch, image: Option<UnpackedImage>) -> Result<Option<Spawned>, Error> {
         // An existing file means that the attempt was already started. The lock belongs to the open file
         // description, which the shim inherits, so it is held until the shim has finished the attempt.
         let mut file = create_spec_file(launch)?;
@@ -266,20 +269,24 @@ impl Launcher {
         file: File,
         key: Option<SlotKey>,
         idle: Option<IdleSlot>,
-    ) -> io::Result<Spawned> {
+    ) -> io::Result<Option<Spawned>> {
         let (status_reader, status_writer) = io::pipe()?;
         if let Some(fork_server) = &self.host.fork_server {
             let dir = std::path::absolute(&launch.dir)?;
             if let Some(IdleSlot { shim, reusable, .. }) = idle
                 && reusable.channel.send_attempt(&dir, &file, &status_writer)
             {
-                return Ok(Spawned { pid: None, shim, status: status_reader, reusable: Some(reusable) });
+                return Ok(Some(Spawned {
+                    pid: None,
+                    shim,
+                    status: status_reader,
+                    reusable: Some(reusable),
+                }));
             }
-            if let Some(ForkedShim { shim, channel }) =
-                fork_server.spawn_shim(&dir, &file, &status_writer, key.is_some())?
-            {
+            if let Some(forked) = fork_server.spawn_shim(&dir, &file, &status_writer, key.is_some())? {
+                let ForkedShim::Running { shim, channel } = forked else { return Ok(None) };
                 let reusable = key.zip(channel).map(|(key, channel)| ReusableShim { key, channel });
-                return Ok(Spawned { pid: None, shim, status: status_reader, reusable });
+                return Ok(Some(Spawned { pid: None, shim, status: status_reader, reusable }));
             }
         }
 
@@ -292,7 +299,7 @@ impl Launcher {
             .stderr(Stdio::null())
             .spawn()?;
         let (pid, shim) = open_pidfd(child, Pidfd::of_child)?;
-        Ok(Spawned { pid: Some(pid), shim, status: status_reader, reusable: None })
+        Ok(Some(Spawned { pid: Some(pid), shim, status: status_reader, reusable: None }))
     }
 }
 

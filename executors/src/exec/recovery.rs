@@ -220,6 +220,8 @@ fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> io::Res
             let ports = host.published_ports(attempt);
             return Ok(Recovery::Found(Recovered::Running { attempt, started, ports }));
         }
+        // The watcher does not take over an attempt of an earlier boot, and its output must not fail the recovery.
+        ShimState::Recorded(record) if launch.boot_id != host.boot_id => exit::wait_for_end(dir, &record),
         ShimState::Recorded(record) => exit::end(dir, *record)?,
         ShimState::Gone => match exit::recorded(dir)? {
             Some(end) => end,

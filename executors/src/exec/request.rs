@@ -45,6 +45,8 @@ pub(super) enum Request {
     Expect { attempt: AttemptHandle, name: String, dir: PathBuf, stopped: Arc<AtomicBool> },
     /// The attempt's shim was spawned.
     Spawned { attempt: AttemptHandle, spawned: Spawned },
+    /// The attempt's shim may have been spawned, which its directory will show.
+    MaybeSpawned { attempt: AttemptHandle },
     /// The launch failed. If the attempt holds a slot, that may contain processes.
     NotStarted { attempt: AttemptHandle, reason: EndReason, fault: FailureSource },
     /// Rejects a second start of a known attempt.

@@ -20,12 +20,14 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::time::{Duration, Instant};
 
+use berth_shim::cgroup::CgroupSet;
 use berth_shim::fault;
 use berth_shim::process::Pidfd;
-use berth_shim::record::FailureSource;
+use berth_shim::record::{FailureSource, RUN_FILE, Record, RunRecord};
 use berth_shim::supervisor::fork_server::ShimMessage;
 use berth_types::id::AttemptHandle;
 use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -160,6 +162,12 @@ impl Watcher {
                 self.attempts.insert(attempt, WatchedAttempt::new(name, dir, Phase::Queued { stopped }));
             }
             Request::Spawned { attempt, spawned } => self.watch_spawned(attempt, spawned),
+            Request::MaybeSpawned { attempt } => {
+                if let Some(watched) = self.attempts.get_mut(&attempt) {
+                    watched.phase = Phase::Polled;
+                    self.polling = true;
+                }
+            }
             Request::NotStarted { attempt, reason, fault } => {
                 let end = exit::not_started(reason, fault);
                 // A launch that failed after acquiring a slot may have left processes and resources behind,
@@ -235,14 +243,36 @@ impl Watcher {
     /// Reads a shim's status pipe, which must be readable, and reports the task's start to the agent.
     fn report_start(&mut self, attempt: AttemptHandle) -> Result<(), SinkClosed> {
         let Some(watched) = self.attempts.get_mut(&attempt) else { return Ok(()) };
-        match watched.read_status() {
-            ShimStatus::Started(at) if watched.started.is_none() => {
-                watched.started = Some(at);
-                watched.forward_stop();
-                self.emit(Event::Started { attempt, at, ports: self.host.published_ports(attempt) })
-            }
-            ShimStatus::Started(_) | ShimStatus::NotStarted => Ok(()),
+        if let ShimStatus::Started(at) = watched.read_status() {
+            return self.on_started(attempt, at);
         }
+
+        watched.has_lost_status = watched.failed.is_none() && watched.started.is_none();
+        self.polling |= watched.has_lost_status;
+        Ok(())
+    }
+
+    /// Reports the task's start to the agent, unless that has been done.
+    fn on_started(&mut self, attempt: AttemptHandle, at: Timestamp) -> Result<(), SinkClosed> {
+        let Some(watched) = self.attempts.get_mut(&attempt) else { return Ok(()) };
+        watched.has_lost_status = false;
+        if watched.started.is_some() {
+            return Ok(());
+        }
+
+        watched.started = Some(at);
+        watched.forward_stop();
+        self.emit(Event::Started { attempt, at, ports: self.host.published_ports(attempt) })
+    }
+
+    /// Reports the starts of the tasks whose status lines were lost. A record that is unreadable is read at the next poll.
+    fn find_lost_starts(&mut self) -> Result<(), SinkClosed> {
+        let lost = self.attempts.iter().filter(|(_, watched)| watched.has_lost_status);
+        let starts = lost.filter_map(|(attempt, watched)| {
+            let run = RunRecord::find(&watched.dir.join(RUN_FILE)).ok()??;
+            Some((*attempt, Timestamp(run.started_ms)))
+        });
+        Vec::from_iter(starts).into_iter().try_for_each(|(attempt, at)| self.on_started(attempt, at))
     }
 
     /// Handles a message or EOF on a reusable shim's channel.
@@ -318,7 +348,7 @@ impl Watcher {
             Err(error) => error,
         };
 
-        lock(&self.host.unreadable).insert(watched.dir.clone());
+        lock(&self.host.unreadable).insert(watched.dir.clone(), Instant::now());
         let since = *watched.unreadable_since.get_or_insert_with(|| {
             tracing::warn!(attempt = watched.name, %error, "cannot read the attempt's result; will retry");
             Instant::now()
@@ -453,6 +483,7 @@ impl Watcher {
             self.poll_shim(attempt)?;
         }
 
+        self.find_lost_starts()?;
         self.polling = self.attempts.values().any(WatchedAttempt::needs_poll);
         Ok(())
     }
@@ -463,32 +494,48 @@ impl Watcher {
         if watched.unreadable_since.is_some() {
             return self.end(attempt);
         }
-        let (shim, started) = match recovery::shim_state(&watched.dir) {
+        let state = recovery::shim_state(&watched.dir);
+        if state.is_ok() {
+            watched.unknown_since = None;
+        }
+
+        let (shim, started) = match state {
             Ok(ShimState::Running { shim, started }) => (shim, started),
             Ok(ShimState::Unknown) => return Ok(()),
             Ok(ShimState::Recorded(_) | ShimState::Gone | ShimState::NotLaunched) => {
                 return self.end(attempt);
             }
-            // The task may be running, so it gets no result before the next poll can tell.
-            Err(error) => {
-                if lock(&self.host.unreadable).insert(watched.dir.clone()) {
-                    tracing::warn!(attempt = watched.name, %error, "cannot read the attempt's state; will retry");
-                }
-                return Ok(());
-            }
+            Err(error) => return self.on_unknown_state(attempt, &error),
         };
-        let was_start_reported = watched.started.replace(started).is_some();
 
         if self.watch(&shim, Source::Shim(attempt))
             && let Some(watched) = self.attempts.get_mut(&attempt)
         {
             watched.phase = Phase::Supervised { shim, status: None };
         }
+        self.on_started(attempt, started)
+    }
 
-        if was_start_reported {
+    /// Handles an attempt whose directory is unreadable. Its task may be running, so it gets a result only once that
+    /// has lasted for too long and its cgroups are empty.
+    fn on_unknown_state(&mut self, attempt: AttemptHandle, error: &io::Error) -> Result<(), SinkClosed> {
+        let Some(watched) = self.attempts.get_mut(&attempt) else { return Ok(()) };
+        lock(&self.host.unreadable).insert(watched.dir.clone(), Instant::now());
+        let since = *watched.unknown_since.get_or_insert_with(|| {
+            tracing::warn!(attempt = watched.name, %error, "cannot read the attempt's state; will retry");
+            Instant::now()
+        });
+
+        let is_empty = |groups: CgroupSet| groups.pids().is_ok_and(|pids| pids.is_empty());
+        if since.elapsed() < fault::RETRY_PERIOD || !self.host.groups_of(&watched.name).is_some_and(is_empty)
+        {
             return Ok(());
         }
-        self.emit(Event::Started { attempt, at: started, ports: self.host.published_ports(attempt) })
+
+        let end = exit::unreadable(error, watched.started);
+        let straggler = Straggler::new(attempt, watched.name.clone(), watched.started, end);
+        self.attempts.remove(&attempt);
+        self.finish(straggler)
     }
 }
 

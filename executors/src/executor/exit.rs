@@ -33,7 +33,15 @@ pub(crate) fn recorded(dir: &Path) -> io::Result<Option<AttemptResult>> {
 
 /// Reads an attempt's exit record, if it exists and is complete.
 pub(crate) fn record(dir: &Path) -> io::Result<Option<ExitRecord>> {
-    ExitRecord::find(&dir.join(EXIT_FILE))
+    match ExitRecord::read(&dir.join(EXIT_FILE)) {
+        Ok(record) => Ok(record),
+        Err(record::Error::Io(error)) => Err(fault::with_context(format!("cannot read {EXIT_FILE}"), error)),
+        // The record is intact, so reading it again would not help.
+        Err(error) => {
+            let cause = format!("the node cannot use the attempt's result: {error}");
+            Ok(Some(ExitRecord::new(Outcome::Failed { cause }, clock::wall_ms())))
+        }
+    }
 }
 
 /// Like [`end`], but blocks until the attempt's files can be read, or have stayed unreadable for too long.
@@ -102,6 +110,13 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> io::Result<AttemptResult> {
         fault = FailureSource::MissingProgram;
     }
 
+    // Only a failed attempt needs its progress, for the state of its remote job.
+    let progress = if reason.is_success() {
+        fault::retry_briefly(|| progress(dir)).unwrap_or(None)
+    } else {
+        progress(dir)?
+    };
+
     Ok(AttemptResult {
         reason,
         started: record.started_ms.map(Timestamp),
@@ -112,7 +127,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> io::Result<AttemptResult> {
         output,
         fault,
         stopped: record.stopped,
-        progress: progress(dir)?,
+        progress,
     })
 }
 
@@ -169,7 +184,11 @@ pub(crate) fn record_not_started(dir: &Path, cause: &str, fault: record::Failure
 
 /// Writes an exit record into the attempt's directory.
 pub(crate) fn write(dir: &Path, record: &ExitRecord) {
-    if let Err(error) = record.write_atomically(&dir.join(EXIT_FILE)) {
+    let write = || record.write_atomically(&dir.join(EXIT_FILE));
+    // Without the record of a failed sync, the next agent process would sync again, which may then succeed.
+    let written =
+        if matches!(record.outcome, Outcome::Failed { .. }) { fault::retry(write) } else { write() };
+    if let Err(error) = written {
         // Not fatal: the result is still reported as an event. It is lost only if the agent restarts before
         // it is acknowledged.
         tracing::error!(dir = %dir.display(), %error, "cannot write exit record");

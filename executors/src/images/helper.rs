@@ -1,5 +1,6 @@
 //! Runs the shim's helper processes for images. See [`berth_shim::image`].
 
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -80,9 +81,18 @@ pub(crate) async fn describe(
 /// Checks that the kernel can mount images whose layers are in the file system of the new directory `dir`. Blocks.
 pub(super) fn probe(program: &Path, dir: &Path) -> Result<(), Failure> {
     let output = command(program, &Request::Probe { dir: dir.to_owned() })?.output()?;
-    match serde_json::from_slice(&output.stderr) {
+    // The dynamic linker can print warnings before the reply.
+    let last_line = output.stderr.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    let is_killed = output.status.signal() == Some(nix::libc::SIGKILL);
+    let has_lost_reply = output.status.code().is_some() && last_line.is_empty();
+
+    match serde_json::from_slice(last_line) {
         Ok(Message::Reply(())) => Ok(()),
         Ok(Message::Failed(failure)) => Err(failure),
-        Ok(Message::Progress(_)) | Err(_) => Err(crash()),
+        Ok(Message::Progress(_)) | Err(_) if is_killed || has_lost_reply => Err(crash()),
+        // For example, an enclosing seccomp filter has killed it, which it would do again.
+        Ok(Message::Progress(_)) | Err(_) => {
+            Err(Failure::new(FailureKind::Other, format!("the probe ended with {}", output.status)))
+        }
     }
 }

@@ -73,14 +73,21 @@ fn lock(dir: &Path, name: &str) -> io::Result<Option<File>> {
 /// Enforces all timeouts in `dir` until it has been empty for a while. If another monitor is already active,
 /// waits to take over from it. Returns immediately if a standby is already waiting.
 pub(crate) fn monitor(dir: &Path, socket: &Path) -> io::Result<()> {
-    let Some(_lock) = become_active(dir)? else { return Ok(()) };
+    let Some(_lock) = fault::retry(|| become_active(dir))? else { return Ok(()) };
 
-    let boot_id = boot_id()?;
+    let boot_id = fault::retry(boot_id)?;
     let mut standby = Standby::default();
     let mut monitored: BTreeMap<PathBuf, MonitoredContainer> = BTreeMap::new();
     let mut last_active = Instant::now();
     while last_active.elapsed() < IDLE_TIMEOUT {
-        let files = timeout_files(dir)?;
+        let files = match timeout_files(dir) {
+            // The containers that are known must still be stopped in time.
+            Err(error) if fault::is_node_error(&error) => {
+                last_active = Instant::now();
+                monitored.keys().cloned().collect()
+            }
+            files => files?,
+        };
         monitored.retain(|path, _| files.contains(path));
         if !files.is_empty() {
             standby.ensure(dir, socket);
@@ -120,8 +127,11 @@ fn become_active(dir: &Path) -> io::Result<Option<File>> {
 }
 
 fn timeout_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let paths = fs::read_dir(dir)?.flatten().map(|entry| entry.path());
-    Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == SUFFIX)).collect())
+    let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    Ok(paths
+        .into_iter()
+        .filter(|path| path.extension().is_some_and(|extension| extension == SUFFIX))
+        .collect())
 }
 
 /// The standby process, if this monitor spawned it. It is reaped when it exits.

@@ -167,7 +167,8 @@ impl HttpClient {
 
 /// Reads the certificate authorities that Docker has for a registry. Most registries have none.
 fn docker_authorities(registry: &str) -> io::Result<Vec<Certificate<'static>>> {
-    let Ok(entries) = fs::read_dir(Path::new(CERTIFICATES_DIR).join(registry)) else { return Ok(Vec::new()) };
+    let entries = crate::fault::if_available(fs::read_dir(Path::new(CERTIFICATES_DIR).join(registry)))?;
+    let Some(entries) = entries else { return Ok(Vec::new()) };
 
     let mut authorities = Vec::new();
     for entry in entries {

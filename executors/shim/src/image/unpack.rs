@@ -36,7 +36,7 @@ use crate::launch::download;
 use crate::sandbox::idmap::UserNamespace;
 use crate::sandbox::ids::{IdMap, LAYER_OWNER, LargeIds, Owner, RANGE_LEN};
 use crate::sandbox::overlay::{FILES_DIR, Overlay};
-use crate::sandbox::seccomp;
+use crate::sandbox::{namespace_error, seccomp};
 
 /// `.wh.NAME` deletes `NAME` from the lower layers.
 const WHITEOUT: &[u8] = b".wh.";
@@ -58,11 +58,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Mounts an ID-mapped layer below a writable one, as a container would.
 pub(super) fn probe(dir: &Path) -> io::Result<()> {
     let lower = dir.join("lower");
-    fs::create_dir_all(lower.join(FILES_DIR))?;
+    fault::create_dir_all(lower.join(FILES_DIR))?;
     let users = UserNamespace::new(&IdMap::range(0, LAYER_OWNER, RANGE_LEN).into())?;
     let overlay = Overlay::create(&[lower], Some(&users), &dir.join("upper"), Owner::both(LAYER_OWNER))?;
 
-    unshare(CloneFlags::CLONE_NEWNS)?;
+    unshare(CloneFlags::CLONE_NEWNS).map_err(namespace_error)?;
     overlay.enter(dir)?;
     users.enter_as_root(&[])?;
     fs::create_dir("/written")
@@ -98,7 +98,8 @@ fn confine(request: &Unpack) -> io::Result<()> {
     let users = UserNamespace::new(&IdMap::range(0, LAYER_OWNER, RANGE_LEN).into())?;
     let overlay = Overlay::create(&request.parents, None, &request.dir, Owner::both(LAYER_OWNER))?;
 
-    unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC)?;
+    unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC)
+        .map_err(namespace_error)?;
     overlay.enter(&request.dir)?;
     // Close the overlay's file descriptors, which would give direct access to the lower layers.
     drop(overlay);
@@ -191,7 +192,7 @@ impl NewLayer {
         }
 
         self.remember(parent)?;
-        fs::create_dir_all(parent)?;
+        fault::create_dir_all(parent)?;
 
         // Continue with the real path. A path through a symlink could evade the depth limit, and would not
         // match `paths` when a whiteout names the same file in another way.

@@ -109,7 +109,7 @@ fn fetch(agent: &Agent, path: &Path, url: &str, sha256: &str) -> Result<PathBuf,
         failed(&format!("cannot save the download from {url}"), &error, FailureSource::MissingProgram)
     };
     if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).map_err(cannot_write)?;
+        fault::create_dir_all(parent).map_err(cannot_write)?;
     }
     let mut file = File::create(&partial).map_err(cannot_write)?;
 
@@ -147,7 +147,7 @@ fn finish(path: &Path, partial: &Path, executable: bool) -> io::Result<()> {
 /// owners are ignored.
 fn unpack_to(path: &Path, archive: &Path) -> io::Result<()> {
     let decompressed = decompress(File::open(archive)?)?;
-    fs::create_dir_all(path)?;
+    fault::create_dir_all(path)?;
     let mut archive = tar::Archive::new(decompressed.take(UNPACKED_MAX));
     archive.set_preserve_permissions(false);
     archive.unpack(path)

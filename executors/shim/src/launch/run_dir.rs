@@ -7,6 +7,8 @@ use std::path::Path;
 
 use nix::unistd::{Gid, Uid, chown};
 
+use crate::fault;
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The run's directory no longer exists, so the files that earlier tasks wrote are lost.
@@ -30,7 +32,7 @@ pub fn create(dir: &Path, needs_files: bool, user: Option<u32>) -> Result<(), Er
         return Err(Error::Gone(dir.display().to_string()));
     }
     if let Some(parent) = dir.parent() {
-        fs::create_dir_all(parent).map_err(failed)?;
+        fault::create_dir_all(parent).map_err(failed)?;
     }
     match DirBuilder::new().mode(0o700).create(dir) {
         Ok(()) => {}

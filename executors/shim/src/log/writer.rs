@@ -28,6 +28,8 @@ const INDEX_BYTES: u64 = 64 << 10;
 pub(super) const INDEX_MS: u64 = 1000;
 /// Delay before retrying after a failed write.
 const RETRY_MS: u64 = 1000;
+/// Output is dropped only after this many failed calls.
+const WRITE_TRIES: u32 = 3;
 
 /// Writes a log stream. Writes never fail: on an error, the bytes are dropped and counted, because a full
 /// disk must not stop the task.
@@ -176,11 +178,16 @@ impl Writer {
     }
 
     pub(super) fn write_at(&mut self, mut bytes: &[u8], now: Now) {
+        let mut failures = 0;
         while !bytes.is_empty() {
             let (part, ends_segment) = self.split(bytes);
             if let Err(written) = self.append(part, now) {
-                self.record_failed_write(length(bytes.len() - written), now);
-                return;
+                bytes = &bytes[written..];
+                failures += 1;
+                if failures < WRITE_TRIES {
+                    continue;
+                }
+                return self.record_failed_write(length(bytes.len()), now);
             }
 
             bytes = &bytes[part.len()..];

@@ -23,6 +23,7 @@ use rustix::fs::{CWD, renameat};
 
 use super::{Comparison, Project, descend, entry_metadata, is_untouched};
 use crate::WORK_DIR;
+use crate::fault;
 
 /// The subdirectory of the agent's data directory that holds the spare copies of all slots.
 pub const SPARE_COPIES_DIR: &str = "spare-projects";
@@ -88,7 +89,7 @@ impl SpareCopy {
     fn add(&mut self, parent: &File, path: PathBuf) -> io::Result<()> {
         let target = self.dir.join(&path);
         if let Some(target_dir) = target.parent() {
-            fs::create_dir_all(target_dir)?;
+            fault::create_dir_all(target_dir)?;
         }
 
         renameat(parent, path.file_name().unwrap_or_default(), CWD, target)?;

@@ -41,6 +41,10 @@ pub fn open_output(dir: &Path) -> io::Result<Option<File>> {
     let file = match OpenOptions::new().read(true).custom_flags(flags).open(&path) {
         Ok(file) => file,
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR)) => return Ok(None),
+        // The task has left a lease on the file, so this is not a node error. See `F_SETLEASE` in fcntl(2).
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            return Err(io::Error::other("another process holds a lease on it"));
+        }
         // Symlinks, sockets and devices each fail with a different error.
         Err(_) if path.symlink_metadata().is_ok_and(|found| !found.is_file()) => return Ok(None),
         Err(error) => return Err(error),

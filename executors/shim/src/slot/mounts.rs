@@ -9,7 +9,7 @@
 //!    would disappear with the old `/tmp`.
 //! 3. It swaps the directories, attaches those clones again, and returns to the host's namespace.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
@@ -21,6 +21,7 @@ use nix::sys::stat::fstat;
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, chroot, fchdir, geteuid};
 
+use crate::fault;
 use crate::launch::Init;
 use crate::record::LaunchSpec;
 use crate::sandbox::idmap::DetachedMount;
@@ -141,12 +142,12 @@ fn copy_unmoved(path: &Path, on_host: &Metadata) -> io::Result<DetachedMount> {
 
 fn create_mount_point(path: &Path, is_dir: bool) -> io::Result<File> {
     if is_dir {
-        fs::create_dir_all(path)?;
+        fault::create_dir_all(path)?;
         return File::open(path);
     }
 
     if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent)?;
+        fault::create_dir_all(parent)?;
     }
     File::create_new(path)
 }

@@ -52,9 +52,13 @@ type ShimMain = fn(&Path, Option<BorrowedFd<'_>>) -> bool;
 
 /// A newly forked shim.
 #[derive(Debug)]
-pub struct ForkedShim {
-    pub shim: Pidfd,
-    pub channel: Option<ShimChannel>,
+pub enum ForkedShim {
+    Running {
+        shim: Pidfd,
+        channel: Option<ShimChannel>,
+    },
+    /// The request was sent, so the shim may be running. Only the lock on its launch spec can tell.
+    Unknown,
 }
 
 /// A message to the agent on a [`ShimChannel`].
@@ -124,7 +128,7 @@ impl ForkServer {
     /// Returns `None` if the shim definitely did not start.
     ///
     /// # Errors
-    /// Returns an error if the fork server has exited, possibly after starting the shim.
+    /// Returns an error if the fork server has exited and cannot be started again.
     pub fn spawn_shim(
         &self,
         dir: &Path,
@@ -149,18 +153,18 @@ impl ForkServer {
         }
 
         let mut response = [0; 1];
-        let (length, mut received) = sys::receive(socket.as_fd(), &mut response)?;
-        if length == 0 {
-            return Err(io::Error::other("the fork server has exited"));
-        }
+        let Ok((1.., mut received)) = sys::receive(socket.as_fd(), &mut response) else {
+            // A response that arrives later would be taken for that of the next request.
+            let _ = process.child.kill();
+            let _ = process.child.wait();
+            return Ok(Some(ForkedShim::Unknown));
+        };
         if response == [FORK_FAILED] {
             return Ok(None);
         }
 
-        let Some(pidfd) = received.pop() else {
-            return Err(io::Error::other("the fork server started the shim but returned no pidfd"));
-        };
-        Ok(Some(ForkedShim { shim: Pidfd::from(pidfd), channel: channel.map(ShimChannel) }))
+        let Some(pidfd) = received.pop() else { return Ok(Some(ForkedShim::Unknown)) };
+        Ok(Some(ForkedShim::Running { shim: Pidfd::from(pidfd), channel: channel.map(ShimChannel) }))
     }
 }
 

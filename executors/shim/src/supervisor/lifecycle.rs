@@ -26,7 +26,7 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{dup2_stdout, setsid};
 
 use crate::cache::Lease;
-use crate::lasting::LastingDirs;
+use crate::durable_dirs::DurableDirs;
 use crate::launch::secrets::SecretDir;
 use crate::launch::{self, Task, WORK_DIR, files, run_dir};
 use crate::process::Process;
@@ -136,7 +136,7 @@ impl Shim<'_> {
         let mut resources = Resources::new(&spec, origin)?;
 
         let started = build.and_then(|build| {
-            resources.lasting = open_lasting_dirs(&spec).map_err(launch::Error::Volume)?;
+            resources.durable_dirs = open_durable_dirs(&spec).map_err(launch::Error::Volume)?;
             let task = match (init, build.as_ref().zip(spec.venv.as_ref())) {
                 (Some(init), _) => init.start(&spec, &dir),
                 (None, Some((build, venv))) => {
@@ -174,7 +174,8 @@ impl Shim<'_> {
         build: Option<Build>,
         resources: Resources,
     ) -> io::Result<()> {
-        let Resources { mut origin, is_reused, meter, control, progress, lasting, run, exit } = resources;
+        let Resources { mut origin, is_reused, meter, control, progress, durable_dirs, run, exit } =
+            resources;
         let start = Start { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() };
         notify_agent(&format!("started {}", start.wall_ms));
 
@@ -189,17 +190,17 @@ impl Shim<'_> {
                 // Until the socket is bound, the agent can stop the task only by killing its cgroup.
                 log_line(&format!("cannot bind the control socket; will retry: {error}"));
             }
-            if let Err(error) = self.write_run_record(run, spec, child, start) {
-                // A restarted agent can still tell from the shim's lock that the task is running.
-                log_line(&format!("cannot write {RUN_FILE}: {error}"));
-            }
+            let record = self.run_record(spec, start);
+            write_run_record(&mut supervisor, PendingRecord { record, child, empty_file: Some(run) });
             if let Some(channel) = self.channel {
                 fork_server::notify_running(channel);
             }
         }
 
         let result = match build {
-            Some(build) => build_and_run(&mut supervisor, spec, dir, build, &mut origin),
+            Some(build) => {
+                build_and_run(&mut supervisor, spec, dir, build, &mut origin, self.run_record(spec, start))
+            }
             None => supervisor.run(),
         };
 
@@ -209,7 +210,7 @@ impl Shim<'_> {
         if !record.stopped && self.signals.wait_for_shutdown(supervisor.was_init_signaled()) {
             record.outcome = Outcome::Disconnected;
         }
-        lasting.sync_before(&mut record, Path::new("."));
+        durable_dirs.sync_before(&mut record, Path::new("."));
         write_exit_record(exit, &record)?;
 
         if record.has_survivors {
@@ -225,26 +226,44 @@ impl Shim<'_> {
         Ok(())
     }
 
-    /// Records the running task, whose process `child` must not have been reaped.
-    ///
-    /// No fsync is needed: while the shim is alive, its lock proves that the task has started, and after a host
-    /// crash, the agent relies on the boot ID in its journal.
-    fn write_run_record(
-        &self,
-        mut file: fs::File,
-        spec: &LaunchSpec,
-        child: i32,
-        start: Start,
-    ) -> io::Result<()> {
-        let record = RunRecord {
+    /// Returns the run record, in which the shim stands in for the task.
+    fn run_record(&self, spec: &LaunchSpec, start: Start) -> RunRecord {
+        RunRecord {
             shim: self.process,
-            task: Process::from_pid(child)?,
+            task: self.process,
             boot_id: spec.boot_id.clone(),
             cgroups: spec.cgroups.clone(),
             started_ms: start.wall_ms,
             started_boot_ms: start.boot_ms,
-        };
-        file.write_all(&record.encode())
+        }
+    }
+}
+
+/// A run record that has yet to be written.
+#[derive(Debug)]
+pub(super) struct PendingRecord {
+    record: RunRecord,
+    /// The task's process, which must not have been reaped.
+    child: i32,
+    /// The file to fill, or `None` to replace an earlier record.
+    empty_file: Option<fs::File>,
+}
+
+impl PendingRecord {
+    /// No fsync is needed: while the shim is alive, its lock proves that the task has started, and after a host
+    /// crash, the agent relies on the boot ID in its journal.
+    pub(super) fn write(&self) -> io::Result<()> {
+        let record = RunRecord { task: Process::from_pid(self.child)?, ..self.record.clone() };
+        match &self.empty_file {
+            Some(file) => file.write_all_at(&record.encode(), 0),
+            None => record.write_atomically(Path::new(RUN_FILE)),
+        }
+    }
+}
+
+fn write_run_record(supervisor: &mut Supervisor<'_>, record: PendingRecord) {
+    if let Err(error) = supervisor.write_record(record) {
+        log_line(&format!("cannot write {RUN_FILE}; will retry: {error}"));
     }
 }
 
@@ -290,6 +309,7 @@ fn build_and_run(
     dir: &Path,
     build: Build,
     origin: &mut Origin,
+    run: RunRecord,
 ) -> TaskResult {
     let prepared = supervisor.run_preparation();
     let Outcome::Exited(code) = prepared.outcome else { return prepared };
@@ -307,10 +327,9 @@ fn build_and_run(
     let started = published.and_then(|()| launch::launch(spec, dir, None, supervisor.control()));
     match started {
         Ok(task) => {
-            if let Err(error) = update_run_record(task.child.as_raw()) {
-                log_line(&format!("cannot update {RUN_FILE}: {error}"));
-            }
+            let child = task.child.as_raw();
             supervisor.continue_with(task);
+            write_run_record(supervisor, PendingRecord { record: run, child, empty_file: None });
             supervisor.run()
         }
         Err(error) => {
@@ -318,12 +337,6 @@ fn build_and_run(
             TaskResult { outcome, ..prepared }
         }
     }
-}
-
-/// Replaces the builder with the task in the run record.
-fn update_run_record(pid: i32) -> io::Result<()> {
-    let record = RunRecord::decode(&fs::read(RUN_FILE)?).map_err(io::Error::other)?;
-    RunRecord { task: Process::from_pid(pid)?, ..record }.write_atomically(Path::new(RUN_FILE))
 }
 
 /// Creates the run's shared directory and fills the working directory.
@@ -357,9 +370,9 @@ fn prepare_files(spec: &LaunchSpec, spare: Option<SpareCopy>) -> Result<(), laun
     Ok(())
 }
 
-fn open_lasting_dirs(spec: &LaunchSpec) -> io::Result<LastingDirs> {
+fn open_durable_dirs(spec: &LaunchSpec) -> io::Result<DurableDirs> {
     let volumes = spec.sandbox.iter().flat_map(|sandbox| &sandbox.volumes).filter(|volume| !volume.read_only);
-    LastingDirs::open(spec.run_dir.as_deref(), volumes.map(|volume| volume.source.as_path()))
+    DurableDirs::open(spec.run_dir.as_deref(), volumes.map(|volume| volume.source.as_path()))
 }
 
 /// Substitutes secrets into the task's environment, in this process's memory only.
@@ -384,7 +397,7 @@ struct Resources {
     control: Server,
     progress: ProgressSocket,
     /// Empty until the task is about to start.
-    lasting: LastingDirs,
+    durable_dirs: DurableDirs,
     exit: PreallocatedRecord,
     /// The run record file. It is created last, because a restarted agent infers from its existence that the
     /// task may have started.
@@ -417,7 +430,7 @@ impl Resources {
             is_reused,
             meter: reuses_cgroups.then(|| MemoryMeter::start(&spec.cgroups)),
             control,
-            lasting: LastingDirs::default(),
+            durable_dirs: DurableDirs::default(),
             exit: PreallocatedRecord::new(Path::new(EXIT_FILE).with_extension("tmp"))?,
             run: format::create(Path::new(RUN_FILE))?,
         })

@@ -481,17 +481,10 @@ impl Attempt {
     }
 
     /// Records the init process and its cgroups, so that a disconnect timeout can be enforced without the engine.
-    fn record_init(&self, container_id: &str, init: Process) {
-        let Some(timeouts) = &self.shared.config.disconnect_timeouts else { return };
-
-        // After a failure, the container can still be stopped through the engine.
-        let record = || {
-            let cgroups = disconnect::freezer_of(container_id, init)?;
-            timeouts.register(&self.launch, &self.container, Some(init), cgroups)
-        };
-        if let Err(error) = fault::retry_briefly(record) {
-            tracing::warn!(container = self.container, %error, "cannot record a container's init process");
-        }
+    fn record_init(&self, container_id: &str, init: Process) -> io::Result<()> {
+        let Some(timeouts) = &self.shared.config.disconnect_timeouts else { return Ok(()) };
+        let cgroups = disconnect::freezer_of(container_id, init)?;
+        timeouts.register(&self.launch, &self.container, Some(init), cgroups)
     }
 
     /// Asks the engine to start the container. If the request fails, returns the cause and what to blame.
@@ -526,6 +519,7 @@ impl Attempt {
         };
 
         // Only the container's state tells whether it has started, whatever the response was.
+        let deadline = tokio::time::Instant::now() + fault::RETRY_PERIOD;
         loop {
             let inspected = engine.inspect(&self.container).await;
             let hosts =
@@ -534,9 +528,20 @@ impl Attempt {
             match inspected {
                 Ok(response) => match parse_phase(response) {
                     Phase::Running { started, init } => {
-                        if let (Some(init), Some(id)) = (init, id) {
-                            self.record_init(&id, init);
+                        let (init, recorded) = match (init, id) {
+                            (Ok(Some(init)), Some(id)) => (Some(init), self.record_init(&id, init)),
+                            (Ok(init), _) => (init, Ok(())),
+                            (Err(error), _) => (None, Err(error)),
+                        };
+                        if let Err(error) = recorded {
+                            if fault::is_node_error(&error) && tokio::time::Instant::now() < deadline {
+                                sleep(RETRY_DELAY).await;
+                                continue;
+                            }
+                            // The container can still be stopped through the engine.
+                            tracing::warn!(container = self.container, %error, "cannot record a container's init process");
                         }
+
                         let running = init.zip(hosts).map(|(init, hosts)| RunningContainer { init, hosts });
                         return Ok((started, running));
                     }

@@ -15,7 +15,7 @@ pub(crate) enum Phase {
     Running {
         started: Timestamp,
         /// The container's init process, if it is visible in this PID namespace.
-        init: Option<Process>,
+        init: std::io::Result<Option<Process>>,
     },
     Exited(Exit),
 }
@@ -49,12 +49,11 @@ pub(crate) fn parse_phase(response: ContainerInspectResponse) -> Phase {
 
 /// Finds a container's init process. If the agent itself runs in a container, the PID may refer to another
 /// process, so check that it is in the container's cgroup.
-fn init(id: Option<&str>, pid: Option<i64>) -> Option<Process> {
-    let id = id?;
-    let pid = i32::try_from(pid?).ok()?;
-    let init = fault::retry_briefly(|| Process::from_pid(pid)).ok()?;
-    let groups = fault::retry_briefly(|| fs::read_to_string(format!("/proc/{pid}/cgroup"))).ok()?;
-    (!id.is_empty() && groups.contains(id)).then_some(init)
+fn init(id: Option<&str>, pid: Option<i64>) -> std::io::Result<Option<Process>> {
+    let Some((id, Ok(pid))) = id.zip(pid.map(i32::try_from)) else { return Ok(None) };
+    let Some(init) = fault::if_available(Process::from_pid(pid))? else { return Ok(None) };
+    let groups = fault::if_available(fs::read_to_string(format!("/proc/{pid}/cgroup")))?;
+    Ok(groups.is_some_and(|groups| !id.is_empty() && groups.contains(id)).then_some(init))
 }
 
 fn is_running(state: &ContainerState) -> bool {

@@ -44,6 +44,10 @@ pub(crate) struct WatchedAttempt {
     pub(crate) late_start: Option<Timestamp>,
     /// When the result of the finished attempt first turned out to be unreadable.
     pub(crate) unreadable_since: Option<Instant>,
+    /// When it first could not be determined whether the shim is alive.
+    pub(crate) unknown_since: Option<Instant>,
+    /// The shim's status line was lost, so only the run record can show that the task has started.
+    pub(crate) has_lost_status: bool,
     pub(crate) phase: Phase,
     /// The cause of the failure, if the shim reported one.
     pub(crate) failed: Option<String>,
@@ -96,6 +100,8 @@ impl WatchedAttempt {
             started: None,
             late_start: None,
             unreadable_since: None,
+            unknown_since: None,
+            has_lost_status: false,
             phase,
             failed: None,
             child: None,
@@ -107,7 +113,7 @@ impl WatchedAttempt {
 
     /// Returns `true` if the watcher must poll this attempt.
     pub(crate) fn needs_poll(&self) -> bool {
-        self.escalation.is_some() || matches!(self.phase, Phase::Polled)
+        self.escalation.is_some() || self.has_lost_status || matches!(self.phase, Phase::Polled)
     }
 
     /// Requests a stop. The request stays pending if the shim is not listening yet.

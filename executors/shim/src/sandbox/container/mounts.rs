@@ -22,7 +22,7 @@ use nix::mount::{MsFlags, mount};
 use nix::unistd::fchdir;
 
 use super::{Error, populate};
-use crate::fault::if_available;
+use crate::fault::{self, if_available};
 use crate::launch::WORK_DIR;
 use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
 use crate::project::PROJECT_IN_SANDBOX;
@@ -230,11 +230,11 @@ impl Mounts {
             }
         }
         for dir in SYSTEM_DIRS {
-            fs::create_dir_all(dir)?;
+            fault::create_dir_all(dir)?;
         }
 
         // If the image's files are in the way of the working directory, the container's init reports that later.
-        if !resolves(&self.work_dir)? && if_available(fs::create_dir_all(&self.work_dir))?.is_some() {
+        if !resolves(&self.work_dir)? && if_available(fault::create_dir_all(&self.work_dir))?.is_some() {
             chown(&self.work_dir, Some(self.user.user), Some(self.user.group))?;
         }
 
@@ -251,7 +251,7 @@ impl Mounts {
 
         // Create what Docker also provides. If the image's own files prevent that, it runs without.
         for dir in &self.image_volumes {
-            if_available(fs::create_dir_all(dir))?;
+            if_available(fault::create_dir_all(dir))?;
         }
         if_available(fs::remove_file("/etc/mtab"))?;
         if_available(symlink("/proc/mounts", "/etc/mtab"))?;
@@ -301,9 +301,9 @@ impl Mount {
 
     fn create_target(&self) -> io::Result<()> {
         let (Source::File(_), Some(parent)) = (&self.source, self.target.parent()) else {
-            return fs::create_dir_all(&self.target);
+            return fault::create_dir_all(&self.target);
         };
-        fs::create_dir_all(parent)?;
+        fault::create_dir_all(parent)?;
         match File::create_new(&self.target) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => Ok(()),

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use nix::unistd::{fchdir, syncfs};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use crate::fault::if_available;
+use crate::fault::{self, if_available};
 use crate::sandbox::idmap::DetachedMount;
 use crate::sandbox::ids::Owner;
 
@@ -42,7 +42,7 @@ pub(super) fn fill_if_empty(volume: &DetachedMount, source: &Path, user: Owner) 
         return Ok(());
     }
 
-    fs::create_dir_all(STAGING_DIR)?;
+    fault::create_dir_all(STAGING_DIR)?;
     let staged = Path::new(STAGING_DIR);
     copy_entries(source, staged)?;
     // The task's `/tmp` does not outlast a power loss anyway.
@@ -107,7 +107,7 @@ fn copy_entry(source: &Path, metadata: &Metadata, target: &Path) -> io::Result<(
     let _ = fs::remove_file(target);
 
     if metadata.is_dir() {
-        fs::create_dir_all(target)?;
+        fault::create_dir_all(target)?;
     } else if metadata.is_symlink() {
         symlink(fs::read_link(source)?, target)?;
     } else if metadata.is_file() {

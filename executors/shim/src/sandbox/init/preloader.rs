@@ -109,10 +109,12 @@ impl Preloader {
 
     fn read(&self, flags: MsgFlags) -> Option<Message> {
         let mut bytes = [0; MESSAGE_BYTES_MAX];
-        let length = match recv(self.socket.as_raw_fd(), &mut bytes, flags) {
-            Err(Errno::EAGAIN) => return None,
-            received => received.unwrap_or(0),
-        };
+        // To give up on a reply could start the task a second time.
+        let received = crate::fault::retry(|| match recv(self.socket.as_raw_fd(), &mut bytes, flags) {
+            Err(Errno::EAGAIN) => Ok(None),
+            received => received.map(Some),
+        });
+        let length = received.unwrap_or(Some(0))?;
         Some(Message::parse(&String::from_utf8_lossy(&bytes[..length])).unwrap_or(Message::Closed))
     }
 }

@@ -21,10 +21,10 @@ use crate::record::{ExitRecord, Outcome, fsync};
 /// They are opened before the task starts. The kernel then reports a write that it loses in the background to this
 /// task, even if it has already reported that to another.
 #[derive(Debug, Default)]
-pub struct LastingDirs(Vec<LastingDir>);
+pub struct DurableDirs(Vec<DurableDir>);
 
 #[derive(Debug)]
-struct LastingDir {
+struct DurableDir {
     path: PathBuf,
     file: File,
     device: u64,
@@ -32,7 +32,7 @@ struct LastingDir {
     is_skipped_if_empty: bool,
 }
 
-impl LastingDirs {
+impl DurableDirs {
     /// Opens a task's run directory and its writable volumes. Can block on an unresponsive mount.
     ///
     /// # Errors
@@ -40,10 +40,10 @@ impl LastingDirs {
     pub fn open<'a>(
         run_dir: Option<&'a Path>,
         volumes: impl IntoIterator<Item = &'a Path>,
-    ) -> io::Result<LastingDirs> {
-        let run_dir = run_dir.map(|path| LastingDir::open(path, true));
-        let volumes = volumes.into_iter().map(|path| LastingDir::open(path, false));
-        run_dir.into_iter().chain(volumes).collect::<io::Result<_>>().map(LastingDirs)
+    ) -> io::Result<DurableDirs> {
+        let run_dir = run_dir.map(|path| DurableDir::open(path, true));
+        let volumes = volumes.into_iter().map(|path| DurableDir::open(path, false));
+        run_dir.into_iter().chain(volumes).collect::<io::Result<_>>().map(DurableDirs)
     }
 
     /// Syncs these directories and the output of the attempt in `dir`, and fails `record` if that is impossible.
@@ -51,7 +51,7 @@ impl LastingDirs {
         if may_be_success(record)
             && let Err(error) = self.sync().and_then(|()| sync_output(dir))
         {
-            LastingDirs::fail(record, &error);
+            DurableDirs::fail(record, &error);
         }
     }
 
@@ -76,8 +76,8 @@ impl LastingDirs {
     }
 }
 
-impl LastingDir {
-    fn open(path: &Path, is_skipped_if_empty: bool) -> io::Result<LastingDir> {
+impl DurableDir {
+    fn open(path: &Path, is_skipped_if_empty: bool) -> io::Result<DurableDir> {
         let opened = match (open_dir(path), path.parent()) {
             // A task can lock out an agent that is not root. The parent is on the same file system, and is not empty.
             (Err(error), Some(parent)) if error.kind() == io::ErrorKind::PermissionDenied => open_dir(parent),
@@ -87,7 +87,7 @@ impl LastingDir {
         let failed = |error| with_context(format!("cannot open {}", path.display()), error);
         let file = opened.map_err(failed)?;
         let device = file.metadata().map_err(failed)?.dev();
-        Ok(LastingDir { path: path.to_owned(), file, device, is_skipped_if_empty })
+        Ok(DurableDir { path: path.to_owned(), file, device, is_skipped_if_empty })
     }
 
     fn is_known_empty(&self) -> bool {
@@ -129,10 +129,10 @@ mod tests {
     use super::*;
 
     /// Opens a run directory whose sync fails, as that of any descriptor with `O_PATH` does.
-    fn unsyncable(path: &Path, is_skipped_if_empty: bool) -> LastingDirs {
+    fn unsyncable(path: &Path, is_skipped_if_empty: bool) -> DurableDirs {
         let file =
             rustix::fs::open(path, rustix::fs::OFlags::PATH, rustix::fs::Mode::empty()).unwrap().into();
-        LastingDirs(vec![LastingDir { path: path.to_owned(), file, device: 0, is_skipped_if_empty }])
+        DurableDirs(vec![DurableDir { path: path.to_owned(), file, device: 0, is_skipped_if_empty }])
     }
 
     #[test]
@@ -159,7 +159,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("run");
         fs::create_dir(&path).unwrap();
-        let dir = LastingDir::open(&path, true).unwrap();
+        let dir = DurableDir::open(&path, true).unwrap();
         assert!(dir.is_known_empty());
 
         fs::write(path.join("rows"), "1").unwrap();
