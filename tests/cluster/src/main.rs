@@ -9,6 +9,7 @@
 mod cli;
 mod docker;
 mod failover;
+mod faults;
 mod first_job;
 mod harness;
 mod jobs;

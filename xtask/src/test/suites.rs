@@ -358,6 +358,17 @@ pub(super) const SUITES: &[Suite] = &[
         ],
     },
     Suite {
+        name: "sweep",
+        about: "fails every file system call of a node in turn, while jobs run and while the agent restarts",
+        steps: &[tests("sweep", 60, &[ServiceTools, Uv], "cluster", &["faults::sweep::all_sites"]).serial()],
+    },
+    Suite {
+        name: "faults",
+        about: "a sample of the sweep, and the failed calls that once had a wrong result",
+        steps: &[tests("faults", 4, &[ServiceTools, Uv], "cluster", &["faults::sweep::", "faults::cases::"])
+            .exclusive()],
+    },
+    Suite {
         name: "cluster",
         about: "the remaining tests with real server and agent processes",
         steps: &[tests("cluster", 10, &[], "cluster", &[]).exclusive()],

@@ -321,6 +321,14 @@ impl Cluster {
 
     /// Starts a new agent with this CPU capacity, such as `4` or `500m`. Returns its index in `agents`.
     pub(crate) fn add_agent(&mut self, name: &str, cpu: &str) -> Result<usize> {
+        self.define_agent(name, cpu);
+        let at = self.agents.len() - 1;
+        self.start_agent(at)?;
+        Ok(at)
+    }
+
+    /// Like [`Cluster::add_agent`], but does not start the agent.
+    pub(crate) fn define_agent(&mut self, name: &str, cpu: &str) -> &mut Agent {
         let cgroup = cgroups::root_name(self.path(), name);
         let data_dir = self.path().join(format!("agent-{name}-{}", self.agents.len()));
         self.agents.push(Agent {
@@ -336,9 +344,7 @@ impl Cluster {
             program: programs::program("berth"),
             daemon: None,
         });
-        let at = self.agents.len() - 1;
-        self.start_agent(at)?;
-        Ok(at)
+        self.agents.last_mut().expect("an agent was just added")
     }
 
     /// Starts or restarts an agent.
