@@ -25,7 +25,7 @@ pub(crate) fn wait(wait: Option<&WaitReason>, now_ms: u64) -> String {
 /// Explains when a task on a disconnected node will be rescheduled, and how to speed that up. Empty if the
 /// node is connected.
 pub(crate) fn disconnection(disconnection: Option<&Disconnection>, now_ms: u64) -> String {
-    let Some(Disconnection { node, since, reschedule_at }) = disconnection else {
+    let Some(Disconnection { node, since, reschedule_at, is_irreplaceable }) = disconnection else {
         return String::new();
     };
     let lost = units::relative(now_ms, time::timestamp_ms(*since));
@@ -36,6 +36,12 @@ pub(crate) fn disconnection(disconnection: Option<&Disconnection>, now_ms: u64) 
             format!(
                 "node {node} was lost {lost}; the task will be rescheduled {at} at the earliest, or \
             immediately if you declare the host dead: {dead}"
+            )
+        }
+        None if *is_irreplaceable => {
+            format!(
+                "node {node} was lost {lost}, and no other node is connected; the task continues when the node \
+            returns, unless you declare the host dead: {dead}"
             )
         }
         None => {

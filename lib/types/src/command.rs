@@ -160,6 +160,8 @@ pub enum Command {
         node: NodeHandle,
         epoch: NodeEpoch,
         disconnected_for: Millis,
+        /// The part of `disconnected_for` in which no other node could have taken over the work.
+        outage: Millis,
     },
     /// Allows the agent of a removed node to register again.
     AdmitNode {
@@ -370,7 +372,7 @@ canonical!(enum Command {
     10: Fire(fires),
     11: Advance,
     12: CheckHash { 1: index, 2: hash },
-    13: AbandonAttempts { 1: node, 2: epoch, 3: disconnected_for },
+    13: AbandonAttempts { 1: node, 2: epoch, 3: disconnected_for, 4: outage },
     14: AdmitNode { 1: node },
     15: SetMaintenance { 1: duration },
     16: SetStopAfter { 1: seconds },

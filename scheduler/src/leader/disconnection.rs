@@ -8,6 +8,9 @@
 //!
 //! During a *maintenance window*, an operator may stop the servers, and agents keep their attempts running. A
 //! node's timer therefore does not run while its agent may believe that a window is in effect.
+//!
+//! During an *outage*, no node is connected and no pool can add one. The leader measures that time too,
+//! because it does not count toward the default disconnect timeout (`docs/adr/0212`).
 
 use std::collections::BTreeMap;
 
@@ -39,6 +42,10 @@ pub(super) struct Disconnections {
     grace_extended_until: Timestamp,
     /// The term of the latest command at the last scan.
     term: u64,
+    /// The start of the current outage.
+    outage_since: Option<Millis>,
+    /// Set if the delays in `nodes` must be computed again before the next scan.
+    is_outdated: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -46,9 +53,20 @@ struct Disconnection {
     epoch: NodeEpoch,
     /// The start of the disconnection.
     since: Millis,
+    /// The total length of the outages that have ended since then.
+    past_outages: Millis,
     /// How long the node must have been disconnected before its next attempt is abandoned. `None` if all
-    /// remaining attempts wait until the host returns or is confirmed dead.
+    /// remaining attempts wait until the host returns or is confirmed dead, or until an outage ends.
     next: Option<Millis>,
+}
+
+impl Disconnection {
+    /// Returns how much of this disconnection has passed in outages, including one that lasts until `now`.
+    fn outage(&self, outage_since: Option<Millis>, now: Millis) -> Millis {
+        let Some(outage_since) = outage_since else { return self.past_outages };
+        let start = outage_since.max(self.since);
+        self.past_outages + Millis(now.0.saturating_sub(start.0))
+    }
 }
 
 impl Disconnections {
@@ -61,6 +79,8 @@ impl Disconnections {
             settled: false,
             grace_extended_until: state.tables().header.grace_extended_until,
             term: state.tables().header.term,
+            outage_since: state.is_in_outage().then_some(now),
+            is_outdated: false,
         };
         for node in state.index().disconnected() {
             disconnections.refresh(state, *node, now + lease);
@@ -91,11 +111,31 @@ impl Disconnections {
         // been back, so its timer keeps running.
         let known = self.nodes.get(&node).filter(|disconnection| disconnection.epoch == record.epoch);
         let since = known.map_or(now, |disconnection| disconnection.since);
+        let past_outages = known.map_or(Millis(0), |disconnection| disconnection.past_outages);
 
-        let attempts = state.index().attempts_on(node);
-        let next = attempts.filter_map(|attempt| state.abandon_after(state.attempt(attempt))).min();
-        self.nodes.insert(node, Disconnection { epoch: record.epoch, since, next });
+        let attempts = state.index().attempts_on(node).map(|attempt| state.attempt(attempt));
+        let next = attempts.filter_map(|attempt| state.abandon_after(attempt, past_outages)).min();
+        self.nodes.insert(node, Disconnection { epoch: record.epoch, since, past_outages, next });
         self.settled = false;
+    }
+
+    /// Notes the start or the end of an outage. Must be called for each new state.
+    pub(super) fn track_outage(&mut self, state: &State, now: Millis) {
+        let is_in_outage = state.is_in_outage();
+        if is_in_outage == self.outage_since.is_some() {
+            return;
+        }
+
+        for disconnection in self.nodes.values_mut() {
+            disconnection.past_outages = disconnection.outage(self.outage_since, now);
+        }
+        self.outage_since = is_in_outage.then_some(now);
+        self.is_outdated = true;
+    }
+
+    /// Notes that an attempt on `node` is being stopped, after which outages no longer delay its end.
+    pub(super) fn on_attempt_stopping(&mut self, node: NodeHandle) {
+        self.is_outdated |= self.nodes.contains_key(&node);
     }
 
     /// Records how long an agent may believe that a maintenance window is in effect. `reported` is the
@@ -126,6 +166,7 @@ impl Disconnections {
         for disconnection in self.nodes.values_mut() {
             disconnection.since = disconnection.since + gap;
         }
+        self.outage_since = self.outage_since.map(|since| since + gap);
     }
 
     /// Allows [`Disconnections::due`] to scan again. Scans are limited to one per tick or change; otherwise
@@ -144,9 +185,12 @@ impl Disconnections {
         // they shrink when other lost nodes return, and move when a new leader's first command is applied.
         // Recompute them then.
         let header = &state.tables().header;
-        if header.grace_extended_until < self.grace_extended_until || header.term != self.term {
+        let has_grace_moved =
+            header.grace_extended_until < self.grace_extended_until || header.term != self.term;
+        if has_grace_moved || self.is_outdated {
             self.reconcile(state, now.monotonic);
         }
+        self.is_outdated = false;
         self.grace_extended_until = header.grace_extended_until;
         self.term = header.term;
 
@@ -163,6 +207,7 @@ impl Disconnections {
                     node: *node,
                     epoch: disconnection.epoch,
                     disconnected_for,
+                    outage: disconnection.outage(self.outage_since, now.monotonic),
                 });
             }
         }
@@ -181,6 +226,8 @@ impl Disconnections {
                 // Restart the disconnection timer one millisecond from now, so that even attempts with a zero
                 // timeout are not abandoned during maintenance.
                 disconnection.since = disconnection.since.max(now.monotonic + Millis(1));
+                self.is_outdated |= disconnection.past_outages > Millis(0);
+                disconnection.past_outages = Millis(0);
             }
         }
     }

@@ -158,6 +158,7 @@ impl LeaderTasks {
     /// outcomes will arrive.
     pub(super) fn rebuild(&mut self, view: &View, now: Now) {
         self.leases.reconcile(&view.state, now.monotonic);
+        self.disconnections.track_outage(&view.state, now.monotonic);
         self.disconnections.reconcile(&view.state, now.monotonic);
         self.planner = Planner::new(&view.state);
         // One of the missed events may have opened a step.
@@ -180,6 +181,7 @@ impl LeaderTasks {
         self.nothing_fits = false;
         let events: Vec<StateEvent> = events.iter().map(|recorded| recorded.event).collect();
         self.planner.observe(&view.state, &events);
+        self.disconnections.track_outage(&view.state, now.monotonic);
 
         for event in &events {
             match *event {
@@ -197,6 +199,7 @@ impl LeaderTasks {
                     self.leases.renew(node, epoch, now.monotonic);
                     self.disconnections.refresh(&view.state, node, now.monotonic);
                 }
+                StateEvent::AttemptStopping { node, .. } => self.disconnections.on_attempt_stopping(node),
                 StateEvent::NodeHealthChanged(node) => log_health_change(&view.state, node),
                 StateEvent::StepOpened(step) => {
                     let tasks = view.state.tables().steps().get(step).map_or(0, |step| step.size);

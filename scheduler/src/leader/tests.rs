@@ -702,6 +702,34 @@ impl Cluster {
         cluster
     }
 
+    /// Returns a cluster whose only node is running a task with the default policy, and a timeout of 30 seconds.
+    fn with_default_timeout() -> Cluster {
+        let mut cluster = Cluster::new();
+        cluster.hello(1, |_| {});
+        cluster.apply_now(Command::SetStopAfter { seconds: 30 });
+        cluster.apply_now(a_job("once", None, None, Some(RequestId(1))));
+        cluster.handle(Input::View(Arc::new(cluster.view.clone())));
+        assert_eq!(cluster.live(), 1);
+        cluster
+    }
+
+    /// Connects a second node, which then sends heartbeats for this many seconds. It is lost 5 seconds later.
+    fn connect_other_node(&mut self, connection: u64, seconds: u64) {
+        self.hello(connection, |hello| {
+            hello.node = "n2".into();
+            hello.journal = vec![2; 16].into();
+        });
+        for _ in 0..seconds {
+            self.advance(1_000);
+            self.send(connection, from_agent::Message::Heartbeat(agent::Heartbeat::default()));
+        }
+    }
+
+    fn live_on_first_node(&self) -> usize {
+        let state = self.machine.state();
+        state.index().attempts_on(state.node_named("n1").unwrap()).count()
+    }
+
     fn live(&self) -> usize {
         self.machine.state().index().live()
     }
@@ -721,6 +749,36 @@ fn abandons_attempts_after_disconnect_timeout() {
     cluster.advance(30_029);
     assert_eq!(cluster.live(), 1, "a wall clock jump does not affect the timeout");
     cluster.advance(1);
+    assert_eq!(cluster.live(), 0);
+}
+
+#[test]
+fn default_timeout_runs_only_while_another_node_is_connected() {
+    let mut cluster = Cluster::with_default_timeout();
+    cluster.advance(700_000);
+    assert_eq!((cluster.lost, cluster.live_on_first_node()), (1, 1));
+
+    // The other node is connected for 15 s until its lease expires, and later for 14 s and 2 s more.
+    cluster.connect_other_node(2, 10);
+    cluster.advance(700_000);
+    cluster.connect_other_node(3, 14);
+    assert_eq!(cluster.live_on_first_node(), 1);
+    cluster.advance(2_000);
+    assert_eq!(cluster.live_on_first_node(), 0);
+}
+
+#[test]
+fn cancellation_during_an_outage_ends_an_attempt_that_must_have_stopped() {
+    let mut cluster = Cluster::with_default_timeout();
+    cluster.advance(100_000);
+
+    let state = cluster.machine.state();
+    let (_, run) = *state.index().active_runs().iter().next().unwrap();
+    let run = state.run(run).id;
+    cluster.apply_now(Command::CancelRun { run, skip_finally: false });
+    cluster.handle(Input::View(Arc::new(cluster.view.clone())));
+    cluster.advance(1_000);
+
     assert_eq!(cluster.live(), 0);
 }
 

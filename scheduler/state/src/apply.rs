@@ -137,8 +137,8 @@ fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
         // The caller of `apply` compares the hash. The command changes nothing.
         Command::CheckHash { .. } => Ok(Reply::Done),
         Command::ConfirmSkip { index } => Ok(recovery::confirm_skip(cx, index)),
-        Command::AbandonAttempts { node, epoch, disconnected_for: silent_for } => {
-            cluster::abandon_expired_attempts(cx, node, epoch, silent_for)
+        Command::AbandonAttempts { node, epoch, disconnected_for, outage } => {
+            cluster::abandon_expired_attempts(cx, node, epoch, disconnected_for, outage)
         }
         Command::AdmitNode { node } => cluster::admit_node(cx, &node),
         Command::ChangeIdentity { node, change } => cluster::change_identity(cx, &node, change),

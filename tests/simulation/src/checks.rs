@@ -1,10 +1,11 @@
 //! The invariants that a simulation checks.
 //!
 //! [`machine`] reports every applied entry to the [`history`], which checks it immediately, using [`fires`] for
-//! schedules, [`services`] for services and [`usage`] for metering.
+//! schedules, [`services`] for services, [`abandonment`] for lost nodes and [`usage`] for metering.
 //! [`final_state`] and [`overlap`] run when the cluster has become idle.
 //! [`pipelines`] has checks of both kinds.
 
+mod abandonment;
 mod erased;
 mod final_state;
 mod fires;

@@ -66,6 +66,8 @@ counts! {
     adopted_attempts,
     /// Periods in which all servers were down for longer than the disconnect timeout.
     outages,
+    /// Periods in which all nodes were cut off from the servers for longer than the disconnect timeout.
+    blackouts,
     /// Frozen attempts that continued.
     thaws,
     /// Orderly shutdowns of hosts.

@@ -194,7 +194,7 @@ impl Options {
             },
             Scenario::Services => Options { services: true, schedules_per_mille: 0, scenario, ..self },
             // Each new leader restarts the disconnect timeouts, so leaders must last for a node's tasks to be replaced.
-            Scenario::Outages => Options {
+            Scenario::Outages | Scenario::Blackouts => Options {
                 server_crash_every: 120_000,
                 partition_every: 60_000,
                 stall_every: 60_000,
@@ -240,6 +240,8 @@ pub enum Scenario {
     Services,
     /// Two nodes are cut off, and then all servers are down, each for longer than the disconnect timeout.
     Outages,
+    /// The servers keep running, but are cut off from all nodes for longer than the disconnect timeout.
+    Blackouts,
     /// Like `Transient`, while an operator keeps erasing a busy tenant and creating another with its name.
     Erasure,
     /// Injected bug: the servers' disks acknowledge fsyncs without performing them.
@@ -248,7 +250,7 @@ pub enum Scenario {
 
 impl Scenario {
     /// The scenarios in which all invariants must hold.
-    pub const WITHOUT_BUGS: [Scenario; 12] = [
+    pub const WITHOUT_BUGS: [Scenario; 13] = [
         Scenario::Any,
         Scenario::Transient,
         Scenario::Pipelines,
@@ -260,6 +262,7 @@ impl Scenario {
         Scenario::SlowDisks,
         Scenario::Services,
         Scenario::Outages,
+        Scenario::Blackouts,
         Scenario::Erasure,
     ];
 
@@ -285,6 +288,7 @@ impl Scenario {
             Scenario::SlowDisks => "slow-disks",
             Scenario::Services => "services",
             Scenario::Outages => "outages",
+            Scenario::Blackouts => "blackouts",
             Scenario::Erasure => "erasure",
             Scenario::LyingDisks => "lying-disks",
         }

@@ -1,7 +1,8 @@
 //! Disconnections that outlast the disconnect timeout, with tasks that are long enough to be frozen by them.
 //!
 //! A node cannot tell the two kinds apart. After a partition, its attempts have been replaced and must not run again.
-//! After an outage of the servers, they must continue.
+//! After an outage of the servers, they must continue. So must they after a *blackout*, in which the servers ran but reached
+//! no node; `checks::abandonment` verifies that.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use berth_types::resources::CPU;
 use berth_types::time::Millis;
 
 use crate::agent::AGENTS;
+use crate::options::Scenario;
 use crate::runtime::events::Event;
 use crate::runtime::network::{Endpoint, Partition};
 use crate::simulation::Simulation;
@@ -31,6 +33,7 @@ const TASK_DURATION: Millis = Millis(45_000);
 pub(crate) enum Outage {
     Prepare,
     IsolateNodes,
+    IsolateAllNodes,
     StopServers,
     Verify(Vec<Survivor>),
 }
@@ -53,7 +56,12 @@ impl Simulation {
         let (duration, next) = match step {
             Outage::Prepare => {
                 self.submit_request(long_run(self.now), SETTLE_MS);
-                (2 * SETTLE_MS, Outage::IsolateNodes)
+                let is_blackout = self.options.scenario == Scenario::Blackouts;
+                (2 * SETTLE_MS, if is_blackout { Outage::IsolateAllNodes } else { Outage::IsolateNodes })
+            }
+            Outage::IsolateAllNodes => {
+                self.isolate_all_nodes();
+                (PARTITION_MS + 2 * SETTLE_MS, Outage::Prepare)
             }
             Outage::IsolateNodes => {
                 self.isolate_busiest_nodes();
@@ -81,6 +89,16 @@ impl Simulation {
             let partition = self.network.partition(Partition::Isolated(Endpoint::Agent(agent)));
             self.counts.partitions += 1;
             self.events.schedule(self.now + PARTITION_MS, Event::Heal(partition));
+        }
+    }
+
+    /// The nodes return one after another, so that the first could receive the work of the others.
+    fn isolate_all_nodes(&mut self) {
+        self.counts.blackouts += 1;
+        for agent in 0..AGENTS {
+            let partition = self.network.partition(Partition::Isolated(Endpoint::Agent(agent)));
+            let duration = PARTITION_MS + SETTLE_MS * agent as u64 / AGENTS as u64;
+            self.events.schedule(self.now + duration, Event::Heal(partition));
         }
     }
 

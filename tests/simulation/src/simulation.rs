@@ -187,7 +187,7 @@ impl Simulation {
         if matches!(self.options.scenario, Scenario::Any | Scenario::Services | Scenario::Outages) {
             self.schedule_fault(Fault::Shutdown);
         }
-        if self.options.scenario == Scenario::Outages {
+        if matches!(self.options.scenario, Scenario::Outages | Scenario::Blackouts) {
             self.events.schedule(0, Event::Outage(Outage::Prepare));
         }
 

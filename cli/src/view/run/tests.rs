@@ -242,6 +242,7 @@ fn explains_rescheduling_from_disconnected_node() {
         node: "n1".into(),
         since: Some(time::timestamp(NOW - 120_000)),
         reschedule_at: reschedule_ms.map(time::timestamp),
+        is_irreplaceable: false,
     };
     insta::assert_snapshot!(
         labels::disconnection(Some(&disconnection(Some(NOW + 480_000))), NOW),

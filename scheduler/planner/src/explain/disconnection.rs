@@ -2,7 +2,7 @@
 
 use berth_state::State;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle};
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
 /// The disconnection of a node that may still be running an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,8 +11,10 @@ pub struct Disconnection {
     /// When the node was lost.
     pub since: Timestamp,
     /// The earliest time at which the task is rescheduled. `None` if that requires an operator to declare the
-    /// host dead.
+    /// host dead, or another node to connect.
     pub reschedule_at: Option<Timestamp>,
+    /// Set if the task waits for its node because there is no other.
+    pub is_irreplaceable: bool,
 }
 
 /// Returns the disconnection of an attempt's node, or `None` if the attempt has finished or its node is
@@ -28,8 +30,10 @@ pub fn attempt_disconnection(state: &State, handle: AttemptHandle) -> Option<Dis
         _ => since,
     };
 
-    let reschedule_at = state.abandon_after(attempt).map(|timeout| connected_until + timeout);
-    Some(Disconnection { node: attempt.node, since, reschedule_at })
+    // Only the leader knows about past outages, which can postpone this time.
+    let reschedule_at = state.abandon_after(attempt, Millis(0)).map(|timeout| connected_until + timeout);
+    let is_irreplaceable = state.is_irreplaceable(attempt);
+    Some(Disconnection { node: attempt.node, since, reschedule_at, is_irreplaceable })
 }
 
 /// Among the step's attempts on disconnected nodes, returns the disconnection that leads to the earliest

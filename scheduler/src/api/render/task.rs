@@ -107,6 +107,7 @@ pub(in crate::api) fn disconnection(state: &State, disconnection: Disconnection)
         node: state.node(disconnection.node).name.clone(),
         since: Some(time::timestamp(disconnection.since.0)),
         reschedule_at: disconnection.reschedule_at.map(|at| time::timestamp(at.0)),
+        is_irreplaceable: disconnection.is_irreplaceable,
     }
 }
 

@@ -16,7 +16,8 @@ use berth_types::id::{
 };
 use berth_types::job_spec::{JobSpec, OnDisconnect, ProgramSpec, TaskSpec};
 use berth_types::model::{
-    Attempt, DoneTask, Job, Outputs, RequestClass, Run, RunState, SpecRecord, Step, Task, TaskState, UserIds,
+    Attempt, AttemptState, DoneTask, Job, Outputs, RequestClass, Run, RunState, SpecRecord, Step, Task,
+    TaskState, UserIds,
 };
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
@@ -121,10 +122,16 @@ impl State {
     }
 
     /// Returns how long the servers wait for an attempt after its node's lease expires, or `None` if they
-    /// wait until an operator declares the host dead.
-    pub fn abandon_after(&self, attempt: &Attempt) -> Option<Millis> {
-        match self.on_disconnect(attempt) {
-            OnDisconnect::Replace => Some(self.replacement_delay(attempt).unwrap_or_default()),
+    /// wait until an operator declares the host dead or the current outage ends.
+    ///
+    /// `outage` is how long the cluster [has been in an outage](State::is_in_outage) since the node was lost.
+    pub fn abandon_after(&self, attempt: &Attempt, outage: Millis) -> Option<Millis> {
+        if self.is_irreplaceable(attempt) {
+            return None;
+        }
+
+        let delay = match self.on_disconnect(attempt) {
+            OnDisconnect::Replace => self.replacement_delay(attempt).unwrap_or_default().0,
             OnDisconnect::StopAfter(disconnect_timeout) => {
                 let spec = self.task_spec(self.step(self.task(attempt.task).step));
                 // Allow for 0.1% clock drift between hosts.
@@ -132,10 +139,27 @@ impl State {
                 // An instance of a service is drained before its grace period begins.
                 let drain = spec.service.as_ref().map_or(0, |service| service.drain_limit(true).0);
                 let stopping = drain.saturating_add(spec.runtime.stop_grace.0);
-                Some(Millis(disconnect_timeout.0.saturating_add(drift).saturating_add(stopping)))
+                disconnect_timeout.0.saturating_add(drift).saturating_add(stopping)
             }
-            OnDisconnect::KeepRunning => None,
-        }
+            OnDisconnect::KeepRunning => return None,
+        };
+
+        let paused = if self.outlasts_outages(attempt) { outage.0 } else { 0 };
+        Some(Millis(delay.saturating_add(paused)))
+    }
+
+    /// Returns `true` if an attempt on a lost node is kept because no other node could take it over.
+    pub fn is_irreplaceable(&self, attempt: &Attempt) -> bool {
+        self.is_in_outage() && self.outlasts_outages(attempt)
+    }
+
+    /// Returns `true` unless the task has chosen its own timing, or somebody is waiting for the attempt to end.
+    fn outlasts_outages(&self, attempt: &Attempt) -> bool {
+        let spec = self.task_spec(self.step(self.task(attempt.task).step));
+        let is_stopping = matches!(attempt.state, AttemptState::Stopping(_));
+        let is_draining = self.tables.nodes().get(attempt.node).is_some_and(|node| node.is_draining());
+
+        spec.on_disconnect.is_none() && !is_stopping && !is_draining
     }
 
     /// Returns the length of the grace period of an attempt's node, unless the task has asked to be replaced at once.

@@ -96,6 +96,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
                 node: NodeHandle(1),
                 epoch: NodeEpoch(2),
                 disconnected_for: Millis(610_000),
+                outage: Millis(5_000),
             },
         ),
         ("admit-node", Command::AdmitNode { node }),

@@ -10,10 +10,11 @@ use anyhow::{Context as _, Result, ensure};
 use berth_client::api::{AttemptView, NodeState};
 use berth_client::{Client, TaskFilter};
 use berth_test_support::Capability;
+use berth_types::time::Millis;
 
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::specs;
-use crate::harness::waiting::until;
+use crate::harness::waiting::{eventually, observe, until};
 use crate::harness::{attempts, exit};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -102,7 +103,7 @@ fn task_is_frozen_during_an_outage_of_the_servers_and_then_finishes() {
         // After 5 s without a server, the node freezes the task. The task must survive a restart of the agent
         // in that state, and finish in the same attempt once the server is back.
         cluster.kill_server(0)?;
-        until("the freeze", MINUTE, async || Ok(task.cgroups.is_frozen().then_some(()))).await?;
+        until("the freeze", MINUTE, async || Ok(task.cgroups.is_frozen()?.then_some(()))).await?;
         std::fs::write(&finish, "")?;
         cluster.kill_agent(agent)?;
         cluster.start_agent(agent)?;
@@ -111,6 +112,37 @@ fn task_is_frozen_during_an_outage_of_the_servers_and_then_finishes() {
         cluster.wait_for_node("worker").await?;
         run_ok(cluster, &["run", "wait", &run])?;
         ensure!(list_attempts(&client, &run).await?.len() == 1, "the task started over");
+        Ok(())
+    });
+}
+
+#[test]
+fn task_that_finishes_while_the_only_node_is_lost_does_not_run_again() {
+    with_cluster(1, async |cluster| {
+        let agent = cluster.add_agent("only", "200m")?;
+        cluster.wait_for_node("only").await?;
+        run_ok(cluster, &["operator", "stop-after", "5s"])?;
+        let dir = cluster.directory("only")?;
+        let script = format!("cd {}; echo >> starts; until [ -e finish ]; do sleep 0.1; done", dir.display());
+        let mut job = specs::shell("kept", 1, "200m", &script)?;
+        job.tasks[0].runtime.stop_grace = Millis(0);
+        let client = cluster.client()?;
+        let run = client.submit(specs::submit(job).start()).await?.run.context("no run was started")?;
+        until("a running task", MINUTE, async || Ok(dir.join("starts").exists().then_some(()))).await?;
+
+        cluster.kill_agent(agent)?;
+        std::fs::write(dir.join("finish"), "")?;
+        let is_kept = || Ok(run_ok(cluster, &["run", "show", &run])?.contains("no other node is connected"));
+        eventually("a lost node", is_kept).await?;
+        observe(7, || {
+            ensure!(is_kept()?, "the attempt was abandoned at its timeout");
+            Ok(())
+        })
+        .await?;
+
+        cluster.start_agent(agent)?;
+        run_ok(cluster, &["run", "wait", &run])?;
+        ensure!(std::fs::read_to_string(dir.join("starts"))? == "\n", "the task ran again");
         Ok(())
     });
 }

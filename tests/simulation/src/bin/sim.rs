@@ -13,8 +13,8 @@ use berth_simulation::{self as sim, Counts, Options, Scenario};
 const USAGE: &str = "\
 usage: sim [--seeds N] [--seed S] [--seconds T] [--scenario NAME] [--verbose 1]
        sim --explore SECONDS [--seconds T] [--scenario NAME] [--verbose 1]
-NAME is any, agent-churn, schedule-churn, standby, wrong-clocks, slow-disks, services, outages, pipelines, restore,
-transient or lying-disks.";
+NAME is any, agent-churn, schedule-churn, standby, wrong-clocks, slow-disks, services, outages, blackouts, pipelines,
+restore, transient or lying-disks.";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -19,6 +19,7 @@ use berth_types::id::AttemptHandle;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::agent::shutdown::has_counted;
+use crate::checks::abandonment::Abandonment;
 use crate::checks::erased::Erased;
 use crate::checks::fires::Fires;
 use crate::checks::pipelines::Successes;
@@ -72,6 +73,7 @@ pub(crate) struct History {
     pub(crate) fires: Fires,
     pub(crate) services: Services,
     pub(crate) erased: Erased,
+    abandonment: Abandonment,
     usage: Usage,
     /// The attempts that have counted as a success or have used a retry.
     pub(crate) counted_attempts: BTreeSet<AttemptHandle>,
@@ -94,6 +96,7 @@ impl History {
             fires: Fires::default(),
             services: Services::default(),
             erased: Erased::default(),
+            abandonment: Abandonment::default(),
             usage: Usage::default(),
             counted_attempts: BTreeSet::new(),
             counts: Counts::default(),
@@ -191,6 +194,13 @@ impl History {
             && !matches!(applied.reply, Reply::Rejected(_))
         {
             self.commands.insert(command.variant_name());
+        }
+
+        self.abandonment.advance(before, self.now);
+        if let Ok(Command::AbandonAttempts { node, .. }) = &command
+            && let Err(message) = self.abandonment.check(*node, before, after)
+        {
+            self.record_violation(format!("at log index {}: {message}", entry.index));
         }
 
         let full_check = entry.index.is_multiple_of(CHECK_EVERY);

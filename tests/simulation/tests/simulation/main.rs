@@ -188,6 +188,14 @@ fn frozen_attempts_continue_after_an_outage_but_never_beside_their_successors() 
 }
 
 #[test]
+fn attempts_continue_after_the_servers_were_cut_off_from_all_nodes() {
+    let seeds = size(1, 30, 500);
+    let counts = run_scenario(Scenario::Blackouts, seeds);
+    assert!(counts.blackouts >= seeds, "only {} blackouts", counts.blackouts);
+    assert!(counts.thaws >= 3 * seeds, "only {} attempts were thawed", counts.thaws);
+}
+
+#[test]
 fn services_stay_within_their_budget_and_recover() {
     let seeds = SERVICES.count;
     let counts = SERVICES.passed();

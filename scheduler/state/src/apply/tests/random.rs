@@ -384,7 +384,7 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
                 cluster.state.tables().nodes().iter().filter(|(_, node)| node.disconnected_since().is_some());
             let (node, epoch) =
                 disconnected.map(|(handle, node)| (handle, node.epoch)).nth(usize::from(*node))?;
-            Command::AbandonAttempts { node, epoch, disconnected_for: Millis(*silent_for) }
+            Command::AbandonAttempts { node, epoch, disconnected_for: Millis(*silent_for), outage: Millis(0) }
         }
         Step::Maintenance(duration) => Command::SetMaintenance { duration: duration.map(Millis) },
         Step::StopAfter(seconds) => Command::SetStopAfter { seconds: *seconds },

@@ -11,7 +11,8 @@
 //!                            └─ `keep_running`: live until the node reconnects or is declared dead
 //! ```
 //! Attempts stay live until they are abandoned: they keep their resources, count against their tenant's
-//! quota, and their results are accepted if the node reconnects.
+//! quota, and their results are accepted if the node reconnects. Without an explicit policy, nothing is
+//! abandoned during an *outage*, in which no other node could take over (`docs/adr/0212`).
 
 use std::sync::Arc;
 
@@ -57,6 +58,7 @@ pub(crate) fn abandon_expired_attempts(
     handle: NodeHandle,
     epoch: NodeEpoch,
     disconnected_for: Millis,
+    outage: Millis,
 ) -> Result<Reply, Rejection> {
     let unknown = || Rejection::UnknownNode(handle.to_string());
     let node = cx.state.tables.nodes().get(handle).ok_or_else(unknown)?;
@@ -64,7 +66,7 @@ pub(crate) fn abandon_expired_attempts(
         return Err(Rejection::StaleEpoch);
     }
 
-    hooks::abandon_attempts(cx, handle, Some(disconnected_for));
+    hooks::abandon_attempts(cx, handle, Some(disconnected_for), outage);
     retire(cx, handle);
     Ok(Reply::Done)
 }
@@ -91,7 +93,7 @@ pub(crate) fn evacuate(cx: &mut Change<'_>, handle: NodeHandle) {
         NodeState::Lost { .. } | NodeState::Replaced { .. } => Some(Millis(0)),
     };
 
-    let done = hooks::abandon_attempts(cx, handle, disconnected_for);
+    let done = hooks::abandon_attempts(cx, handle, disconnected_for, Millis(0));
     if !done {
         return cx.arm(cx.now, Timer::Evacuate(handle));
     }

@@ -15,7 +15,7 @@
 //! For example, 6 of 10 nodes are lost at 0 s, so their periods end at 300 s. Two return at 100 s. The other
 //! four are now a minority, and their periods end at 140 s.
 
-use berth_types::model::{Node, NodeState, TimeGap};
+use berth_types::model::{Node, NodeState, Pool, TimeGap};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::State;
@@ -42,6 +42,13 @@ impl State {
 
     pub(crate) fn connected_nodes(&self) -> usize {
         self.tables.nodes().len() - self.index.disconnected().len()
+    }
+
+    /// Returns `true` if no node is connected and no pool can add one, so that work has nowhere to move.
+    pub fn is_in_outage(&self) -> bool {
+        // A pool that has reached its maximum counts too, because it replaces lost instances once they are empty.
+        let can_add = |pool: &Pool| pool.spec.scaling.as_ref().is_some_and(|scaling| scaling.max > 0);
+        self.connected_nodes() == 0 && !self.tables.pools().iter().any(|(_, pool)| can_add(pool))
     }
 
     /// Returns the start of a node's grace period, or `None` if the node is draining or is not lost.

@@ -42,17 +42,18 @@ pub(crate) fn stop_attempts_on(cx: &mut Change<'_>, handle: NodeHandle) {
 }
 
 /// Abandons the attempts whose disconnect timeout has elapsed, given that the node has been disconnected
-/// for `disconnected_for`. If that is `None`, abandons all attempts. Returns false if the Raft log
-/// entry's budget ran out first.
+/// for `disconnected_for`, of which `outage` was without any other node. If `disconnected_for` is `None`,
+/// abandons all attempts. Returns false if the Raft log entry's budget ran out first.
 pub(crate) fn abandon_attempts(
     cx: &mut Change<'_>,
     handle: NodeHandle,
     disconnected_for: Option<Millis>,
+    outage: Millis,
 ) -> bool {
     let state = &*cx.state;
     let is_gone = |attempt: &AttemptHandle| {
         let Some(disconnected_for) = disconnected_for else { return true };
-        let timeout = state.abandon_after(state.attempt(*attempt));
+        let timeout = state.abandon_after(state.attempt(*attempt), outage);
         timeout.is_some_and(|timeout| timeout <= disconnected_for)
     };
     let attempts: Vec<AttemptHandle> = state.index.attempts_on(handle).filter(is_gone).collect();

@@ -193,7 +193,7 @@ fn a_singleton_waits_for_its_disconnect_timeout_and_a_volume_for_its_node() {
         let node = NodeHandle(0);
         let disconnected_for = Millis::from_secs(3_600);
         let epoch = world.cluster.state.node(node).epoch;
-        world.cluster.execute(Command::AbandonAttempts { node, epoch, disconnected_for });
+        world.cluster.execute(Command::AbandonAttempts { node, epoch, disconnected_for, outage: Millis(0) });
         world.run_for(1);
         assert_eq!(world.nodes(), [after_timeout]);
 

@@ -10,7 +10,7 @@
 //! `cluster.place(task, node)` returns the new attempt, or `None` if the placement is rejected.
 
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{AttemptUpdate, Command, Registration};
+use berth_types::command::{AttemptUpdate, Command, DrainRequest, Registration, UpdateMask};
 use berth_types::encoding::Bytes;
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, JournalId, NodeHandle, RunHandle};
@@ -18,7 +18,7 @@ use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     Condition, ConditionKind, ExecutorKind, OnDisconnect, ProgramSpec, TaskSpec, Wait,
 };
-use berth_types::model::{NodeState, TaskState};
+use berth_types::model::{NodeState, PoolSpec, Scaling, TaskState};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
@@ -48,7 +48,8 @@ impl Cluster {
     /// Reports, as the leader does, that a node has been disconnected for this many milliseconds.
     fn abandon(&mut self, node: NodeHandle, disconnected_for: u64) -> Reply {
         let epoch = self.state.node(node).epoch;
-        self.execute(Command::AbandonAttempts { node, epoch, disconnected_for: Millis(disconnected_for) })
+        let disconnected_for = Millis(disconnected_for);
+        self.execute(Command::AbandonAttempts { node, epoch, disconnected_for, outage: Millis(0) })
     }
 
     fn register_with_journal(&mut self, name: &str, journal: u128) -> Reply {
@@ -102,6 +103,38 @@ fn replace_reschedules_on_lease_expiry_and_keep_running_on_death() {
     assert!(cluster.place(cluster.task(run, 0, 0), other).is_some());
 }
 
+#[test]
+fn outage_keeps_an_attempt_unless_its_task_or_a_person_says_otherwise() {
+    let is_kept = |on_disconnect, act: fn(&mut Cluster, RunHandle)| {
+        let (mut cluster, nodes, run, attempt) = running(with(on_disconnect));
+        nodes.iter().for_each(|node| cluster.lose(*node));
+        act(&mut cluster, run);
+
+        cluster.abandon(nodes[0], 86_400 * SECOND);
+        cluster.state.attempt(attempt).is_live()
+    };
+    let cancel = |cluster: &mut Cluster, run| {
+        let run = cluster.state.run(run).id;
+        cluster.execute(Command::CancelRun { run, skip_finally: false });
+    };
+    let drain = |cluster: &mut Cluster, _| {
+        let drain = Some(DrainRequest { stop_after: None, force: false });
+        cluster.execute(Command::DrainNode { node: "n1".into(), drain });
+    };
+    let add_pool = |cluster: &mut Cluster, _| {
+        let mut scaling = Scaling { provider: "cloud".into(), max: 1, ..Scaling::default() };
+        scaling.shape.resources = test_node("n1").facts.capacity;
+        let spec = PoolSpec { scaling: Some(scaling), ..PoolSpec::new("spare") };
+        cluster.execute(Command::ApplyPool { spec, mask: UpdateMask::all() });
+    };
+
+    assert!(is_kept(None, |_, _| {}));
+    assert!(!is_kept(Some(OnDisconnect::StopAfter(Millis(600 * SECOND))), |_, _| {}));
+    assert!(!is_kept(None, cancel));
+    assert!(!is_kept(None, drain));
+    assert!(!is_kept(None, add_pool));
+}
+
 /// The grace period is 40 s, or 300 s if many nodes are silent, which points to a network problem.
 #[test]
 fn a_task_that_is_replaced_by_default_waits_for_the_grace_period() {
@@ -110,7 +143,7 @@ fn a_task_that_is_replaced_by_default_waits_for_the_grace_period() {
         let condition = Condition { kind: ConditionKind::Exists, subject, settings: Default::default() };
         let wait = TaskSpec { program: ProgramSpec::Wait(Wait::until(vec![condition])), ..with(None) };
         let mut cluster = Cluster::new();
-        let nodes = [cluster.node("n1"), cluster.node("n2")];
+        let nodes = [cluster.node("n1"), cluster.node("n2"), cluster.node("n3")];
         let mut node = test_node("n1");
         let executor = node.facts.executors[&ExecutorKind::Fake].clone();
         node.facts.executors.insert(ExecutorKind::Transfer, executor);
@@ -120,6 +153,11 @@ fn a_task_that_is_replaced_by_default_waits_for_the_grace_period() {
         let attempt = cluster.place(cluster.task(run, 0, 0), nodes[0]).unwrap();
         nodes[..silent].iter().for_each(|node| cluster.lose(*node));
 
+        // Time in an outage does not count, however long that was.
+        let epoch = cluster.state.node(nodes[0]).epoch;
+        let outage = Millis(660 * SECOND);
+        let disconnected_for = Millis(outage.0 + grace - 1);
+        cluster.execute(Command::AbandonAttempts { node: nodes[0], epoch, disconnected_for, outage });
         cluster.abandon(nodes[0], grace - 1);
         assert!(cluster.state.attempt(attempt).is_live());
         cluster.abandon(nodes[0], grace);
@@ -167,7 +205,7 @@ fn task_with_a_connection_freezes_unless_that_is_to_a_database() {
 fn default_disconnect_timeout_applies_to_later_placements() {
     let (mut cluster, [lost, _], run, before) =
         running(TaskSpec { count: berth_types::job_spec::Count::Fixed(2), ..with(None) });
-    assert_eq!(cluster.state.abandon_after(cluster.state.attempt(before)), Some(Millis(610_600)));
+    assert_eq!(cluster.state.abandon_after(cluster.state.attempt(before), Millis(0)), Some(Millis(610_600)));
     assert_eq!(cluster.execute(Command::SetStopAfter { seconds: 60 }), Reply::Done);
     let after = cluster.place(cluster.task(run, 0, 1), lost).unwrap();
     cluster.lose(lost);
@@ -184,7 +222,12 @@ fn default_disconnect_timeout_applies_to_later_placements() {
 fn reconnected_node_keeps_its_attempts() {
     let (mut cluster, [lost, _], _, attempt) = running(with(None));
     let epoch = cluster.state.node(lost).epoch;
-    let abandon = || Command::AbandonAttempts { node: lost, epoch, disconnected_for: Millis(u64::MAX) };
+    let abandon = || Command::AbandonAttempts {
+        node: lost,
+        epoch,
+        disconnected_for: Millis(u64::MAX),
+        outage: Millis(0),
+    };
     assert_eq!(cluster.execute(abandon()), Reply::Rejected(Rejection::StaleEpoch), "it is not lost");
     cluster.lose(lost);
     cluster.node("n1");
@@ -373,7 +416,7 @@ fn task_fails_after_16_losses_per_day_but_drains_do_not_count() {
 
     for _ in 0..40 {
         let attempt = cluster.place(drained, node).unwrap();
-        let drain = Some(berth_types::command::DrainRequest { stop_after: Some(Millis(0)), force: false });
+        let drain = Some(DrainRequest { stop_after: Some(Millis(0)), force: false });
         cluster.execute(Command::DrainNode { node: "n1".into(), drain });
         cluster.end(attempt, EndReason::FailedSignal(15));
         cluster.execute(Command::DrainNode { node: "n1".into(), drain: None });

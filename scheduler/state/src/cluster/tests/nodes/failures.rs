@@ -19,7 +19,12 @@ use berth_types::time::Millis;
 use crate::testing::Cluster;
 
 impl Cluster {
-    pub(crate) fn end_with_source(&mut self, attempt: AttemptHandle, reason: EndReason, source: FailureSource) {
+    pub(crate) fn end_with_source(
+        &mut self,
+        attempt: AttemptHandle,
+        reason: EndReason,
+        source: FailureSource,
+    ) {
         self.end_as(attempt, reason, source, false);
     }
 
