@@ -71,8 +71,11 @@ fn hostile_services_cannot_fail_the_locks_conditions_or_schedules_of_a_sibling()
         .await?;
         let result = timeout(RUN_TIMEOUT, good.wait(first.run.as_str())).await??;
         ensure!(result.succeeded(), "the scheduled run ended: {:?}", result.reason);
-        eventually("more writes", || Ok(log("good").lines().count() as u64 > before + crate::size(60, 600)))
-            .await?;
+
+        // The attacks take all CPUs, so each write has its own timeout.
+        for count in before..=before + crate::size(60, 600) {
+            eventually("another write", || Ok(log("good").lines().count() as u64 > count)).await?;
+        }
 
         // Each line is the HTTP status and body of one write, as Python prints them.
         let written = log("good");
