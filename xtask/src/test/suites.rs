@@ -232,6 +232,7 @@ pub(super) const SUITES: &[Suite] = &[
                 "simulation",
                 &[
                     "coverage::",
+                    "attempts_continue_after_the_servers_were_cut_off_from_all_nodes",
                     "elects_and_commits_in_batches_with_slow_disks",
                     "erasures_reach_all_nodes_under_faults",
                     "invariants_hold_on_all_seeds",

@@ -17,7 +17,7 @@ use std::{env, thread};
 use anyhow::{Result, ensure};
 use nix::errno::Errno;
 
-use super::injector::Fault;
+use super::injector::{Fault, lock};
 use super::trial::{Observation, Phase, Rig, require_tools, with_rig};
 use super::verdict::{Difference, Verdict, judge, judge_brief_fault};
 use super::workloads::Workload;
@@ -66,14 +66,14 @@ fn sweep(trials_max: usize) {
     thread::scope(|scope| {
         for _ in 0..CLUSTERS_PER_CPU * thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
-                while !sweep.remaining.lock().unwrap().is_empty() {
+                while !lock(&sweep.remaining).is_empty() {
                     with_rig(async |rig| sweep.run_trials(rig).await);
                 }
             });
         }
     });
 
-    let verdicts = sweep.verdicts.into_inner().unwrap();
+    let verdicts = lock(&sweep.verdicts);
     println!("{verdicts:#?}");
     assert!(verdicts.keys().all(|verdict| verdict.is_acceptable()), "{verdicts:?}");
     let count = |verdict| verdicts.get(&verdict).copied().unwrap_or(0);
@@ -179,7 +179,7 @@ impl Sweep {
     async fn run_trials(&self, rig: &mut Rig<'_>) -> Result<()> {
         let mut warm = HashSet::new();
         for _ in 0..TRIALS_PER_CLUSTER {
-            let Some(Trial { workload, phase, fault }) = self.remaining.lock().unwrap().pop() else { break };
+            let Some(Trial { workload, phase, fault }) = lock(&self.remaining).pop() else { break };
             if warm.insert(workload) {
                 rig.observe(workload, Phase::Run, None).await?;
             }
@@ -187,7 +187,7 @@ impl Sweep {
             let expected = &self.baselines[&(workload, phase)];
             let seen = rig.observe(workload, phase, Some(fault.clone())).await?;
             let verdict = judge_brief_fault(&seen, expected, &fault);
-            *self.verdicts.lock().unwrap().entry(verdict).or_default() += 1;
+            *lock(&self.verdicts).entry(verdict).or_default() += 1;
 
             println!("{verdict:?}: {workload:?}, {phase:?}, {fault}");
             if !verdict.is_acceptable() {

@@ -192,7 +192,7 @@ impl Rig<'_> {
         let data_dir = self.cluster.agents[0].data_dir.clone();
         let running = until("both tasks at their gates", TIMEOUT, async || {
             let have_started = fs::read_to_string(witness)?.matches(PASSWORD).count() == 2;
-            let tasks = self.client.node(NODE).await?.attempts as usize;
+            let tasks = usize::try_from(self.client.node(NODE).await?.attempts)?;
             Ok((have_started && attempts::running(&data_dir)?.len() == tasks).then_some(tasks))
         });
         let running = running.await?;
