@@ -246,8 +246,13 @@ unsafe fn wait_for_gate(path: Text) {
     let mut checks = 0;
     // SAFETY: guaranteed by the caller. The interval outlives the calls.
     unsafe {
-        while *path != 0 && syscall(number::OPENAT, AT_FDCWD as usize, path as usize, O_CLOEXEC, 0) == ENOENT
-        {
+        while *path != 0 {
+            // The agent's umask may deny access to the file. Any other error leaves open whether it exists.
+            let opened = syscall(number::OPENAT, AT_FDCWD as usize, path as usize, O_CLOEXEC, 0);
+            if opened >= 0 || opened == EACCES {
+                return;
+            }
+
             checks += 1;
             if checks == GATE_CHECKS {
                 fail("berth: the agent did not connect the container to its network\n", EXIT_NOT_EXECUTABLE);

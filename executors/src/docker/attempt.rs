@@ -27,6 +27,7 @@ use berth_shim::durable_dirs::DurableDirs;
 use berth_shim::project::{Comparison, Project};
 use berth_shim::record::{ExitRecord, FailureSource, Outcome};
 use berth_shim::{TASK_DIR, clock, fault};
+use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 use tokio::select;
 use tokio::sync::watch;
@@ -144,6 +145,16 @@ impl Attempt {
                 record_removed(&self.launch, started_at, outcome, log)
             }
         };
+        self.report_end(end).await
+    }
+
+    /// Ends a recovered attempt whose start gate is closed. Its command has not run, so the start can be repeated.
+    pub(super) async fn end_interrupted_start(self) -> Result<(), SinkClosed> {
+        self.force_remove().await;
+
+        let cause = "the agent restarted before the container's command started";
+        exit::record_not_started(&self.launch.dir, cause, FailureSource::AgentRestart);
+        let end = exit::not_started(EndReason::StartFailed(cause.into()), FailureSource::AgentRestart);
         self.report_end(end).await
     }
 

@@ -371,9 +371,14 @@ impl Monitor {
 
     fn adopt(&mut self, known: RecordedAttempt, started_at: Option<Timestamp>, handle: AttemptHandle) {
         let span = known.launch.span();
+        let is_gate_closed = known.is_gate_closed;
         let attempt = self.register_attempt(known.launch, known.container, known.record);
         self.tasks.spawn(async move {
-            let _ = attempt.watch(started_at).instrument(span).await;
+            let _ = if is_gate_closed {
+                Box::pin(attempt.end_interrupted_start()).instrument(span).await
+            } else {
+                attempt.watch(started_at).instrument(span).await
+            };
             TaskOutcome::Attempt(handle)
         });
     }

@@ -7,6 +7,7 @@
 //! | the same, accepted in an earlier boot | unknown |
 //! | started in an earlier boot | node_lost |
 //! | engine timed out | running; the monitor rechecks once the engine responds |
+//! | its start gate is closed | running; the monitor removes the container and reports start_failed |
 //! | container is running | running |
 //! | container has exited | running; the monitor drains its log and reports the result |
 //! | container was never started | start_failed, once the container is removed |
@@ -33,6 +34,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::attempt::record::ContainerRecord;
 use super::attempt::{KILLED, record_removed};
+use super::container::init;
 use super::engine::phase::{Phase, parse_phase};
 use super::output_log::OutputLog;
 use super::{Config, Shared, container};
@@ -53,6 +55,8 @@ pub(super) struct RecordedAttempt {
     pub(super) launch: Launch,
     pub(super) container: String,
     pub(super) record: Option<ContainerRecord>,
+    /// True if the container's init was never allowed to run the command.
+    pub(super) is_gate_closed: bool,
     state: RecordedState,
 }
 
@@ -87,7 +91,8 @@ impl RecordedAttempt {
         };
 
         let container = record.as_ref().map_or(derived_name, |record| record.container.clone());
-        Ok(RecordedAttempt { launch, container, record, state })
+        let is_gate_closed = init::is_gate_closed(&launch.dir)?;
+        Ok(RecordedAttempt { launch, container, record, is_gate_closed, state })
     }
 
     pub(super) fn may_be_running(&self, boot_id: Option<&str>) -> bool {

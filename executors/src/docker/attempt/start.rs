@@ -341,6 +341,8 @@ impl Attempt {
                 .map_err(Error::ContainerRecord)?;
         }
 
+        endpoint.reset_gate(&self.launch).map_err(Error::host("prepare the container's start gate"))?;
+
         // Bind the progress socket before starting the container, because the task may report progress
         // immediately.
         match berth_shim::hear_at(&permissions::progress_dir(&self.launch.dir)) {

@@ -5,7 +5,7 @@
 //! registers it after the start, because its network namespace does not exist earlier.
 //!
 //! The task must not run before it can reach services. So the container is gated: its init (PID 1) delays the
-//! command until `attach` creates a file. An agent that is not root cannot configure the namespace, and has
+//! command until `attach` renames a file. An agent that is not root cannot configure the namespace, and has
 //! the engine publish the ports on the host's loopback interface instead.
 
 use std::collections::BTreeMap;
@@ -101,6 +101,11 @@ impl EndpointPlan {
     /// Returns true if the container's init holds the command back until [`EndpointPlan::attach`] has run.
     fn is_gated(&self, launch: &Launch) -> bool {
         self.is_private && launch.params.discovery.is_some()
+    }
+
+    /// Records whether the container is gated, for an agent that restarts before [`EndpointPlan::attach`] has finished.
+    pub(crate) fn reset_gate(&self, launch: &Launch) -> io::Result<()> {
+        init::reset_gate(&launch.dir, self.is_gated(launch))
     }
 
     /// Registers a container that has started, and lets it run its command. `container` is `None` if it has

@@ -22,6 +22,8 @@ pub(crate) const STOP_REQUEST: &str = "SIGTERM";
 /// Makes the init keep new files from being world-readable.
 pub(super) const SHARES_FILES: &str = "BERTH_SHARES_FILES=1";
 const GATE: &str = "start";
+/// The gate's name until it is opened.
+const CLOSED_GATE: &str = "start.closed";
 const STOPPED_MARKER: &str = ".stopped";
 const EXITED_MARKER: &str = ".exited";
 
@@ -91,9 +93,28 @@ pub(super) fn gate_variable() -> String {
     format!("BERTH_START_GATE={}", Path::new(PATH_IN_CONTAINER).with_file_name(GATE).display())
 }
 
+/// Removes the gate of an earlier container of the attempt in `dir`, and creates a closed one if the next `is_gated`.
+pub(super) fn reset_gate(dir: &Path, is_gated: bool) -> io::Result<()> {
+    let dir = progress_dir(dir);
+    for name in [GATE, CLOSED_GATE] {
+        berth_durable::if_exists(fs::remove_file(dir.join(name)))?;
+    }
+
+    if is_gated {
+        File::create(dir.join(CLOSED_GATE))?;
+    }
+    Ok(())
+}
+
 /// Lets the init of the attempt in `dir` start its task.
 pub(super) fn open_gate(dir: &Path) -> io::Result<()> {
-    File::create(progress_dir(dir).join(GATE)).map(drop)
+    let dir = progress_dir(dir);
+    fs::rename(dir.join(CLOSED_GATE), dir.join(GATE))
+}
+
+/// Returns true if the container of the attempt in `dir` has a gate that was never opened, so that its command has not run.
+pub(crate) fn is_gate_closed(dir: &Path) -> io::Result<bool> {
+    berth_durable::exists(progress_dir(dir).join(CLOSED_GATE))
 }
 
 #[cfg(test)]
@@ -178,6 +199,26 @@ mod tests {
         child.wait().unwrap();
         assert!(revoke(home.path()));
         assert_eq!(fs::metadata(init).unwrap().len(), 0);
+    }
+
+    #[test]
+    fn gate_is_closed_only_from_the_start_of_a_gated_container_until_it_is_opened() {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path();
+        fs::create_dir(progress_dir(dir)).unwrap();
+        let gate = progress_dir(dir).join(GATE);
+        let state = || (is_gate_closed(dir).unwrap(), berth_durable::exists(&gate).unwrap());
+
+        reset_gate(dir, true).unwrap();
+        assert_eq!(state(), (true, false));
+        open_gate(dir).unwrap();
+        assert_eq!(state(), (false, true));
+
+        // A service restarts in the same directory.
+        reset_gate(dir, true).unwrap();
+        assert_eq!(state(), (true, false));
+        reset_gate(dir, false).unwrap();
+        assert_eq!(state(), (false, false));
     }
 
     #[test]
