@@ -77,6 +77,9 @@ pub(super) struct Attempt {
     pub(super) ports: Vec<PublishedPort>,
     /// Progress socket, bound before the container starts.
     pub(super) socket: OnceLock<UnixDatagram>,
+    /// Opened before the container starts, because a sync reports only the writes that were lost since then. Empty
+    /// for a recovered attempt.
+    pub(super) durable_dirs: OnceLock<DurableDirs>,
 }
 
 /// The event receiver was dropped because the agent is shutting down.
@@ -95,8 +98,12 @@ impl Attempt {
     /// otherwise.
     pub(super) async fn watch(mut self, started_at: Option<Timestamp>) -> Result<(), SinkClosed> {
         let (shared, launch) = (Arc::clone(&self.shared), self.launch.clone());
-        // The directories are opened in the background, because a hung mount must not keep a stop from the container.
-        let durable_dirs = spawn_blocking(move || fault::retry(|| open_durable_dirs(&shared, &launch)));
+        let opened = self.durable_dirs.take();
+        // A recovered attempt opens its directories in the background, because a hung mount must not keep a stop from the container.
+        let durable_dirs = spawn_blocking(move || match opened {
+            Some(durable_dirs) => Ok(durable_dirs),
+            None => fault::retry(|| open_durable_dirs(&shared, &launch)),
+        });
 
         let mut log = OutputLog::resume(&self.launch.dir, self.shared.config.log);
         let secrets =

@@ -332,6 +332,7 @@ impl Monitor {
             missed_engine: false,
             ports,
             socket: OnceLock::new(),
+            durable_dirs: OnceLock::new(),
         }
     }
 

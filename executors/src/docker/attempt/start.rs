@@ -35,7 +35,7 @@ use tokio::time::{sleep, timeout};
 
 use super::record::ContainerRecord;
 use super::start_error::Error;
-use super::{Attempt, RETRY_DELAY, SinkClosed};
+use super::{Attempt, RETRY_DELAY, SinkClosed, open_durable_dirs};
 use crate::container::users::{self, ImageUser};
 use crate::container::{Command, host_paths, ports, validate};
 use crate::docker::container::endpoint::{EndpointPlan, RunningContainer};
@@ -266,6 +266,13 @@ impl Attempt {
         if let Some(summary) = summary {
             Box::pin(self.fill_empty_volumes(&body, &summary, user)).await?;
         }
+
+        let shared = Arc::clone(&self.shared);
+        let launch = self.launch.clone();
+        let opening = spawn_blocking(move || open_durable_dirs(&shared, &launch));
+        let opened = self.unless_stopped(opening).await?.expect("the blocking task does not panic");
+        let durable_dirs = opened.map_err(Error::host("prepare the sync of the task's files"))?;
+        self.durable_dirs.get_or_init(|| durable_dirs);
 
         if self.launch.restarts > 0 {
             OutputLog::resume(&self.launch.dir, config.log).begin_container().map_err(Error::ResumeLog)?;
