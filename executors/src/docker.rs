@@ -43,7 +43,8 @@ use tokio::sync::{Notify, watch};
 
 use crate::devices::Devices;
 use crate::discovery;
-use crate::executor::{Eraser, EventSink, Executor, Health, Kind, Launch, Recovered, Registration};
+use crate::executor::exit::UnreadableDirs;
+use crate::executor::{BoxError, Eraser, EventSink, Executor, Health, Kind, Launch, Recovered, Registration};
 use crate::inspect::Inspector;
 use crate::networks::{self, Firewall};
 use crate::policy::Policy;
@@ -126,7 +127,7 @@ pub struct Config {
     pub sweep_interval: Duration,
 }
 
-/// Immutable state shared by the async tasks of all attempts.
+/// State shared by the async tasks of all attempts.
 #[derive(Debug)]
 struct Shared {
     config: Config,
@@ -138,9 +139,24 @@ struct Shared {
     sink: EventSink,
     /// The host's current boot ID, if the kernel provides one.
     boot_id: Option<String>,
+    unreadable: UnreadableDirs,
 }
 
 impl Shared {
+    /// Like [`fault::retry`], for the result of the attempt in `dir`. A failure also requests a self-test. Blocks.
+    fn read_result<T>(&self, dir: &Path, read: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let mut has_failed = false;
+        fault::retry(|| {
+            read().inspect_err(|error| {
+                self.unreadable.insert(dir);
+                if !has_failed {
+                    tracing::warn!(dir = %dir.display(), %error, "cannot read the attempt's result");
+                }
+                has_failed = true;
+            })
+        })
+    }
+
     /// Returns true if the container of the attempt in `dir` is frozen.
     fn is_frozen(&self, dir: &Path) -> io::Result<bool> {
         let Some(timeouts) = &self.config.disconnect_timeouts else { return Ok(false) };
@@ -184,6 +200,7 @@ impl DockerExecutor {
             host,
             sink,
             boot_id: fault::retry(boot_id).ok(),
+            unreadable: UnreadableDirs::default(),
         });
 
         let monitor = Monitor::new(Arc::clone(&shared), connection, queue, Arc::clone(&wake), health_tx);
@@ -218,6 +235,14 @@ impl Executor for DockerExecutor {
 
     fn health(&self) -> Health {
         self.health.borrow().clone()
+    }
+
+    fn self_test(&mut self) -> Result<(), BoxError> {
+        Ok(self.shared.unreadable.read_again(ContainerRecord::load)?)
+    }
+
+    fn needs_self_test(&self) -> bool {
+        !self.shared.unreadable.is_empty()
     }
 
     fn eraser(&self) -> Option<Arc<dyn Eraser>> {

@@ -14,7 +14,7 @@
 //! lock on the launch spec `order.rec`, and records the start in `run.rec` and the result in `exit.rec`. A
 //! slot is the cgroups, network, shim and sandbox in which the attempts of one run follow each other.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,8 @@ use futures_util::future::BoxFuture;
 use crate::cgroups::{self, Cgroups};
 use crate::devices::Devices;
 use crate::discovery::Registry;
-use crate::executor::{BoxError, EventSink, Executor, Health, Kind, Launch, PublishedPort, Recovered, exit};
+use crate::executor::exit::UnreadableDirs;
+use crate::executor::{BoxError, EventSink, Executor, Health, Kind, Launch, PublishedPort, Recovered};
 use crate::images::store::UnpackedImage;
 use crate::inspect::Inspector;
 use crate::networks::{self, Firewall};
@@ -152,9 +153,7 @@ struct Host {
     isolation: Mutex<Arc<Isolation>>,
     /// The network of each recovered slot, while the node has no pool of networks to hand them to.
     recovered_networks: Mutex<HashMap<String, PathBuf>>,
-    /// The directories of attempts whose files could not be read, until a self-test can read their records, with the
-    /// time of the latest try.
-    unreadable: Mutex<BTreeMap<PathBuf, Instant>>,
+    unreadable: UnreadableDirs,
     boot_id: String,
     stuck: StuckCount,
     /// The fork server, which spawns shims faster than this process can. `None` if it is unavailable.
@@ -286,7 +285,7 @@ impl ExecExecutor {
             config,
             isolation: Mutex::new(Arc::new(isolation)),
             recovered_networks: Mutex::default(),
-            unreadable: Mutex::default(),
+            unreadable: UnreadableDirs::default(),
             boot_id: boot_id.unwrap_or_default(),
             stuck: StuckCount::default(),
             fork_server,
@@ -405,23 +404,9 @@ impl Host {
         .map_err(|errno| fault::with_context("cannot find the node's cgroups", errno.into()))
     }
 
-    /// Reads the records that were unreadable. No task can reach them, so a failure is the node's own.
-    fn read_records_again(&self) -> io::Result<()> {
-        // A disk that has lost one file and passes the rest of the self-test can take work again.
-        lock(&self.unreadable).retain(|_, last_read| last_read.elapsed() < fault::RETRY_PERIOD);
-
-        let dirs = Vec::from_iter(lock(&self.unreadable).keys().cloned());
-        for dir in dirs {
-            exit::record(&dir)?;
-            recovery::shim_state(&dir)?;
-            lock(&self.unreadable).remove(&dir);
-        }
-        Ok(())
-    }
-
     /// Creates and removes a cgroup, a network and a sandbox, if tasks on this host get them.
     fn self_test(&self) -> Result<(), Error> {
-        self.read_records_again().map_err(Error::Record)?;
+        self.unreadable.read_again(recovery::shim_state).map_err(Error::Record)?;
 
         if self.isolation().unusable.is_some() {
             self.probe_again();
@@ -521,7 +506,7 @@ impl Executor for ExecExecutor {
     }
 
     fn needs_self_test(&self) -> bool {
-        self.host.isolation().unusable.is_some() || !lock(&self.host.unreadable).is_empty()
+        self.host.isolation().unusable.is_some() || !self.host.unreadable.is_empty()
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {

@@ -132,11 +132,16 @@ impl Executor for Runtimes {
 
     fn self_test(&mut self) -> Result<(), BoxError> {
         self.sandbox.self_test()?;
+        if let Some(engine) = &mut self.engine {
+            engine.self_test()?;
+        }
         self.resolver.as_ref().map_or(Ok(()), |resolver| resolver.probe_again(&self.sandbox))
     }
 
     fn needs_self_test(&self) -> bool {
-        self.sandbox.needs_self_test() || self.resolver.as_ref().is_some_and(Resolver::is_inconclusive)
+        self.sandbox.needs_self_test()
+            || self.engine.as_ref().is_some_and(DockerExecutor::needs_self_test)
+            || self.resolver.as_ref().is_some_and(Resolver::is_inconclusive)
     }
 
     fn eraser(&self) -> Option<Arc<dyn Eraser>> {

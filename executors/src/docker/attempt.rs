@@ -167,10 +167,11 @@ impl Attempt {
 
     /// Returns true if the container was ended by its disconnect timeout or by the engine, whatever its exit code is.
     async fn is_lost(&self, exited: &Exit) -> io::Result<bool> {
+        let shared = Arc::clone(&self.shared);
         let dir = self.launch.dir.clone();
         let read = move || {
-            fault::retry(|| {
-                io::Result::Ok((Ending::of(&dir)?, berth_durable::exists(dir.join(DISCONNECTED_FILE))?))
+            shared.read_result(&dir, || {
+                Ok((Ending::of(&dir)?, berth_durable::exists(dir.join(DISCONNECTED_FILE))?))
             })
         };
         let (ending, is_disconnected) =
@@ -223,8 +224,10 @@ impl Attempt {
             stopped: self.stopped,
             log_ends: log.ends(),
         };
+        let shared = Arc::clone(shared);
         let launch = launch.clone();
-        let writing = spawn_blocking(move || write_result(&launch, record, comparison, durable_dirs));
+        let writing =
+            spawn_blocking(move || write_result(&shared, &launch, record, comparison, durable_dirs));
         writing.await.expect("the blocking task does not panic")
     }
 
@@ -380,6 +383,7 @@ fn open_durable_dirs(shared: &Shared, launch: &Launch) -> io::Result<DurableDirs
 
 /// Makes the task's files and then its exit record durable, and returns its result. Blocks.
 fn write_result(
+    shared: &Shared,
     launch: &Launch,
     mut record: ExitRecord,
     comparison: Option<Comparison>,
@@ -403,7 +407,9 @@ fn write_result(
     if let Some(comparison) = comparison {
         comparison.remove_unchanged();
     }
-    exit::wait_for_end(&launch.dir, &record)
+
+    let end = shared.read_result(&launch.dir, || exit::end(&launch.dir, record.clone()));
+    end.unwrap_or_else(|error| exit::unreadable(&error, record.started_ms.map(Timestamp)))
 }
 
 /// Records the result of an attempt whose container no longer exists, which is `outcome` if it had started.

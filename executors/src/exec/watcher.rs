@@ -37,7 +37,7 @@ use super::recovery::{self, ShimState};
 use super::request::{Request, Spawned, WatcherHandle};
 use super::slots::ReusableShim;
 use super::straggler::{Straggler, Stragglers};
-use super::{Host, lock, lost};
+use super::{Host, lost};
 use crate::executor::{AttemptResult, Event, EventSink, Kind, exit};
 use attempt::{Phase, ShimStatus, WatchedAttempt};
 
@@ -348,7 +348,7 @@ impl Watcher {
             Err(error) => error,
         };
 
-        lock(&self.host.unreadable).insert(watched.dir.clone(), Instant::now());
+        self.host.unreadable.insert(&watched.dir);
         let since = *watched.unreadable_since.get_or_insert_with(|| {
             tracing::warn!(attempt = watched.name, %error, "cannot read the attempt's result; will retry");
             Instant::now()
@@ -520,7 +520,7 @@ impl Watcher {
     /// has lasted for too long and its cgroups are empty.
     fn on_unknown_state(&mut self, attempt: AttemptHandle, error: &io::Error) -> Result<(), SinkClosed> {
         let Some(watched) = self.attempts.get_mut(&attempt) else { return Ok(()) };
-        lock(&self.host.unreadable).insert(watched.dir.clone(), Instant::now());
+        self.host.unreadable.insert(&watched.dir);
         let since = *watched.unknown_since.get_or_insert_with(|| {
             tracing::warn!(attempt = watched.name, %error, "cannot read the attempt's state; will retry");
             Instant::now()

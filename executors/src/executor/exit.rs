@@ -7,8 +7,11 @@
 //! If one of these files cannot be read, the result is unknown. Callers read again for a while, and then report
 //! [`unreadable`].
 
+use std::collections::BTreeMap;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use berth_shim::fence::was_fenced;
 use berth_shim::progress::PROGRESS_FILE;
@@ -25,6 +28,40 @@ use crate::executor::{AttemptResult, function};
 /// Starts the output of `berth-transfer` if it cannot execute the program that it wraps. The rest says why.
 const NOT_STARTED: &[u8] = b"berth-not-started=";
 const CAUSE_BYTES_MAX: usize = 300;
+
+/// The directories of attempts whose files could not be read, each with the time of the latest try. They stay until a
+/// self-test can read their records.
+#[derive(Debug, Default)]
+pub(crate) struct UnreadableDirs(Mutex<BTreeMap<PathBuf, Instant>>);
+
+impl UnreadableDirs {
+    pub(crate) fn insert(&self, dir: &Path) {
+        self.dirs().insert(dir.to_owned(), Instant::now());
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.dirs().is_empty()
+    }
+
+    /// Reads each exit record again, and the runtime's own records with `read`. No task can reach them, so a failure is
+    /// the node's own.
+    pub(crate) fn read_again<T>(&self, read: impl Fn(&Path) -> io::Result<T>) -> io::Result<()> {
+        // A disk that has lost one file and passes the rest of the self-test can take work again.
+        self.dirs().retain(|_, last_read| last_read.elapsed() < fault::RETRY_PERIOD);
+
+        let dirs = Vec::from_iter(self.dirs().keys().cloned());
+        for dir in dirs {
+            record(&dir)?;
+            read(&dir)?;
+            self.dirs().remove(&dir);
+        }
+        Ok(())
+    }
+
+    fn dirs(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// Returns the recorded result, including the attempt's output, or `None` if there is no complete record.
 pub(crate) fn recorded(dir: &Path) -> io::Result<Option<AttemptResult>> {
@@ -192,5 +229,25 @@ pub(crate) fn write(dir: &Path, record: &ExitRecord) {
         // Not fatal: the result is still reported as an event. It is lost only if the agent restarts before
         // it is acknowledged.
         tracing::error!(dir = %dir.display(), %error, "cannot write exit record");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::errno::Errno;
+
+    use super::*;
+
+    #[test]
+    fn directory_stays_unreadable_until_its_records_are_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let unreadable = UnreadableDirs::default();
+        unreadable.insert(dir.path());
+
+        assert!(unreadable.read_again(|_| Err::<(), _>(io::Error::from(Errno::EIO))).is_err());
+        assert!(!unreadable.is_empty());
+
+        unreadable.read_again(|_| Ok(())).unwrap();
+        assert!(unreadable.is_empty());
     }
 }
