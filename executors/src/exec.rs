@@ -149,7 +149,7 @@ pub struct Config {
 #[derive(Debug)]
 struct Host {
     config: Config,
-    /// Replaced only while it is unusable, so a launch never sees it change.
+    /// Replaced only while it is unusable or the executor is idle, so a launch never sees it change.
     isolation: Mutex<Arc<Isolation>>,
     /// The network of each recovered slot, while the node has no pool of networks to hand them to.
     recovered_networks: Mutex<HashMap<String, PathBuf>>,
@@ -313,6 +313,16 @@ impl ExecExecutor {
         ExecExecutor { host, boot_error, watcher: handle, orphans, known: HashMap::new(), ownership: None }
     }
 
+    /// Returns true if the host lacks a feature that this executor would use.
+    pub(crate) fn is_degraded(&self) -> bool {
+        self.host.isolation().is_degraded(&self.host.config)
+    }
+
+    /// Returns true if no attempt and no slot depends on the current isolation.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.known.is_empty() && self.host.slots.names().is_empty()
+    }
+
     /// Prepares for running images. Returns why that is impossible.
     pub(crate) fn container_obstacle(&self) -> Option<Obstacle> {
         let isolation = self.host.isolation();
@@ -371,10 +381,14 @@ impl ExecExecutor {
 }
 
 impl Host {
-    /// Probes a host again that has been unusable so far.
+    /// Probes a host again that is unusable, or that is degraded and idle.
     fn probe_again(&self) {
         let previous = self.isolation();
         let isolation = Isolation::probe_again(&self.config, &previous);
+        if !isolation.replaces(&previous) {
+            return;
+        }
+
         if let (None, Some(networks)) = (&previous.networks, &isolation.networks) {
             let slots = self.slots.names();
             let mut used = std::mem::take(&mut *lock(&self.recovered_networks));
@@ -383,7 +397,7 @@ impl Host {
         }
 
         if isolation.unusable.is_none() {
-            tracing::info!(isolation = isolation.detail, "the node can run tasks now");
+            tracing::info!(isolation = isolation.detail, "the node can run tasks with this isolation now");
         }
         *lock(&self.isolation) = Arc::new(isolation);
     }
@@ -502,6 +516,10 @@ impl Executor for ExecExecutor {
     }
 
     fn self_test(&mut self) -> Result<(), BoxError> {
+        // The host's own test probes it again if it is unusable.
+        if self.host.isolation().unusable.is_none() && self.is_degraded() && self.is_idle() {
+            self.host.probe_again();
+        }
         Ok(self.host.self_test()?)
     }
 

@@ -15,6 +15,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use berth_shim::cgroup::LiveUsage;
 use berth_shim::fault;
@@ -31,6 +32,9 @@ use crate::inspect::{AttemptRef, ExecChannels, ExecSpec, Frame, Inspector};
 use resolver::{Prepared, Resolver};
 
 mod resolver;
+
+/// How often an idle node looks for the features that its host has lacked so far.
+const DEGRADED_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -56,6 +60,8 @@ pub struct Runtimes {
     on_engine: HashSet<AttemptHandle>,
     /// The attempts of services, whose secrets are saved until they are removed.
     services: HashSet<AttemptHandle>,
+    /// When the host was last probed or tested.
+    tested_at: Instant,
 }
 
 impl Runtimes {
@@ -82,6 +88,7 @@ impl Runtimes {
             resolver,
             on_engine: HashSet::new(),
             services: HashSet::new(),
+            tested_at: Instant::now(),
         }
     }
 
@@ -97,6 +104,19 @@ impl Runtimes {
     fn remove_process(&mut self, attempt: AttemptHandle) {
         self.runtime_of(attempt).remove(attempt);
         self.on_engine.remove(&attempt);
+    }
+
+    /// Returns true if it is time to look again for a feature that the host has lacked.
+    fn is_probe_due(&self) -> bool {
+        if self.config.sandbox.isolation == exec::IsolationChoice::Plain
+            || self.tested_at.elapsed() < DEGRADED_PROBE_INTERVAL
+        {
+            return false;
+        }
+
+        let is_degraded =
+            self.sandbox.is_degraded() || self.resolver.as_ref().is_some_and(Resolver::is_degraded);
+        is_degraded && self.sandbox.is_idle()
     }
 
     fn take_prepared(&self, attempt: AttemptHandle) -> Option<Prepared> {
@@ -131,6 +151,7 @@ impl Executor for Runtimes {
     }
 
     fn self_test(&mut self) -> Result<(), BoxError> {
+        self.tested_at = Instant::now();
         self.sandbox.self_test()?;
         if let Some(engine) = &mut self.engine {
             engine.self_test()?;
@@ -142,6 +163,7 @@ impl Executor for Runtimes {
         self.sandbox.needs_self_test()
             || self.engine.as_ref().is_some_and(DockerExecutor::needs_self_test)
             || self.resolver.as_ref().is_some_and(Resolver::is_inconclusive)
+            || self.is_probe_due()
     }
 
     fn eraser(&self) -> Option<Arc<dyn Eraser>> {

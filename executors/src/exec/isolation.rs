@@ -7,7 +7,8 @@
 //! A missing feature usually just weakens the isolation. The host is *unusable* if the shim cannot run or the
 //! kernel is too old, or if a root agent lacks cgroups, the sandbox or task networks and has not been
 //! configured to do without them. It is also unusable while the probe is *inconclusive*, because it has met a node
-//! error. Each self-test probes an unusable host again (ADR 211).
+//! error. Each self-test probes an unusable host again, and a *degraded* one, which works without a feature, while it
+//! has no tasks (ADR 211).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -76,7 +77,24 @@ impl Isolation {
         isolation
     }
 
-    /// Probes an unusable host again. Tasks of an earlier agent may be running in the `previous` cgroups and networks.
+    /// Returns true if the host lacks a feature that this agent would use.
+    pub(super) fn is_degraded(&self, config: &Config) -> bool {
+        // Only root can create task networks.
+        let is_usable = |feature: &Missing| *feature != Missing::Network || geteuid().is_root();
+        config.isolation == IsolationChoice::Best && self.missing.iter().any(is_usable)
+    }
+
+    /// Returns true if this result takes the place of the `previous` one. A host that works never loses a feature.
+    pub(super) fn replaces(&self, previous: &Isolation) -> bool {
+        if previous.unusable.is_some() {
+            return true;
+        }
+        self.unusable.is_none()
+            && self.missing != previous.missing
+            && self.missing.is_subset(&previous.missing)
+    }
+
+    /// Probes a host again. Tasks of an earlier agent may be running in the `previous` cgroups and networks.
     pub(super) fn probe_again(config: &Config, previous: &Isolation) -> Isolation {
         let mut isolation = Isolation::probe_once(config, previous.networks.clone());
         if isolation.unusable.is_some() {
@@ -322,6 +340,18 @@ mod tests {
 
         let no_sandbox = isolation(Ok(Probe { sandbox: false, ..ALL }));
         assert_eq!(no_sandbox.missing, [Missing::Sandbox, Missing::Network].into());
+    }
+
+    #[test]
+    fn working_host_only_gains_features() {
+        let all = isolation(Ok(ALL));
+        let no_sandbox = isolation(Ok(Probe { sandbox: false, ..ALL }));
+        let no_cgroups = isolation(Ok(Probe { clone_into_cgroup: false, ..ALL }));
+        let unusable = isolation(Ok(Probe { kernel: false, ..ALL }));
+
+        assert!(all.replaces(&no_sandbox) && no_sandbox.replaces(&unusable));
+        assert!(!no_sandbox.replaces(&all) && !no_cgroups.replaces(&no_sandbox));
+        assert!(!all.replaces(&all) && !unusable.replaces(&no_sandbox));
     }
 
     #[test]

@@ -141,6 +141,11 @@ impl Resolver {
         self.sandbox_obstacle().is_err()
     }
 
+    /// Returns true if the sandbox lacks a feature for running images, although the agent is root.
+    pub(super) fn is_degraded(&self) -> bool {
+        nix::unistd::geteuid().is_root() && matches!(self.sandbox_obstacle(), Ok(Some(_)))
+    }
+
     /// Returns why the sandbox can run no image on this node, as a clause that follows "because".
     fn sandbox_obstacle(&self) -> Result<Option<String>, Error> {
         match self.sandbox_obstacle.lock().unwrap_or_else(PoisonError::into_inner).clone() {
