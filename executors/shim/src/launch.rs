@@ -110,11 +110,11 @@ pub(crate) enum Error {
     #[error("cannot open the cache of Python environments: {0}")]
     VenvCache(#[source] io::Error),
     #[error("cannot build the Python environment: {0}")]
-    VenvBuild(String),
+    VenvBuild(#[source] ScriptFailure),
     #[error("cannot build the Python environment: cannot add it to the cache: {0}")]
     VenvPublish(#[source] io::Error),
     #[error("cannot preload: {0}")]
-    Preload(String),
+    Preload(#[source] ScriptFailure),
     #[error("cannot read the task's secrets: {0}")]
     Secrets(#[source] io::Error),
     #[error("{}", .0.text)]
@@ -139,6 +139,28 @@ pub(crate) enum Error {
         #[source]
         errno: Errno,
     },
+}
+
+/// The failure of the preloader or of the builder of a Python environment.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub(crate) struct ScriptFailure {
+    pub(crate) text: String,
+    #[source]
+    pub(crate) errno: Option<Errno>,
+}
+
+impl ScriptFailure {
+    /// Parses a script's report, which is `errno=NUMBER TEXT` if a system call has failed, and otherwise only the text.
+    pub(crate) fn parse(report: &str) -> ScriptFailure {
+        let Some((number, text)) = report.strip_prefix("errno=").and_then(|rest| rest.split_once(' ')) else {
+            return ScriptFailure { text: report.to_owned(), errno: None };
+        };
+
+        // The script runs in the task's cgroup, whose limit on processes is not a fault of the node.
+        let errno = number.parse().ok().map(Errno::from_raw).filter(|errno| *errno != Errno::EAGAIN);
+        ScriptFailure { text: text.to_owned(), errno }
+    }
 }
 
 impl Error {
@@ -674,6 +696,22 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
+
+    #[test]
+    fn script_failure_is_blamed_by_its_error_number() {
+        let report = |errno: Errno| format!("errno={} no luck", errno as i32);
+        for (report, source) in [
+            (report(Errno::EIO), FailureSource::Node),
+            (report(Errno::ENOENT), FailureSource::Task),
+            (report(Errno::EAGAIN), FailureSource::Task),
+            ("no luck".to_owned(), FailureSource::Task),
+        ] {
+            let preload = Error::Preload(ScriptFailure::parse(&report));
+            assert_eq!(preload.to_string(), "cannot preload: no luck");
+            assert_eq!(preload.failure_source(), source, "{report}");
+            assert_eq!(Error::VenvBuild(ScriptFailure::parse(&report)).failure_source(), source, "{report}");
+        }
+    }
 
     /// Starts a child as a shim does. If `shim_dies`, first closes the shim's end of the failure pipe, as its
     /// death would. Returns true if the command ran.

@@ -17,6 +17,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::cache::Lease;
+use crate::fault;
+use crate::launch::ScriptFailure;
 use crate::record::{BuildSpec, LaunchSpec, SandboxSpec, StopSpec};
 
 /// The environment, relative to its cache entry.
@@ -77,14 +79,17 @@ impl Build {
     }
 
     /// Returns the builder's explanation of its failure.
-    pub(crate) fn into_failure(self) -> String {
+    pub(crate) fn into_failure(self) -> ScriptFailure {
         let mut text = Vec::new();
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
         let file =
             OpenOptions::new().read(true).custom_flags(flags).open(Path::new(BUILDER_DIR).join(ERROR_FILE));
         match file.and_then(|file| file.take(ERROR_BYTES_MAX).read_to_end(&mut text)) {
-            Ok(1..) => String::from_utf8_lossy(&text).into_owned(),
-            Ok(0) | Err(_) => "see the task's log".to_owned(),
+            Ok(1..) => ScriptFailure::parse(&String::from_utf8_lossy(&text)),
+            Err(error) if fault::is_node_error(&error) => {
+                ScriptFailure { text: format!("cannot read why: {error}"), errno: fault::errno_of(&error) }
+            }
+            Ok(0) | Err(_) => ScriptFailure::parse("see the task's log"),
         }
     }
 }

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::program::View;
-use super::{Command, Error, ExecArgs, Task, output_pipe, resolve_program};
+use super::{Command, Error, ExecArgs, ScriptFailure, Task, output_pipe, resolve_program};
 use crate::process::Pidfd;
 use crate::project::ChangeTime;
 use crate::record::LaunchSpec;
@@ -88,7 +88,7 @@ impl Error {
     pub(crate) fn from_init(failure: Failure, spec: &LaunchSpec) -> Error {
         match failure {
             Failure::Setup { step, errno } => Error::at_step(step, Errno::from_raw(errno), spec),
-            Failure::Preload(text) => Error::Preload(text),
+            Failure::Preload(text) => Error::Preload(ScriptFailure::parse(&text)),
         }
     }
 }

@@ -4,6 +4,7 @@ The arguments are the source of the SDK's `_dependencies.py`, and the JSON form 
 `berth_shim::venv` describes the protocol.
 """
 
+import errno
 import fcntl
 import json
 import os
@@ -80,7 +81,8 @@ def build(request):
     with tempfile.TemporaryDirectory(dir=venv.parent) as scratch:
         install(request, Path(scratch), venv)
     subprocess.run(["chmod", "-R", "a+rX", venv], check=True)
-    subprocess.run(["sync", "-f", venv], check=True)
+    if subprocess.run(["sync", "-f", venv], check=False).returncode:
+        raise OSError(errno.EIO, "cannot sync the environment")
 
 
 def main():
@@ -97,7 +99,8 @@ def main():
         build(request)
     except (dependencies.DependencyError, subprocess.SubprocessError, OSError) as error:
         shutil.rmtree(request["output"], ignore_errors=True)
-        Path(request["error_file"]).write_text(str(error))
+        number = f"errno={error.errno} " if isinstance(error, OSError) and error.errno else ""
+        Path(request["error_file"]).write_text(f"{number}{error}")
         sys.exit(1)
 
 

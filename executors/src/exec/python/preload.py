@@ -137,7 +137,8 @@ def import_all(modules):
             if isinstance(error, UnsafeToFork):
                 return f"failed `{name}` {error}; remove it from `preload`"
             sys.excepthook(*sys.exc_info())
-            return f"failed importing `{name}` raised {type(error).__name__}: {error}"
+            number = f"errno={error.errno} " if isinstance(error, OSError) and type(error.errno) is int else ""
+            return f"failed {number}importing `{name}` raised {type(error).__name__}: {error}"
     environ.__getitem__ = lookup
 
     if any(name.partition(".")[0] not in DEFAULT_PACKAGES for name in modules):

@@ -27,7 +27,7 @@ pub(super) enum Message {
     Ready,
     /// `declined`: tasks must start an interpreter of their own.
     Declined,
-    /// `failed TEXT`: the task must not start.
+    /// `failed REPORT`: the task must not start. See [`crate::launch::ScriptFailure::parse`].
     Failed(String),
     /// `forked PID`: the fork sends this before it does anything else.
     Forked(Pid),
