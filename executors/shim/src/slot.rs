@@ -11,11 +11,13 @@
 //! `mounts` replaces the directories of the previous task, and `meter` tells its memory usage from that of the next.
 
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::fault;
 use crate::launch::Init;
 use crate::record::{LaunchSpec, SandboxSpec};
 pub(crate) use meter::MemoryMeter;
@@ -51,8 +53,8 @@ struct Inputs {
     preloader: Option<Vec<String>>,
     preloader_environment: Vec<(String, String)>,
     /// The identity of each mounted path, because a bind mount keeps showing a file or directory that has been
-    /// replaced on the host.
-    inodes: Vec<Option<(u64, u64)>>,
+    /// replaced on the host. `None` if one of them is unknown.
+    inodes: Option<Vec<Option<(u64, u64)>>>,
 }
 
 impl Inputs {
@@ -75,14 +77,14 @@ impl Inputs {
             home: spec.variable("HOME").map(str::to_owned),
             preloader: spec.preloader.clone(),
             preloader_environment: spec.preloader_environment(),
-            inodes: mounted_paths.map(|path| device_and_inode(path)).collect(),
+            inodes: mounted_paths.map(|path| device_and_inode(path)).collect::<io::Result<_>>().ok(),
         }
     }
 }
 
-fn device_and_inode(path: &Path) -> Option<(u64, u64)> {
-    let metadata = fs::metadata(path).ok()?;
-    Some((metadata.dev(), metadata.ino()))
+fn device_and_inode(path: &Path) -> io::Result<Option<(u64, u64)>> {
+    let metadata = fault::if_available(fs::metadata(path))?;
+    Ok(metadata.map(|metadata| (metadata.dev(), metadata.ino())))
 }
 
 impl Origin {
@@ -112,7 +114,8 @@ pub(crate) struct IdleSandbox {
 impl IdleSandbox {
     /// Mounts the directories of the attempt in `dir`. Returns false if its task needs a new sandbox instead.
     pub(crate) fn prepare_for(&self, spec: &LaunchSpec, dir: &Path) -> bool {
-        if !spec.may_reuse_slot || self.origin.inputs != Inputs::of(spec) {
+        let inputs = &self.origin.inputs;
+        if !spec.may_reuse_slot || inputs.inodes.is_none() || *inputs != Inputs::of(spec) {
             return false;
         }
         if !self.discard_progress() {

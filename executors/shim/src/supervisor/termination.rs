@@ -47,10 +47,10 @@ impl TaskProcesses {
     }
 
     fn list(&self) -> Vec<Pid> {
+        // Processes that cannot be listed miss their grace period, but are still killed after it.
         if self.cgroups.is_empty() {
-            descendants().collect()
+            descendants().into_iter().flatten().collect()
         } else {
-            // Processes that cannot be listed miss their grace period, but are still killed with the cgroup.
             fault::retry_briefly(|| self.cgroups.pids())
                 .unwrap_or_default()
                 .into_iter()
@@ -163,10 +163,12 @@ impl Termination {
         }
     }
 
-    /// Kills all descendants of this process, and returns true if there were any.
+    /// Kills all descendants of this process, and returns true unless there were certainly none.
     pub(crate) fn kill_descendants(&self) -> bool {
+        let Ok(descendants) = descendants() else { return true };
+
         let mut found_any = false;
-        for pid in descendants() {
+        for pid in descendants {
             let _ = kill(pid, Signal::SIGKILL);
             found_any = true;
         }
@@ -176,18 +178,19 @@ impl Termination {
 
 /// Returns all descendants of this process. The shim is a subreaper, so daemonizing does not let a process
 /// escape.
-fn descendants() -> impl Iterator<Item = Pid> {
-    let mut pending = children(std::process::id());
-    std::iter::from_fn(move || {
+fn descendants() -> io::Result<impl Iterator<Item = Pid>> {
+    let mut pending = children(std::process::id())?;
+    Ok(std::iter::from_fn(move || {
         let pid = pending.pop()?;
-        pending.extend(children(pid));
+        // Children that cannot be listed become those of the shim once their parent is killed.
+        pending.extend(children(pid).unwrap_or_default());
         Some(Pid::from_raw(pid.cast_signed()))
-    })
+    }))
 }
 
 /// Returns the children of all threads of a process, or none if it has exited.
-fn children(pid: u32) -> Vec<u32> {
-    fault::retry_briefly(|| read_children(pid)).unwrap_or_default()
+fn children(pid: u32) -> io::Result<Vec<u32>> {
+    Ok(fault::if_available(fault::retry_briefly(|| read_children(pid)))?.unwrap_or_default())
 }
 
 fn read_children(pid: u32) -> io::Result<Vec<u32>> {
