@@ -23,7 +23,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     rustc.args([SOURCE, "--edition=2024", "--target", &target]);
     rustc.args(OPTIONS.map(|option| format!("-C{option}")));
     // The program links no library, so the host's linker suffices unless the architecture differs.
-    if let Some(linker) = env::var("RUSTC_LINKER").ok().filter(|_| !target.starts_with(env::consts::ARCH)) {
+    if !target.starts_with(env::consts::ARCH)
+        && let Ok(linker) = env::var("RUSTC_LINKER")
+    {
         rustc.arg(format!("-Clinker={linker}"));
     }
     let status = rustc.arg("-o").arg(Path::new(&env::var("OUT_DIR")?).join("container-init")).status()?;

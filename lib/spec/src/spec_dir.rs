@@ -80,7 +80,7 @@ impl Expander<'_, '_> {
             ("files", name, _) => Usage::Code(file_language(name, value)),
 
             (_, "command" | "entrypoint", Value::List(words)) => {
-                let entrypoint = parent.get("entrypoint").filter(|_| key == "command");
+                let entrypoint = if key == "command" { parent.get("entrypoint") } else { None };
                 return Some(value.with_value(self.expand_command(entrypoint, words)?));
             }
             (_, "command", _) => Usage::Code(Language::Shell),

@@ -295,7 +295,7 @@ fn bind_host_paths(plan: &mut Plan, sandbox: &SandboxSpec) -> io::Result<()> {
         plan.bind_read_only(Path::new(path))?;
     }
 
-    let reader = sandbox.user.filter(|_| sandbox.reads_as_owner);
+    let reader = if sandbox.reads_as_owner { sandbox.user } else { None };
     let mut owner_mounts = reader.map(|user| OwnerMounts::new(user, &sandbox.root));
     for path in &sandbox.read_only_paths {
         match owner_mounts.as_mut().map(|mounts| mounts.open(path)).transpose()?.flatten() {

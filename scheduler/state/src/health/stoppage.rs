@@ -221,8 +221,12 @@ fn obstacle_of_step(trace: &mut Trace<'_>, obstacle: Obstacle, step: &Step) -> O
     }
 
     let is_ready = step.state == StepState::Open && step.ready() > 0 && step.live == 0 && state.may_run(step);
+    if !is_ready {
+        return None;
+    }
+
     let run = state.run(step.run);
-    let since = step.times.ready().filter(|_| is_ready)?.max(requested_at(run));
+    let since = step.times.ready()?.max(requested_at(run));
     if !is_overdue(trace, step.run, since) {
         return None;
     }
@@ -248,7 +252,11 @@ fn obstacle_of_step(trace: &mut Trace<'_>, obstacle: Obstacle, step: &Step) -> O
 
 /// A new job of the same name does not end such a wait.
 fn waits_for_deleted_job(state: &State, step: &Step) -> bool {
-    let task = state.index.open_tasks_of(step).next().filter(|_| step.live > 0);
+    if step.live == 0 {
+        return false;
+    }
+
+    let task = state.index.open_tasks_of(step).next();
     match task.and_then(|task| state.live_control_attempt(task)).map(|attempt| &attempt.subject) {
         Some(ControlSubject::Date { job, .. }) => state.tables.jobs().get(*job).is_none_or(|job| job.deleted),
         Some(_) | None => false,

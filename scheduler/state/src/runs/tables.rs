@@ -122,7 +122,7 @@ tables! {
             (step.state == StepState::Open && step.size > 0).then_some((step.first_task, handle));
         /// Open steps that check postconditions on one particular node.
         index pub(crate) checks_on_node: OrdSet<(NodeHandle, StepHandle)> = |&handle, step|
-            step.checked_node.filter(|_| step.state == StepState::Open).map(|node| (node, handle));
+            if step.state == StepState::Open { step.checked_node.map(|node| (node, handle)) } else { None };
         /// The conditions that the leader has yet to evaluate.
         index pub(crate) conditions: OrdSet<Pending> =
             |&handle, step, state| step.awaits_condition.then(|| Pending::new(&state.tables, handle, None));

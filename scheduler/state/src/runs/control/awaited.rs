@@ -269,7 +269,9 @@ pub(super) fn describe(state: &State, task: TaskHandle, job: JobHandle, date: Ti
     needs.retain(|need| {
         need.time <= state.time() && matches!(need.status, DateStatus::Missing | DateStatus::Failed(_))
     });
-    if let Some(command) = command_for(name, &needs).filter(|_| needs.len() > 1) {
+    if needs.len() > 1
+        && let Some(command) = command_for(name, &needs)
+    {
         text += &format!("; {} of its times lack a success, so consider `{command}`", needs.len());
     }
     text

@@ -196,7 +196,9 @@ pub(crate) fn open_date_with(cx: &mut Change<'_>, job: JobHandle, date: Timestam
     let limit =
         if store::has_memory(cx.state, cx.state.job(job).tenant) { OPEN_DATES_MAX } else { OUTCOMES_MIN };
     let oldest = open_dates(cx.state, job).next().map(|(oldest, _)| oldest);
-    if let Some(oldest) = oldest.filter(|_| count >= limit) {
+    if count >= limit
+        && let Some(oldest) = oldest
+    {
         close_date(cx, job, oldest.date, oldest.key);
     }
 

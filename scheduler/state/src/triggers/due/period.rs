@@ -160,7 +160,10 @@ fn needs_of_window(
     let is_daily = own.daily_day(calendar, from) != own.daily_day(calendar, until);
     let mut interval = Interval { from, ..Interval::default() };
     for upstream in upstream_jobs(state, job, after) {
-        let Some(upstream) = upstream.filter(|_| interval.count() <= Interval::TIMES_MAX) else {
+        if interval.count() > Interval::TIMES_MAX {
+            break;
+        }
+        let Some(upstream) = upstream else {
             interval.times.push(Vec::new());
             continue;
         };

@@ -428,7 +428,7 @@ impl<'a> Timetable<'a> {
         until: Timestamp,
     ) -> Option<Timestamp> {
         let last = previous_time(&mut |time| self.next_time(calendar, time, until, usize::MAX), until);
-        last.filter(|_| !calendar.is_exhausted())
+        if calendar.is_exhausted() { None } else { last }
     }
 
     /// Returns true if all sources have further times, but none in common.

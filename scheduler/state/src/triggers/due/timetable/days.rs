@@ -65,9 +65,12 @@ impl<'a> Timetable<'a> {
 
         let mut earliest = time;
         for source in &self.sources {
-            let Some((lead, day)) = lead.filter(|_| source.is_daily(calendar, time)) else {
-                earliest = earliest.max(source.next_after(self.state, calendar, time - Millis(1))?);
-                continue;
+            let (lead, day) = match lead {
+                Some(lead) if source.is_daily(calendar, time) => lead,
+                Some(_) | None => {
+                    earliest = earliest.max(source.next_after(self.state, calendar, time - Millis(1))?);
+                    continue;
+                }
             };
 
             match source.times_on(self.state, calendar, day).first() {
