@@ -114,7 +114,7 @@ fn update_record(shared: &Shared, name: &str, erased: &BTreeSet<String>, is_gone
     let _records = shared.pulls.records.lock();
 
     // Another tenant may have pulled the image in the meantime.
-    let Some(mut pulled) = images.pulled(name) else { return Ok(()) };
+    let Some(mut pulled) = images.pulled(name)? else { return Ok(()) };
     if is_gone && pulled.tenants.is_subset(erased) {
         return images.remove_record(name);
     }

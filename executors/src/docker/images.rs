@@ -45,6 +45,8 @@ pub(crate) enum Error {
     Image(#[from] images::Error),
     #[error("cannot export the image from the Docker engine: {0}")]
     Export(#[from] io::Error),
+    #[error("cannot read the record of a pulled image: {0}")]
+    Record(#[source] io::Error),
 }
 
 impl Error {
@@ -52,7 +54,7 @@ impl Error {
         match self {
             Error::Engine(error) => error.suspect(),
             Error::Image(error) => error.suspect(),
-            Error::Export(_) => FailureSource::Node,
+            Error::Export(_) | Error::Record(_) => FailureSource::Node,
         }
     }
 }
@@ -130,7 +132,8 @@ impl Lookup<'_> {
     pub(super) async fn local(&self, reference: &Reference) -> Result<Option<ImageInspect>, Error> {
         let Shared { config, engine, .. } = self.shared;
         let Some(image) = self.inspect(reference).await? else { return Ok(None) };
-        if config.images.pulled(&reference.to_string()).is_some_and(|pulled| Some(pulled.id) == image.id) {
+        let pulled = config.images.pulled(&reference.to_string()).map_err(Error::Record)?;
+        if pulled.is_some_and(|pulled| Some(pulled.id) == image.id) {
             return Ok(None);
         }
 
@@ -158,24 +161,24 @@ impl Lookup<'_> {
 
     /// Returns the digest and the image of an earlier pull that the tenant may use.
     async fn cached(&self, reference: &Reference) -> Result<Option<(String, ImageInspect)>, Error> {
-        let Some(pulled) = self.claim(&reference.to_string()) else { return Ok(None) };
+        let Some(pulled) = self.claim(&reference.to_string())? else { return Ok(None) };
         Ok(self.shared.engine.image(&pulled.id).await?.map(|image| (pulled.digest, image)))
     }
 
     /// Records that the tenant uses an earlier pull, if it may, so that erasing another tenant leaves the image.
-    fn claim(&self, name: &str) -> Option<PulledImage> {
+    fn claim(&self, name: &str) -> Result<Option<PulledImage>, Error> {
         let images = &self.shared.config.images;
         let _records = self.shared.pulls.records.lock();
-        let mut pulled = images.pulled(name)?;
+        let Some(mut pulled) = images.pulled(name).map_err(Error::Record)? else { return Ok(None) };
         if !pulled.is_public && !pulled.tenants.contains(&self.tenant_key()) {
-            return None;
+            return Ok(None);
         }
 
         if pulled.tenants.insert(self.tenant_key()) {
             images.record_pull(name, &pulled);
         }
         images.touch(name);
-        Some(pulled)
+        Ok(Some(pulled))
     }
 
     /// Pulls an image, and returns it with its digest.
@@ -205,10 +208,10 @@ impl Lookup<'_> {
         // Record the pull under both names. An image that the engine had before Berth pulled it must stay.
         let images = &self.shared.config.images;
         let _records = self.shared.pulls.records.lock();
-        let is_removable =
-            previous.is_none() || images.pulled(&reference.to_string()).is_some_and(|old| old.is_removable);
+        let record_of = |name: &Reference| images.pulled(&name.to_string()).map_err(Error::Record);
+        let is_removable = previous.is_none() || record_of(reference)?.is_some_and(|old| old.is_removable);
         for name in [&by_digest, reference] {
-            let recorded = images.pulled(&name.to_string()).filter(|old| old.digest == digest);
+            let recorded = record_of(name)?.filter(|old| old.digest == digest);
             let mut pulled = recorded.unwrap_or_else(|| PulledImage {
                 id: image.id.clone().unwrap_or_default(),
                 digest: digest.clone(),
@@ -245,7 +248,7 @@ impl Lookup<'_> {
 
             let failure = self.explain(&error, reference, access).await;
             if failure.kind == FailureKind::Denied {
-                self.forget(reference, access);
+                self.forget(reference, access)?;
             }
 
             let is_transient = failure.kind != FailureKind::Denied && !error.is_permanent();
@@ -281,14 +284,17 @@ impl Lookup<'_> {
 
     /// Revokes the tenant's right to an earlier pull, after the registry has denied access. Otherwise,
     /// `resolve` would fall back to that pull during the registry's next outage.
-    fn forget(&self, reference: &Reference, access: &Access) {
+    fn forget(&self, reference: &Reference, access: &Access) -> Result<(), Error> {
         let images = &self.shared.config.images;
         let _records = self.shared.pulls.records.lock();
-        if let Some(mut pulled) = images.pulled(&reference.to_string()) {
-            pulled.tenants.remove(&self.tenant_key());
-            pulled.is_public &= !access.is_public;
-            images.record_pull(&reference.to_string(), &pulled);
-        }
+        let Some(mut pulled) = images.pulled(&reference.to_string()).map_err(Error::Record)? else {
+            return Ok(());
+        };
+
+        pulled.tenants.remove(&self.tenant_key());
+        pulled.is_public &= !access.is_public;
+        images.record_pull(&reference.to_string(), &pulled);
+        Ok(())
     }
 
     /// Returns the engine's image with exactly this name. Engines also match names against ID prefixes and

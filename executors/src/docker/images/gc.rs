@@ -11,6 +11,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use berth_shim::fault;
 use serde::{Deserialize, Serialize};
 
 use crate::cleanup;
@@ -83,7 +84,7 @@ impl ImageConfig {
         let mut records = Vec::new();
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name().to_string_lossy().replace('+', "/");
-            if let Some(pulled) = self.pulled(&name) {
+            if let Some(pulled) = self.pulled(&name)? {
                 records.push((name, pulled));
             }
         }
@@ -101,14 +102,15 @@ impl ImageConfig {
     pub(in crate::docker) fn was_local(&self, name: &str) -> bool {
         // In doubt, the engine is asked, because the registry may have another image of this name.
         let marker = self.dir.as_ref().map(|dir| dir.join(LOCAL_DIR).join(encoded(name)));
-        marker.is_some_and(|marker| !matches!(berth_shim::fault::if_available(marker.metadata()), Ok(None)))
+        marker.is_some_and(|marker| !matches!(fault::if_available(marker.metadata()), Ok(None)))
     }
 
     /// Returns the record of the last pull of `name`, if the image is tracked.
-    pub(in crate::docker) fn pulled(&self, name: &str) -> Option<PulledImage> {
-        let path = self.dir.as_ref()?.join(encoded(name));
-        let record = berth_shim::fault::retry_briefly(|| fs::read(&path)).ok()?;
-        serde_json::from_slice(&record).ok()
+    pub(in crate::docker) fn pulled(&self, name: &str) -> io::Result<Option<PulledImage>> {
+        let Some(dir) = &self.dir else { return Ok(None) };
+        let path = dir.join(encoded(name));
+        let record = fault::if_available(fault::retry_briefly(|| fs::read(&path)))?;
+        Ok(record.and_then(|record| serde_json::from_slice(&record).ok()))
     }
 
     /// Updates the time at which an image was last used, if the image is tracked.
