@@ -175,14 +175,18 @@ impl ServiceNetwork {
     /// start new ones. The proxy's saved routes apply until the servers send theirs.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
         // On a node without services, no proxy is running. The sync reports one that should be.
-        let tenants = fault::retry_briefly(|| self.client.table()).unwrap_or_default().tenants();
+        let table = fault::retry_briefly(|| self.client.table());
+        let is_unknown = table.as_ref().is_err_and(Client::is_own_failure);
+        let tenants = table.unwrap_or_default().tenants();
         let recovered: BTreeSet<AttemptHandle> =
             lock(&self.state).tasks.values().map(|task| task.attempt).collect();
         lock(&self.state).tenants.clone_from(&tenants);
 
         let mut last_error = self.sync(None);
         unlink_containers(&self.config.cgroup_root, |attempt| !recovered.contains(&attempt));
-        lock(&self.hosts).remove_leftovers(&tenants);
+        if !is_unknown {
+            lock(&self.hosts).remove_leftovers(&tenants);
+        }
 
         let network = Arc::clone(self);
         let mut received = self.received.subscribe();
@@ -351,6 +355,7 @@ impl ServiceNetwork {
             match remaining {
                 Ok(0) => return,
                 Ok(_) => {}
+                Err(error) if Client::is_own_failure(&error) => {}
                 Err(error) => {
                     return tracing::debug!(attempt.id = attempt.0, %error, "cannot drain an attempt");
                 }

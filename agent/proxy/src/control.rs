@@ -12,6 +12,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -102,6 +103,12 @@ impl Client {
         Client { dir: dir.into() }
     }
 
+    /// Returns true if a call failed in this process, for example with `EMFILE`, which says nothing about the proxy.
+    pub fn is_own_failure(error: &io::Error) -> bool {
+        let errno = Errno::from_io_error(error);
+        matches!(errno, Some(Errno::IO | Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM))
+    }
+
     pub fn status(&self) -> io::Result<Status> {
         self.call(&Request::Status)
     }
@@ -109,7 +116,7 @@ impl Client {
     pub fn counters(&self) -> io::Result<Counters> {
         let mut counters: Counters = self.call(&Request::Counters)?;
         // An open connection keeps its service from scaling to zero.
-        let replaced = self.call_replaced::<Vec<ServiceCounters>>(&Request::Counters);
+        let replaced = self.call_replaced::<Vec<ServiceCounters>>(&Request::Counters)?;
         for old in replaced.into_iter().flatten().filter(|old| old.active > 0) {
             let mut services = counters.services.iter_mut();
             if let Some(new) =
@@ -160,17 +167,19 @@ impl Client {
     /// Calls the current proxy first, because it answers only once its predecessor is among the replaced ones.
     fn call_all<T: DeserializeOwned>(&self, request: &Request) -> io::Result<Vec<T>> {
         let current = self.call(request);
-        let mut replies = self.call_replaced(request);
+        let mut replies = self.call_replaced(request)?;
         replies.push(current?);
         Ok(replies)
     }
 
     /// A replaced proxy that does not answer loses its socket, which makes it close its connections and exit.
-    fn call_replaced<T: DeserializeOwned>(&self, request: &Request) -> Vec<T> {
+    fn call_replaced<T: DeserializeOwned>(&self, request: &Request) -> io::Result<Vec<T>> {
         let mut replies = Vec::new();
-        for entry in fs::read_dir(self.dir.join(REPLACED)).into_iter().flatten().flatten() {
+        for entry in berth_durable::if_exists(fs::read_dir(self.dir.join(REPLACED)))?.into_iter().flatten() {
+            let entry = entry?;
             match Client::new(entry.path()).call(request) {
                 Ok(reply) => replies.push(reply),
+                Err(error) if Client::is_own_failure(&error) => return Err(error),
                 Err(error) => {
                     tracing::info!(%error, "a replaced proxy has exited, or will because it does not answer");
                     if let Err(error) = fs::remove_dir_all(entry.path()) {
@@ -179,7 +188,7 @@ impl Client {
                 }
             }
         }
-        replies
+        Ok(replies)
     }
 
     fn call<T: DeserializeOwned>(&self, request: &Request) -> io::Result<T> {

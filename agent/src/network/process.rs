@@ -115,7 +115,10 @@ impl ProxyProcess {
     }
 
     fn adopt_or_start(&mut self) -> io::Result<Running> {
-        let found = self.client().status().ok();
+        let found = match self.client().status() {
+            Err(error) if Client::is_own_failure(&error) => return Err(error),
+            status => status.ok(),
+        };
         let wanted = self.proxy_config(found.as_ref())?;
         let status = match found {
             Some(status) if status.config == wanted => status,
