@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -253,10 +253,14 @@ impl Cgroups {
 
     /// Takes an exclusive lock on the cgroups, held until the file is closed. Returns `None` if another
     /// process holds it.
-    pub(crate) fn lock(&self) -> Option<File> {
-        let file = File::open(self.roots.controller_dir("cpu")?).ok()?;
-        file.try_lock().ok()?;
-        Some(file)
+    pub(crate) fn lock(&self) -> io::Result<Option<File>> {
+        let Some(dir) = self.roots.controller_dir("cpu") else { return Ok(None) };
+        let Some(file) = fault::if_available(File::open(dir))? else { return Ok(None) };
+        match file.try_lock() {
+            Ok(()) => Ok(Some(file)),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
     }
 
     /// Removes the agent's root cgroups if they are empty.

@@ -363,8 +363,14 @@ impl ExecExecutor {
     /// in it is an orphan. The lock is held until the executor is dropped. It stops a second agent with the
     /// same name on this host from touching the first agent's attempts.
     fn owns_cgroups(&mut self) -> bool {
-        if self.ownership.is_none() {
-            self.ownership = self.host.cgroups().and_then(|cgroups| cgroups.lock());
+        if self.ownership.is_none()
+            && let Some(cgroups) = self.host.cgroups()
+        {
+            match fault::retry_briefly(|| cgroups.lock()) {
+                Ok(ownership) => self.ownership = ownership,
+                // Nothing is removed without the lock, and the next sweep asks again.
+                Err(error) => tracing::warn!(%error, "cannot lock the node's cgroups"),
+            }
         }
         self.ownership.is_some()
     }
