@@ -269,5 +269,5 @@ async fn killed_server_reports_no_poison_entry() {
         wait("a submission", async || member.submit("job", key).await.is_ok()).await;
     }
     assert!(!member.log().contains("poison"), "{}", member.log());
-    assert!(Suspect::read(&member.data_dir).is_none_or(|suspect| suspect.crashes == 1));
+    assert!(Suspect::read(&member.data_dir).unwrap().is_none_or(|suspect| suspect.crashes == 1));
 }

@@ -28,8 +28,15 @@ pub struct Suspect {
 
 impl Suspect {
     /// Reads the marker of a member that is not running. A missing or damaged marker names no entry.
-    pub fn read(directory: &Path) -> Option<Suspect> {
-        let bytes = fs::read(directory.join(MARKER)).ok()?;
+    ///
+    /// # Errors
+    /// Fails if the marker is unreadable.
+    pub fn read(directory: &Path) -> io::Result<Option<Suspect>> {
+        let bytes = berth_durable::if_exists(fs::read(directory.join(MARKER)))?;
+        Ok(bytes.as_deref().and_then(Suspect::decode))
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Suspect> {
         let &[applying, index, crashes] = bytes.as_chunks::<8>().0 else { return None };
         match [applying, index, crashes].map(u64::from_le_bytes) {
             [0, 0, _] => None,
@@ -90,7 +97,13 @@ impl PoisonGuard {
     /// Fails if the skip list is unreadable.
     pub(crate) fn open(directory: &Path) -> io::Result<PoisonGuard> {
         let skip_list = read_skip_list(directory)?;
-        let suspect = Suspect::read(directory).filter(|suspect| !skip_list.contains(&suspect.index));
+
+        // The marker is only a diagnostic aid, so it must not keep the member down.
+        let suspect = Suspect::read(directory).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read `{MARKER}`; earlier crashes are not counted");
+            None
+        });
+        let suspect = suspect.filter(|suspect| !skip_list.contains(&suspect.index));
         let marker = File::options().write(true).create(true).truncate(false).open(directory.join(MARKER));
         let marker = marker.inspect_err(|error| tracing::warn!(%error, "cannot create `{MARKER}`")).ok();
         let guard = PoisonGuard { marker, suspect, skip_list };
@@ -138,7 +151,7 @@ mod tests {
         if last.is_none() {
             guard.end(9);
         }
-        Suspect::read(directory).map(|suspect| (suspect.index, suspect.crashes))
+        Suspect::read(directory).unwrap().map(|suspect| (suspect.index, suspect.crashes))
     }
 
     #[test]
@@ -162,6 +175,14 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let found = [7, 7, 3, 3].map(|last| run_until(directory.path(), Some(last)));
         assert_eq!(found[2..], [Some((7, 1)), Some((3, 1))]);
+    }
+
+    #[test]
+    fn unreadable_marker_is_an_error_but_does_not_keep_the_member_down() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join(MARKER)).unwrap();
+        assert!(Suspect::read(directory.path()).is_err());
+        assert_eq!(PoisonGuard::open(directory.path()).unwrap().suspect(), None);
     }
 
     #[test]

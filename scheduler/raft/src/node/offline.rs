@@ -55,9 +55,11 @@ pub struct EntryStatus {
 pub fn inspect<M: StateMachine>(directory: &Path, initial: M, index: u64) -> Result<EntryStatus, StartError> {
     let opened = open(directory, &StartMode::Existing, initial)?;
     let entry = opened.start.tail.after(opened.start.applied.index).find(|entry| entry.index == index);
+    let suspect = Suspect::read(directory)
+        .map_err(|source| StartError::File { path: directory.join(poison::MARKER), source })?;
     Ok(EntryStatus {
         data: entry.map(|entry| entry.data.to_vec()),
-        has_crashed: Suspect::read(directory).is_some_and(|suspect| suspect.index == index),
+        has_crashed: suspect.is_some_and(|suspect| suspect.index == index),
         is_in_snapshot: index <= opened.start.applied.index,
         is_skipped: poison::read_skip_list(directory).map_err(skip_list_error(directory))?.contains(&index),
     })
