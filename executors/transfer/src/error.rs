@@ -4,6 +4,8 @@
 use std::fmt;
 use std::io;
 
+use rustix::io::Errno;
+
 /// Maximum number of attempts to send or read data that keeps arriving corrupted.
 pub(crate) const MAX_CORRUPTION_ATTEMPTS: u32 = 5;
 /// Maximum number of rejection reasons shown to the user.
@@ -162,5 +164,25 @@ impl Error {
             _ => Kind::Disk,
         };
         Error::new(kind, format!("cannot {operation}: {error}")).with_origin(Origin::FileSystem)
+    }
+}
+
+/// Turns the result of a lookup into `None` if the path does not exist, or if this process may not or cannot follow it.
+/// Any other error, such as `EIO` or `EMFILE`, leaves that open (ADR 209).
+pub(crate) fn if_visible<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    let answers = [
+        Errno::NOENT,
+        Errno::NOTDIR,
+        Errno::ISDIR,
+        Errno::ACCESS,
+        Errno::PERM,
+        Errno::LOOP,
+        Errno::NAMETOOLONG,
+    ];
+    match result {
+        Err(error) if Errno::from_io_error(&error).is_some_and(|errno| !answers.contains(&errno)) => {
+            Err(error)
+        }
+        result => Ok(result.ok()),
     }
 }

@@ -108,7 +108,7 @@ fn indivisible_reason(spec: &TransferSpec, plan: plan::Plan) -> Option<&'static 
 
 /// Stages the source if the plan calls for it, and does this task's part of the work.
 fn start(spec: &TransferSpec, plan: plan::Plan) -> Result<Outcome, Error> {
-    if task::mount_of(&spec.to).as_deref() == Some("/tmp") {
+    if task::mount_of(&spec.to)?.as_deref() == Some("/tmp") {
         let why = "is in the task's private /tmp, which is deleted when the task ends; write to ${run.dir}, a \
             volume, or a writable path in the node's policy";
         return Err(Error::invalid(format!("{} {why}", spec.to)));

@@ -111,8 +111,8 @@ pub trait Source: fmt::Debug + Send + Sync {
     }
 
     /// Returns the name of this host if the files are on its own disk, so that their path means other files elsewhere.
-    fn host(&self) -> Option<String> {
-        None
+    fn host(&self) -> Result<Option<String>, Error> {
+        Ok(None)
     }
 
     /// Returns a reference with which another service can read the file, for [`Sink::copy_from`].

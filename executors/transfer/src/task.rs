@@ -11,7 +11,7 @@ use std::path::Path;
 
 pub(crate) use rate_limit::RateLimiter;
 
-use crate::error::{Error, Kind, Origin};
+use crate::error::{Error, Kind, Origin, if_visible};
 
 /// Path of the progress socket inside a sandbox.
 const SOCKET_IN_SANDBOX: &str = "/berth/sock";
@@ -47,13 +47,19 @@ pub(crate) fn attempt() -> Option<u32> {
 /// Returns the sandbox mount point that contains a local path. Returns `None` if the process is not in a
 /// sandbox or the location is a store URL. The `/` and `/tmp` mounts are private to the task and expose none
 /// of the node's files.
-pub(crate) fn mount_of(location: &str) -> Option<String> {
-    std::env::var("BERTH_SOCK").ok().filter(|socket| socket == SOCKET_IN_SANDBOX)?;
+pub(crate) fn mount_of(location: &str) -> Result<Option<String>, Error> {
+    if !std::env::var("BERTH_SOCK").is_ok_and(|socket| socket == SOCKET_IN_SANDBOX) {
+        return Ok(None);
+    }
+
+    let failed = |error: std::io::Error| Error::from_disk("look up the task's mounts", &error);
     let path = Path::new(location.strip_prefix("file://").unwrap_or(location));
-    let existing = path.ancestors().find_map(|ancestor| ancestor.canonicalize().ok())?;
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+    let existing = path.ancestors().find_map(|ancestor| if_visible(ancestor.canonicalize()).transpose());
+    let Some(existing) = existing.transpose().map_err(failed)? else { return Ok(None) };
+
+    let mounts = if_visible(fs::read_to_string("/proc/self/mountinfo")).map_err(failed)?.unwrap_or_default();
     let points = mounts.lines().filter_map(|line| Some(line.split(' ').nth(4)?.replace("\\040", " ")));
-    points.filter(|point| existing.starts_with(point)).max_by_key(String::len)
+    Ok(points.filter(|point| existing.starts_with(point)).max_by_key(String::len))
 }
 
 /// Returns a suffix for an error that the task's sandbox may have caused, or `None` outside a task.

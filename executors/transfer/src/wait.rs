@@ -216,7 +216,7 @@ impl Condition {
             Subject::Command(command) => run(command, COMMAND_TIMEOUT),
             Subject::Connection(name) => location::check_connection(dir, name).map(|()| None),
             Subject::Absent(location)
-                if matches!(task::mount_of(location).as_deref(), Some("/" | "/tmp")) =>
+                if matches!(task::mount_of(location)?.as_deref(), Some("/" | "/tmp")) =>
             {
                 Ok(Some(format!(
                     "{location} is not visible to tasks; add its directory to `host_paths` in the \

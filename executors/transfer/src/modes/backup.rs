@@ -213,7 +213,7 @@ impl<'a> Backup<'a> {
 
         // The host is part of a local source's identity. That does not apply to a temporary file with the
         // output of a command, such as a database dump, which is the same source on whichever node it runs.
-        let host = if spec.staged_from.is_none() { source.host() } else { None };
+        let host = if spec.staged_from.is_none() { source.host()? } else { None };
         let mut trailer = Trailer {
             started_ns: started.as_nanosecond().try_into().unwrap_or(i64::MAX),
             sequence: last.unwrap_or(0).saturating_add(1),

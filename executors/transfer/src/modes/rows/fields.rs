@@ -14,7 +14,7 @@ use berth_transfer_spec::Store;
 use jiff::Timestamp;
 
 use super::transform;
-use crate::error::{Error, Kind};
+use crate::error::{Error, Kind, if_visible};
 use crate::spec::options::{Mode, RowsMode};
 use crate::spec::{TransferSpec, location};
 use crate::table::checkpoint::{self, Checkpoint, Fields};
@@ -68,7 +68,7 @@ pub(super) fn recall(
         return Ok(known);
     };
 
-    let (source, series) = identify(spec);
+    let (source, series) = identify(spec)?;
     let entries = checkpoint.all::<Fields>()?;
     let own = find_own_entry(&entries, &source, &series, present);
 
@@ -174,10 +174,11 @@ fn warn_of_kept(spec: &TransferSpec, fields: &[String], cause: &str) {
 ///
 /// All runs of a job's task form a series. Outside a job, the series is the location, from which the digits
 /// of a file's path are removed, so that dates and sequence numbers do not matter.
-fn identify(spec: &TransferSpec) -> (String, String) {
+fn identify(spec: &TransferSpec) -> Result<(String, String), Error> {
     let from = spec.staged_from.as_ref().unwrap_or(&spec.from);
+    let failed = |error: std::io::Error| Error::from_disk("look up the source", &error);
     let from = if Store::of(from) == Some(Store::Disk)
-        && let Ok(path) = std::fs::canonicalize(from)
+        && let Some(path) = if_visible(std::fs::canonicalize(from)).map_err(failed)?
     {
         path.display().to_string()
     } else {
@@ -192,5 +193,5 @@ fn identify(spec: &TransferSpec) -> (String, String) {
     let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
     let name = if location::is_table(&from) { from.clone() } else { without_digits(&from) };
     let series = task::task_key().unwrap_or_else(|| format!("{name}\n{}", without_digits(pipeline)));
-    (checkpoint::id(&(from, pipeline)), checkpoint::id(&series))
+    Ok((checkpoint::id(&(from, pipeline)), checkpoint::id(&series)))
 }

@@ -310,13 +310,14 @@ impl Source for Files {
             .map_err(|error| Error::from_disk(format!("read {}", self.dir.display()), &error))
     }
 
-    fn host(&self) -> Option<String> {
+    fn host(&self) -> Result<Option<String>, Error> {
         // A relative path is not tied to one host. For example, the servers back themselves up from a
         // relative path, on whichever of them is the leader at the time.
         if self.is_temporary() || self.dir.is_relative() {
-            return None;
+            return Ok(None);
         }
         root::find_host(&self.dir)
+            .map_err(|error| Error::from_disk(format!("find the host of {}", self.dir.display()), &error))
     }
 
     fn read_whole(&self, entry: &Entry, buffer: &mut [u8]) -> Result<Option<Properties>, Error> {

@@ -10,7 +10,7 @@ use jiff::fmt::strtime;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
 
-use crate::error::Error;
+use crate::error::{Error, if_visible};
 
 pub(crate) const SECOND: i128 = 1_000_000_000;
 pub(crate) const DAY: i128 = 86_400 * SECOND;
@@ -218,7 +218,8 @@ pub(super) fn load_zone(zone: &Zone) -> Result<TimeZone, Error> {
     match zone {
         Zone::Offset(seconds) => Offset::from_seconds(*seconds).map(TimeZone::fixed).map_err(Error::invalid),
         Zone::Named(name) => {
-            let data = std::fs::read(Path::new(ZONE_DIR).join(name)).ok();
+            let data = if_visible(std::fs::read(Path::new(ZONE_DIR).join(name)))
+                .map_err(|error| Error::from_disk(format!("read the time zone `{name}`"), &error))?;
             data.and_then(|data| TimeZone::tzif(name, &data).ok()).ok_or_else(|| {
                 Error::invalid(format!(
                     "cannot load the time zone `{name}`: it is not in {ZONE_DIR}; check its name, or install tzdata"

@@ -7,7 +7,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 
+use crate::error::if_visible;
 use crate::store::{Owner, PrivateRoot};
 
 /// The bits of a mode that let all users list and enter a directory.
@@ -64,13 +66,17 @@ pub(super) fn create_private(dir: &Path, source: PrivateRoot) -> io::Result<()> 
 }
 
 /// Returns the name of this node or machine, if no other one can have mounted the directory.
-pub(super) fn find_host(dir: &Path) -> Option<String> {
-    let file_system = i128::from(rustix::fs::statfs(dir).ok()?.f_type);
-    if !LOCAL_FILE_SYSTEMS.contains(&file_system) {
-        return None;
+pub(super) fn find_host(dir: &Path) -> io::Result<Option<String>> {
+    let file_system = match rustix::fs::statfs(dir) {
+        // A FUSE file system need not support the call.
+        Err(Errno::NOSYS) => None,
+        found => if_visible(found.map_err(io::Error::from))?,
+    };
+    if file_system.is_none_or(|found| !LOCAL_FILE_SYSTEMS.contains(&i128::from(found.f_type))) {
+        return Ok(None);
     }
 
     // A sandbox has a hostname of its own.
-    let name = env::var("BERTH_NODE").or_else(|_| fs::read_to_string("/proc/sys/kernel/hostname")).ok()?;
-    Some(name.trim().to_owned())
+    let name = env::var("BERTH_NODE").or_else(|_| fs::read_to_string("/proc/sys/kernel/hostname"));
+    Ok(if_visible(name)?.map(|name| name.trim().to_owned()))
 }

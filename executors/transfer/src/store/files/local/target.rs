@@ -119,7 +119,8 @@ impl Target {
 
         let is_abandoned = match &opened {
             Ok(file) => self.lock_partial(file),
-            Err(error) => *error != Errno::NOENT,
+            // After an error such as `EMFILE`, the file may well have a writer.
+            Err(error) => matches!(*error, Errno::ACCESS | Errno::PERM | Errno::LOOP | Errno::NXIO),
         };
         if is_abandoned {
             self.remove_partial(PARTIAL_SUFFIX);
