@@ -125,7 +125,9 @@ impl DiskQuotas {
     pub(crate) fn evaluate(&mut self, users: &DiskUsers, stop: &impl Fn() -> bool) -> Actions {
         self.evict_layers(stop);
         self.allocate_reserve();
-        let Some(space) = Space::of(&self.data_dir) else { return Actions::default() };
+        let Some(space) = Space::of(&self.data_dir) else {
+            return Actions { blocked: users.blocked.clone(), ..Actions::default() };
+        };
         if self.settings.reserve != Some(0) && users.blocked.is_empty() {
             self.inode_reserve.allocate(space);
         }
@@ -151,13 +153,14 @@ impl DiskQuotas {
             return Actions::default();
         }
 
-        // Attribute all files to tenants. The result is incomplete if the servers cannot be asked for the
-        // owners.
-        let mut tenants = self.volumes_and_attempts(users, per_file, stop);
+        // Attribute all files to tenants. The result is incomplete if a directory cannot be listed, or if the
+        // servers cannot be asked for the owners.
+        let mut tenants = BTreeMap::new();
+        let is_listed = self.add_volumes_and_attempts(&mut tenants, users, per_file, stop);
         self.add_forgotten(&mut tenants, users, per_file, stop);
         let volumes_confirmed = self.confirm_volumes(&mut tenants);
         let run_dirs_confirmed = self.add_run_dirs(&mut tenants, users, per_file, stop);
-        let is_complete = volumes_confirmed && run_dirs_confirmed;
+        let is_complete = is_listed && volumes_confirmed && run_dirs_confirmed;
 
         let mut actions = quota::enforce(&tenants, quota);
         let missing_bytes = self.missing_bytes();
@@ -192,7 +195,7 @@ impl DiskQuotas {
         }
         if let Some(retention) = self.settings.venv_retention {
             let venvs = self.data_dir.join(VENVS);
-            for name in names_in(&venvs) {
+            for name in names_in(&venvs).unwrap_or_default() {
                 self.evict(&venvs.join(name), retention);
             }
         }
@@ -271,7 +274,8 @@ impl DiskQuotas {
     /// Deletes the expired layers, and the least recently used ones while the cache is too large or the disk is
     /// nearly full. They can be pulled again, so they go before anything of a tenant's.
     fn evict_layers(&self, stop: &impl Fn() -> bool) {
-        let entries = cache_entries(&self.data_dir.join(LAYERS));
+        let layers = self.data_dir.join(LAYERS);
+        let Some(entries) = log_failure(cache_entries(&layers), "list", &layers) else { return };
         let total = entries.iter().map(|entry| entry.bytes).fold(0, u64::saturating_add);
         let over_limit = total.saturating_sub(self.settings.image_bytes_max.unwrap_or(u64::MAX));
         let wanted_space =
@@ -289,17 +293,18 @@ impl DiskQuotas {
         }
     }
 
-    /// Measures volumes, tracked attempts and caches.
-    fn volumes_and_attempts(
+    /// Measures volumes, tracked attempts and caches. Returns false if a directory cannot be listed.
+    fn add_volumes_and_attempts(
         &self,
+        tenants: &mut BTreeMap<Owner, TenantUsage>,
         users: &DiskUsers,
         per_file: u64,
         stop: &impl Fn() -> bool,
-    ) -> BTreeMap<Owner, TenantUsage> {
-        let mut tenants: BTreeMap<Owner, TenantUsage> = BTreeMap::new();
-
+    ) -> bool {
         let volumes = self.data_dir.join(VOLUMES);
-        for dir in names_in(&volumes) {
+        let dirs = names_in(&volumes);
+        let has_volumes = dirs.is_some();
+        for dir in dirs.unwrap_or_default() {
             let Some(VolumeDir { tenant, .. }) = Volume::parse_dir_name(&dir) else { continue };
             let bytes = measure::charged_bytes(&volumes.join(&dir), per_file, stop);
             tenants.entry(Owner::Tenant(tenant.to_owned())).or_default().unknown_volumes.push((bytes, dir));
@@ -315,17 +320,18 @@ impl DiskQuotas {
             charge(*attempt, measure::log_usage(dir, per_file, stop));
         }
 
-        self.add_caches(&mut tenants, users, per_file, stop, charge);
+        let has_caches = self.add_caches(tenants, users, per_file, stop, charge);
 
         for (attempt, bytes) in attempts {
             let Some((tenant, _)) = users.owners.get(&attempt) else { continue };
             tenants.entry(Owner::Tenant(tenant.clone())).or_default().attempts.push((bytes, attempt));
         }
-        tenants
+        has_volumes && has_caches
     }
 
     /// Measures the cached uploads, Python environments and image layers. An entry in use is passed to `charge`
-    /// with an attempt that uses it, and any other counts as a leftover of its tenant.
+    /// with an attempt that uses it, and any other counts as a leftover of its tenant. Returns false if a cache
+    /// cannot be listed.
     fn add_caches(
         &self,
         tenants: &mut BTreeMap<Owner, TenantUsage>,
@@ -333,10 +339,15 @@ impl DiskQuotas {
         per_file: u64,
         stop: &impl Fn() -> bool,
         mut charge: impl FnMut(AttemptHandle, u64),
-    ) {
+    ) -> bool {
+        let [uploads, venvs, layers] = [UPLOADS, VENVS, LAYERS].map(|name| self.data_dir.join(name));
+        let upload_names = names_in(&uploads);
+        let venv_names = names_in(&venvs);
+        let layer_entries = log_failure(cache_entries(&layers), "list", &layers);
+        let is_listed = upload_names.is_some() && venv_names.is_some() && layer_entries.is_some();
+
         // The name of an upload or an environment starts with its tenant and a dot.
-        let uploads = self.data_dir.join(UPLOADS);
-        for name in names_in(&uploads) {
+        for name in upload_names.unwrap_or_default() {
             let bytes = measure::charged_bytes(&uploads.join(&name), per_file, stop);
             match (users.uploads.get(&name), name.split_once('.')) {
                 (Some(attempt), _) => charge(*attempt, bytes),
@@ -348,9 +359,8 @@ impl DiskQuotas {
             }
         }
 
-        let venvs = self.data_dir.join(VENVS);
         let cache_users = LazyCell::new(|| cache_users(users));
-        for name in names_in(&venvs) {
+        for name in venv_names.unwrap_or_default() {
             let bytes = measure::charged_bytes(&venvs.join(&name), per_file, stop);
             if let Some(attempt) = cache_users.get(OsStr::new(&name)) {
                 charge(*attempt, bytes);
@@ -360,7 +370,7 @@ impl DiskQuotas {
             }
         }
 
-        for entry in cache_entries(&self.data_dir.join(LAYERS)) {
+        for entry in layer_entries.unwrap_or_default() {
             let bytes = entry.bytes.max(entry.files.saturating_mul(per_file));
             if let Some(attempt) = cache_users.get(entry.path.file_name().unwrap_or_default()) {
                 charge(*attempt, bytes);
@@ -369,6 +379,7 @@ impl DiskQuotas {
                 usage.finished.push((bytes, Leftover::Layer(entry.path)));
             }
         }
+        is_listed
     }
 
     /// Adds the working files and logs of the attempts that the servers no longer track.
@@ -414,7 +425,7 @@ impl DiskQuotas {
     }
 
     /// Adds the size of each run directory to its tenant's usage. Returns false if the servers do not
-    /// respond, in which case only directories in use by attempts are counted.
+    /// respond, in which case only directories in use by attempts are counted, or if none can be listed.
     fn add_run_dirs(
         &self,
         tenants: &mut BTreeMap<Owner, TenantUsage>,
@@ -427,8 +438,8 @@ impl DiskQuotas {
         }
 
         let run_dirs = &self.run_dirs;
-        let names: Vec<String> =
-            names_in(run_dirs.path()).filter(|name| Run::id_of_dir(name).is_some()).collect();
+        let Some(mut names) = names_in(run_dirs.path()) else { return false };
+        names.retain(|name| Run::id_of_dir(name).is_some());
         let sizes: Vec<u64> = names
             .iter()
             .map(|name| measure::charged_bytes(&run_dirs.path().join(name), per_file, stop))
@@ -531,9 +542,18 @@ fn cache_users(users: &DiskUsers) -> BTreeMap<OsString, AttemptHandle> {
     found
 }
 
-fn names_in(dir: &Path) -> impl Iterator<Item = String> {
-    let entries = log_failure(fs::read_dir(dir), "list", dir);
-    entries.into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok())
+/// Returns the names in a directory, which may be missing, or `None` if they are unknown.
+fn names_in(dir: &Path) -> Option<Vec<String>> {
+    let list = || -> std::io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in berth_durable::if_exists(fs::read_dir(dir))?.into_iter().flatten() {
+            if let Ok(name) = entry?.file_name().into_string() {
+                names.push(name);
+            }
+        }
+        Ok(names)
+    };
+    log_failure(list(), "list", dir)
 }
 
 #[cfg(test)]
@@ -573,7 +593,7 @@ mod tests {
         let actions = quotas.evaluate(&users, &|| false);
         quotas.reclaim(&actions, &users, &|| false);
 
-        let mut left: Vec<String> = names_in(&venvs).collect();
+        let mut left: Vec<String> = names_in(&venvs).unwrap();
         left.sort();
         assert_eq!(left, ["a.recent", "c.used"]);
     }
@@ -600,7 +620,7 @@ mod tests {
             let run_dirs = RunDirs::new(home.path().join("runs"));
             DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new())
                 .evict_layers(&|| false);
-            Vec::from_iter(cache_entries(&layers).into_iter().map(|entry| entry.tenant))
+            Vec::from_iter(cache_entries(&layers).unwrap().into_iter().map(|entry| entry.tenant))
         };
 
         let in_use = create("used.1", 9);

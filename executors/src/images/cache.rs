@@ -229,15 +229,21 @@ pub struct CacheEntry {
 
 /// Lists the entries of the cache in `dir`, starting with the least recently used. Also removes the public links to
 /// entries that have been evicted.
-pub fn cache_entries(dir: &Path) -> Vec<CacheEntry> {
-    let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    for link in list(&dir.join(PUBLIC_DIR)).filter(|link| matches!(link.try_exists(), Ok(false))) {
+///
+/// # Errors
+/// Returns an error if the cache cannot be listed. An entry that cannot be examined is left out.
+pub fn cache_entries(dir: &Path) -> io::Result<Vec<CacheEntry>> {
+    let links = fs::read_dir(dir.join(PUBLIC_DIR)).into_iter().flatten().flatten().map(|entry| entry.path());
+    for link in links.filter(|link| matches!(link.try_exists(), Ok(false))) {
         let _ = fs::remove_file(link);
     }
 
-    let mut entries: Vec<CacheEntry> = list(dir).filter_map(describe_entry).collect();
+    let mut entries: Vec<CacheEntry> = Vec::new();
+    for entry in berth_durable::if_exists(fs::read_dir(dir))?.into_iter().flatten() {
+        entries.extend(describe_entry(entry?.path()));
+    }
     entries.sort_by_key(|entry| entry.last_used);
-    entries
+    Ok(entries)
 }
 
 fn describe_entry(path: PathBuf) -> Option<CacheEntry> {
@@ -312,7 +318,7 @@ pub fn release_cache_entry(entry: &Path, erased: &BTreeSet<TenantKey>) -> io::Re
 /// were any.
 pub(super) fn evict_unused_layers(dir: &Path, trash: &Path) -> io::Result<bool> {
     let mut has_evicted = false;
-    for entry in cache_entries(dir).into_iter().filter(|entry| entry.files > 0) {
+    for entry in cache_entries(dir)?.into_iter().filter(|entry| entry.files > 0) {
         let Some(lock) = lock_unused(&entry.path) else { continue };
         fs::rename(&entry.path, trash)?;
         drop(lock);
@@ -338,10 +344,10 @@ mod tests {
         for tenant in [&owner, &user] {
             Cache { dir: dir.path().to_owned(), tenant: tenant.to_string() }.record_use(&entry).unwrap();
         }
-        assert_eq!(cache_entries(dir.path())[0].tenant, "shop");
+        assert_eq!(cache_entries(dir.path()).unwrap()[0].tenant, "shop");
 
         release_cache_entry(&entry, &[owner].into()).unwrap();
-        assert_eq!(cache_entries(dir.path())[0].tenant, "acme");
+        assert_eq!(cache_entries(dir.path()).unwrap()[0].tenant, "acme");
     }
 
     #[test]
