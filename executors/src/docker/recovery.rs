@@ -7,7 +7,7 @@
 //! | the same, accepted in an earlier boot | unknown |
 //! | started in an earlier boot | node_lost |
 //! | engine timed out | running; the monitor rechecks once the engine responds |
-//! | its start gate is closed | running; the monitor removes the container and reports start_failed |
+//! | its start gate is closed, in the same boot | running; the monitor removes the container and reports start_failed |
 //! | container is running | running |
 //! | container has exited | running; the monitor drains its log and reports the result |
 //! | container was never started | start_failed, once the container is removed |
@@ -91,7 +91,8 @@ impl RecordedAttempt {
         };
 
         let container = record.as_ref().map_or(derived_name, |record| record.container.clone());
-        let is_gate_closed = init::is_gate_closed(&launch.dir)?;
+        // Opening the gate is not synced, so a power loss can close it again.
+        let is_gate_closed = boot_id == Some(launch.boot_id.as_str()) && init::is_gate_closed(&launch.dir)?;
         Ok(RecordedAttempt { launch, container, record, is_gate_closed, state })
     }
 
