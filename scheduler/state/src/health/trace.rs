@@ -283,9 +283,10 @@ impl<'a> Trace<'a> {
         }
 
         let timetable = Timetable::of(state, job);
-        let day =
-            timetable.daily_day(&mut self.calendar, open.date).filter(|_| runs::has_timetable(state, job));
-        let Some(day) = day else { return vec![open] };
+        let Some(day) = timetable.daily_day(&mut self.calendar, open.date) else { return vec![open] };
+        if !runs::has_timetable(state, job) {
+            return vec![open];
+        }
 
         let mut dates = vec![open.date];
         if !timetable.dates_on(&mut self.calendar, day).contains(&open.date) {
@@ -480,9 +481,7 @@ impl<'a> Trace<'a> {
                 trace.reads += run.interval.as_ref().map_or(0, |interval| interval.count());
                 let mut gaps = trace.gaps_of_needs(&runs::unmet_needs(state, run));
                 if let Some(target) = &run.target {
-                    let inputs =
-                        lineage::blocked_inputs(state, target.window, target.revision, &mut trace.reads);
-                    gaps.extend(inputs.into_iter().flat_map(|input| trace.gaps_of_window(input)));
+                    gaps.extend(trace.gaps_of_data(target.window, target.revision));
                 }
                 gaps
             }
@@ -592,7 +591,9 @@ impl<'a> Trace<'a> {
     /// Like `gaps_of_need`, for a time without a run of a job that its upstream jobs start.
     fn gaps_of_join(&mut self, need: &Need) -> Vec<Gap> {
         let Need { job, time, .. } = *need;
-        if let Some(gaps) = self.of_dates.get(&(job, time)).filter(|_| need.values.is_none()) {
+        if need.values.is_none()
+            && let Some(gaps) = self.of_dates.get(&(job, time))
+        {
             self.reads += gaps.len();
             return gaps.clone();
         }
@@ -656,6 +657,12 @@ impl<'a> Trace<'a> {
 
         needs.retain(|need| !after.allow_gaps || need.status != DateStatus::Missing);
         (!self.calendar.is_exhausted()).then_some(needs)
+    }
+
+    /// Returns the gaps in the data that a run for a time window reads.
+    pub(super) fn gaps_of_data(&mut self, window: Window, revision: u16) -> Vec<Gap> {
+        let inputs = lineage::blocked_inputs(self.state, window, revision, &mut self.reads);
+        inputs.into_iter().flat_map(|input| self.gaps_of_window(input)).collect()
     }
 
     /// Returns the gaps that keep a time window from being fresh.

@@ -9,7 +9,7 @@ use berth_types::model::StalledDate;
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
-use super::trace::Trace;
+use super::trace::{Gap, Trace};
 use super::{findings, full_name, is_watched};
 use crate::runs::{ALL_DATES, DAY_MARGIN, DateFormatter, DateStatus, Need, Timezone};
 use crate::triggers::{LimitedCalendar, Timetable};
@@ -71,7 +71,8 @@ fn stranded_dates(trace: &mut Trace<'_>, format_date: DateFormatter) -> Vec<Stri
 
     let waiting = state.index.waiting_runs_of(job, ALL_DATES).take(EXAMINED_MAX).map(|run| state.run(run));
     let mut dates = BTreeSet::from_iter(waiting.filter(|run| !run.ad_hoc).map(|run| run.logical_date));
-    dates.extend(timetable.times(&mut trace.calendar, now + Millis(1)..=now + YEAR, 1));
+    let next_time = timetable.times(&mut trace.calendar, now + Millis(1)..=now + YEAR, 1).pop();
+    dates.extend(next_time);
 
     // A date that has begun is still due if one of the upstream jobs has yet to run for it.
     if state.spec(state.job(job).spec).schedule.is_none()
@@ -85,7 +86,7 @@ fn stranded_dates(trace: &mut Trace<'_>, format_date: DateFormatter) -> Vec<Stri
         }
     }
 
-    let mut blocked = Vec::new();
+    let mut blocked = missing_data(trace, next_time);
     for date in dates {
         // The run that fills a gap can have gaps of its own.
         let mut pending = vec![(job, date)];
@@ -115,6 +116,24 @@ fn stranded_dates(trace: &mut Trace<'_>, format_date: DateFormatter) -> Vec<Stri
         format!("{name} will wait: {}; {}", new.describe(state, job), new.remedy(state))
     };
     findings.iter().take(EXAMINED_MAX).map(describe).collect()
+}
+
+/// Returns the data in `inputs` that the job's next run needs, and that a schedule has already passed over.
+fn missing_data(trace: &mut Trace<'_>, next_time: Option<Timestamp>) -> Vec<(StalledDate, Gap)> {
+    let Trace { state, job, now, .. } = *trace;
+    let Some(dataset) = state.dataset_of(job) else { return Vec::new() };
+
+    // A job that its inputs start is next due when the current window ends.
+    let grid = state.grid(dataset);
+    let is_input_triggered = state.spec(state.job(job).spec).is_input_triggered();
+    let date = if is_input_triggered { Some(grid.range(grid.at(now)).end) } else { next_time };
+    let Some(date) = date else { return Vec::new() };
+    let Some(window) = runs::window_of(state, job, date) else { return Vec::new() };
+
+    // Data that no schedule produces may still come from elsewhere.
+    let mut gaps = trace.gaps_of_data(window, state.dataset(dataset).revision);
+    gaps.retain(|gap| gap.need.job != job && runs::has_timetable(state, gap.need.job));
+    gaps.into_iter().map(|gap| (StalledDate::without_run(date), gap)).collect()
 }
 
 /// Returns what a run of `job` for `date` would wait for, by `after` and by `wait_for_run`.

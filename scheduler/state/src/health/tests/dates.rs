@@ -474,6 +474,23 @@ fn missing_window_is_named_for_a_job_that_has_no_run() {
 }
 
 #[test]
+fn data_from_before_its_producer_is_announced() {
+    let mut site = Site::new("2027-02-04T01");
+    let raw = "['s3://lake/raw/${window:%Y-%m-%d}/']";
+    site.apply("raw", &[&cron("0 0 * * *"), &format!("outputs: {raw}")]);
+    let inputs = format!("inputs: {raw}");
+
+    let monthly = site.apply("month", &[&inputs, "window: month"]);
+    assert_contains(&monthly, "`berth repair default/raw --window 2027-02-01..2027-02-03`");
+    let scheduled = site.apply("morning", &[&inputs, &cron("0 6 * * *")]);
+    assert_contains(&scheduled, "`berth repair default/raw --window 2027-02-03`");
+
+    // These need only what is still to come.
+    assert_eq!(site.apply("day", &[&inputs]), "");
+    assert_eq!(site.apply("night", &[&inputs, &cron("30 0 * * *")]), "");
+}
+
+#[test]
 fn failed_date_that_later_runs_wait_for_is_resolved_only_when_they_can_start() {
     for dismisses in [false, true] {
         let mut site = Site::new("2027-03-01T00");
