@@ -43,8 +43,7 @@ async fn wait_for_output(rig: &Rig<'_>, arguments: &[&str], text: &str) -> Resul
 }
 
 async fn submit(rig: &Rig<'_>, script: &str) -> Result<String> {
-    let submit = specs::submit(specs::shell("case", 1, "200m", script)?).start();
-    rig.cluster.client()?.submit(submit).await?.run.context("no run was started")
+    rig.submit(specs::shell("case", 1, "200m", script)?).await
 }
 
 #[test]
@@ -59,7 +58,7 @@ fn exit_record_is_read_again() {
 #[test]
 fn unreadable_exit_record_makes_the_node_unhealthy_and_is_named_in_the_result() {
     with_rig(async |rig| {
-        rig.injector.arm(until_disarmed("agent open */exit.rec", Errno::EIO));
+        rig.injector.arm(until_disarmed("agent open */exit.rec", Errno::EIO))?;
         let run = submit(rig, "true").await?;
         wait_for_output(rig, &["node", "show", "a"], "os error 5").await?;
 
@@ -74,7 +73,7 @@ fn failed_sync_fails_the_task_and_an_empty_run_directory_is_not_synced() {
     with_rig(async |rig| {
         let sync = "shim sync CLUSTER/agent-a-#/runs/";
         let is_sync = |site: &str| site.starts_with(sync);
-        rig.injector.arm(until_disarmed(&format!("{sync}*"), Errno::EIO));
+        rig.injector.arm(until_disarmed(&format!("{sync}*"), Errno::EIO))?;
 
         let run = submit(rig, "test -d ${run.dir}").await?;
         wait_for_output(rig, &["run", "show", &run], "succeeded").await?;
@@ -146,11 +145,11 @@ fn node_that_cannot_write_its_contact_file_is_unhealthy_and_shows_its_frozen_tas
         until("a running task", TIMEOUT, async || Ok(attempts::running(data_dir)?.into_values().next()))
             .await?;
 
-        rig.injector.arm(until_disarmed("agent write /dev/shm/berth-*", Errno::ENOSPC));
+        rig.injector.arm(until_disarmed("agent write /dev/shm/berth-*", Errno::ENOSPC))?;
         wait_for_output(rig, &["operator", "doctor"], "cannot write /dev/shm/berth-").await?;
         wait_for_output(rig, &["run", "show", &run], "frozen").await?;
 
-        rig.injector.arm(None);
+        rig.injector.disarm()?;
         fs::write(finish, "")?;
         wait_for_output(rig, &["run", "show", &run], "succeeded").await?;
         ensure!(rig.cluster.client()?.node("a").await?.unhealthy.is_none());
@@ -162,14 +161,14 @@ fn node_that_cannot_write_its_contact_file_is_unhealthy_and_shows_its_frozen_tas
 fn sandbox_is_probed_until_it_works() {
     with_rig(async |rig| {
         rig.cluster.kill_agent(0)?;
-        rig.injector.arm(until_disarmed("shim mount *", Errno::ENOMEM));
+        rig.injector.arm(until_disarmed("shim mount *", Errno::ENOMEM))?;
         rig.cluster.start_agent(0)?;
         let run = submit(rig, "true").await?;
 
         let report = wait_for_output(rig, &["operator", "doctor"], "mount").await?;
         ensure!(!report.contains("no_sandbox") && !report.contains("no problems"), "{report}");
 
-        rig.injector.arm(None);
+        rig.injector.disarm()?;
         wait_for_output(rig, &["run", "show", &run], "succeeded").await?;
         Ok(())
     });

@@ -5,7 +5,9 @@
 //! parts that vary between runs.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,6 +20,22 @@ use nix::errno::Errno;
 use super::workloads::TASKS;
 use crate::harness::cluster::Agent;
 use crate::harness::programs;
+
+/// An idle node keeps reading this file.
+const POLLED_PATH: &str = "/proc/meminfo";
+/// Directories whose entries are all handled by one loop, such as a recursive removal. They count as one path.
+const TREES: [&str; 10] = [
+    "/layers/probe/",
+    "/net/#/conf/",
+    "/proc/#/net/",
+    "/proc/#/task/",
+    "/root/dev/",
+    "/root/proc/",
+    "/spare-projects/",
+    "/usr/",
+    "/work/inputs/",
+    "/writable-layer/",
+];
 
 /// The failure of one call, or of all calls at a site for some time.
 #[derive(Debug, Clone)]
@@ -60,6 +78,8 @@ impl fmt::Display for Fault {
 pub(super) struct Injector {
     state: Arc<Mutex<State>>,
     socket: PathBuf,
+    /// Names the only kind of call that the monitors ask about, if any.
+    wanted_call: File,
 }
 
 #[derive(Debug, Default)]
@@ -79,13 +99,16 @@ impl Injector {
     pub(super) fn attach(dir: &Path, agent: &mut Agent) -> Result<Injector> {
         let trap = dir.join("trap");
         let socket = dir.join("trap.sock");
-        programs::compile_c(include_str!("trap.c"), &[], &trap)?;
+        programs::compile_c(include_str!("trap.c"), &["-O2"], &trap)?;
         let program = mem::replace(&mut agent.program, trap);
         agent.env.push(("TRAP_PROGRAM", program.display().to_string()));
         agent.env.push(("TRAP_SOCKET", socket.display().to_string()));
+        let wanted_call = dir.join("trap.call");
+        agent.env.push(("TRAP_CALL", wanted_call.display().to_string()));
 
         let listener = UnixListener::bind(&socket)?;
-        let injector = Injector { state: Arc::default(), socket };
+        let injector = Injector { state: Arc::default(), socket, wanted_call: File::create(wanted_call)? };
+        injector.disarm()?;
         let state = Arc::clone(&injector.state);
         let dir = dir.to_owned();
         thread::spawn(move || {
@@ -101,9 +124,21 @@ impl Injector {
         Ok(injector)
     }
 
-    /// Replaces the fault, and starts to count calls from zero.
-    pub(super) fn arm(&self, fault: Option<Fault>) {
+    /// Replaces the fault, and starts to count calls from zero. With a fault, only its kind of call is counted.
+    pub(super) fn arm(&self, fault: Option<Fault>) -> io::Result<()> {
+        self.watch(fault.as_ref().map_or("", Fault::call))?;
         *lock(&self.state) = State { fault, ..State::default() };
+        Ok(())
+    }
+
+    /// Lets all calls pass without counting them.
+    pub(super) fn disarm(&self) -> io::Result<()> {
+        *lock(&self.state) = State::default();
+        self.watch("none")
+    }
+
+    fn watch(&self, call: &str) -> io::Result<()> {
+        self.wanted_call.write_all_at(format!("{call}\0").as_bytes(), 0)
     }
 
     /// Returns `true` if a call has failed since [`Injector::arm`].
@@ -135,7 +170,9 @@ impl State {
     fn decide(&mut self, site: String) -> Option<Errno> {
         let now = Instant::now();
         let fault = self.fault.as_ref().filter(|fault| fault.applies_to(&site));
-        self.last_call = Some(now);
+        if !site.ends_with(POLLED_PATH) {
+            self.last_call = Some(now);
+        }
         *self.calls.entry(site).or_default() += 1;
 
         let fault = fault?;
@@ -156,7 +193,11 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn answer(mut monitor: &UnixStream, state: &Mutex<State>, dir: &Path) -> io::Result<()> {
     for call in BufReader::new(monitor).split(b'\n') {
-        let site = normalize(&String::from_utf8_lossy(&call?), dir);
+        let mut site = normalize(&String::from_utf8_lossy(&call?), dir);
+        if let Some(end) = TREES.iter().filter_map(|tree| Some(site.find(tree)? + tree.len())).min() {
+            site.truncate(end);
+        }
+
         let error = lock(state).decide(site).map_or(0, |error| error as u8);
         monitor.write_all(&[error])?;
     }

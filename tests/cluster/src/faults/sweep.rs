@@ -25,10 +25,13 @@ use super::workloads::Workload;
 /// How long a site fails "for a while". It outlasts immediate retries.
 const WHILE: Duration = Duration::from_millis(1_500);
 /// Trials spend much of their time waiting.
-const CLUSTERS_PER_CPU: usize = 2;
+const CLUSTERS_PER_CPU: usize = 3;
 /// A node's calls multiply with the attempts that it retains, so a cluster is replaced after this many trials.
-const TRIALS_PER_CLUSTER: usize = 40;
+const TRIALS_PER_CLUSTER: usize = 100;
 const SAMPLE_SIZE: usize = 60;
+/// Parts of the paths that the dynamic loader, the allocator and Rust's runtime read before Berth's code runs.
+const FOREIGN_PATHS: [&str; 5] =
+    [".so.", "/maps", "/overcommit_memory", "/sys/devices/system/node/", "/transparent_hugepage/"];
 
 type Baselines = HashMap<(Workload, Phase), Observation>;
 
@@ -67,7 +70,7 @@ fn sweep(trials_max: usize) {
         for _ in 0..CLUSTERS_PER_CPU * thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 while !lock(&sweep.remaining).is_empty() {
-                    with_rig(async |rig| sweep.run_trials(rig).await);
+                    with_rig(async |rig| Box::pin(sweep.run_trials(rig)).await);
                 }
             });
         }
@@ -107,7 +110,7 @@ fn record_baselines() -> Baselines {
     baselines
 }
 
-/// Returns all trials in a random order, so that any prefix is a fair sample.
+/// Returns all trials in rounds that try each site once, so that any prefix is a fair sample.
 fn plan(baselines: &Baselines, seed: u64) -> Vec<Trial> {
     let filter = env::var("BERTH_TEST_SITE").unwrap_or_default();
     let mut trials = Vec::new();
@@ -116,8 +119,7 @@ fn plan(baselines: &Baselines, seed: u64) -> Vec<Trial> {
     for (workload, phase) in Workload::ALL.into_iter().flat_map(|of| [(of, Phase::Run), (of, Phase::Restart)])
     {
         for (site, &calls) in &baselines[&(workload, phase)].calls {
-            // The dynamic loader is not Berth's code.
-            if site.contains(".so.") || !site.contains(&filter) {
+            if FOREIGN_PATHS.iter().any(|path| site.contains(path)) || !site.contains(&filter) {
                 continue;
             }
 
@@ -127,23 +129,29 @@ fn plan(baselines: &Baselines, seed: u64) -> Vec<Trial> {
                 continue;
             }
 
-            let errors = possible_errors(site);
-            let random = 1 + hash((seed, site)) % calls;
-            for nth in BTreeSet::from([1, random, calls]) {
-                for duration in [Duration::ZERO, WHILE] {
-                    let error = errors[hash((seed, site, nth, duration)) as usize % errors.len()];
-                    trials.push(Trial {
-                        workload,
-                        phase,
-                        fault: Fault { site: site.clone(), nth, error, duration },
-                    });
-                }
-            }
+            let faults = faults_at(site, calls, seed).into_iter().enumerate();
+            trials.extend(faults.map(|(round, fault)| (round, Trial { workload, phase, fault })));
         }
     }
 
-    trials.sort_by_cached_key(|trial| hash((seed, format!("{trial:?}"))));
-    trials
+    trials.sort_by_cached_key(|(round, trial)| (*round, hash((seed, &trial.fault.site))));
+    trials.into_iter().map(|(_, trial)| trial).collect()
+}
+
+/// Returns the faults for a site that has this many calls, in a random order.
+fn faults_at(site: &str, calls: u32, seed: u64) -> Vec<Fault> {
+    let errors = possible_errors(site);
+    let random = 1 + hash((seed, site)) % calls;
+
+    let mut faults = Vec::new();
+    for nth in BTreeSet::from([1, random, calls]) {
+        for duration in [Duration::ZERO, WHILE] {
+            let error = errors[hash((seed, site, nth, duration)) as usize % errors.len()];
+            faults.push(Fault { site: site.to_owned(), nth, error, duration });
+        }
+    }
+    faults.sort_by_cached_key(|fault| hash((seed, fault.to_string())));
+    faults
 }
 
 /// Returns the errors that the kernel can return at a site when the host is short of something, or a disk fails.

@@ -2,7 +2,8 @@
  *
  * A seccomp filter, which all descendants inherit, suspends these calls and passes them to a monitor process
  * (seccomp_unotify(2)). For a call by one of Berth's own programs, the monitor writes "PROCESS CALL PATH\n" to the
- * socket $TRAP_SOCKET, and reads one byte: the errno to return, or 0 to continue. The calls of tasks always continue. */
+ * socket $TRAP_SOCKET, and reads one byte: the errno to return, or 0 to continue. The calls of tasks always continue.
+ * While the file $TRAP_CALL starts with the name of a call, the monitor saves time by asking about no other kind. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <limits.h>
@@ -15,6 +16,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
@@ -111,10 +113,13 @@ static int is_berth(int thread) {
 }
 
 /* Asks the test about a call, and returns the errno with which it must fail, or 0. */
-static int ask(int test, int agent, const struct seccomp_notif *request) {
+static int ask(int test, int agent, const char *wanted, const struct seccomp_notif *request) {
     const struct call *call = CALLS;
     while (call->number != request->data.nr) call++;
     const __u64 *arguments = request->data.args;
+    int creates = call->flags_argument != NONE && (arguments[call->flags_argument] & O_CREAT);
+    const char *kind = creates ? "create" : call->name;
+    if (wanted[0] != '\0' && strcmp(wanted, kind) != 0) return 0;
     if (!is_berth(request->pid)) return 0;
 
     char name[PATH_MAX] = "";
@@ -138,9 +143,8 @@ static int ask(int test, int agent, const struct seccomp_notif *request) {
     char thread[64];
     snprintf(thread, sizeof thread, "/proc/%d/task/%d", agent, request->pid);
     const char *process = access(thread, F_OK) == 0 ? "agent" : "shim";
-    int creates = call->flags_argument != NONE && (arguments[call->flags_argument] & O_CREAT);
     const char *separator = base[0] != '\0' && name[0] != '\0' ? "/" : "";
-    dprintf(test, "%s %s %s%s%s\n", process, creates ? "create" : call->name, base, separator, name);
+    dprintf(test, "%s %s %s%s%s\n", process, kind, base, separator, name);
 
     unsigned char error = 0;
     return read(test, &error, 1) == 1 ? error : 0;
@@ -154,6 +158,9 @@ static void monitor(int listener, int agent) {
     if (connect(test, (struct sockaddr *)&address, sizeof address) != 0) die("cannot connect to the test");
     signal(SIGPIPE, SIG_IGN);
 
+    const char *wanted = mmap(NULL, 1, PROT_READ, MAP_SHARED, open(getenv("TRAP_CALL"), O_RDONLY), 0);
+    if (wanted == MAP_FAILED) die("cannot map $TRAP_CALL");
+
     /* Since Linux 6.6, this switches between a caller and the monitor without going through the run queue. */
     ioctl(listener, SECCOMP_IOCTL_NOTIF_SET_FLAGS, SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP);
 
@@ -162,7 +169,7 @@ static void monitor(int listener, int agent) {
         struct seccomp_notif request = {0};
         if (ioctl(listener, SECCOMP_IOCTL_NOTIF_RECV, &request) != 0) continue;
 
-        int error = ask(test, agent, &request);
+        int error = ask(test, agent, wanted, &request);
         struct seccomp_notif_resp response = {.id = request.id, .error = -error};
         if (error == 0) response.flags = SECCOMP_USER_NOTIF_FLAG_CONTINUE;
         ioctl(listener, SECCOMP_IOCTL_NOTIF_SEND, &response);

@@ -6,26 +6,31 @@ use std::fs::{self, File, Permissions};
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use berth_client::api::NodeState;
-use berth_client::{Client, TaskFilter};
+use berth_client::api::{EndReason, NodeState};
+use berth_client::{Client, LogItem, LogQuery, LogStream, TaskFilter};
+use berth_proto::convert;
 use berth_test_support::{Capability, require_variable};
+use berth_types::job_spec::JobSpec;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
-use serde_json::Value;
 use tokio::time::{sleep, timeout};
+use tokio_stream::StreamExt as _;
 
 use super::injector::{self, Fault, Injector};
-use super::workloads::{PASSWORD, Workload};
+use super::workloads::{PASSWORD, WITNESSES, Workload};
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::waiting::{TIMEOUT, until};
-use crate::harness::{attempts, exit};
+use crate::harness::{attempts, exit, specs};
 
 const NODE: &str = "a";
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long an agent that has exited stays down.
+const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// A node that has made no call for this long has cleaned up after a run.
 const IDLE: Duration = Duration::from_millis(300);
 /// The exit codes after which the packaged systemd unit does not restart the agent.
@@ -60,8 +65,16 @@ pub(super) struct Observation {
 /// Why an attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct End {
-    pub(super) kind: String,
+    pub(super) kind: &'static str,
     pub(super) text: String,
+}
+
+impl End {
+    fn new(reason: Option<EndReason>) -> Result<End> {
+        let Some(reason) = reason else { return Ok(End { kind: "running", text: String::new() }) };
+        let reason = convert::reason::from_proto(reason)?;
+        Ok(End { kind: reason.as_str(), text: reason.to_string() })
+    }
 }
 
 /// A cluster with one server, and one node whose calls can fail.
@@ -126,26 +139,28 @@ impl Rig<'_> {
         fs::write(&witness, "")?;
         fs::set_permissions(&witness, Permissions::from_mode(0o666))?;
         let [early, late] = [Gate::new(&witness, "early")?, Gate::new(&witness, "late")?];
-        workload.prepare(self.cluster.path(), &witness, self.trials)?;
+        let (job, upload) = workload.prepare(self.cluster.path(), &witness, self.trials)?;
+        self.client.upload(&job.tenant, &upload).await?;
         let logged_before = self.agent_log()?.len();
 
+        let client = self.client.clone();
         let mut observation = Observation::default();
         let has_fault = fault.is_some();
         let run = match phase {
             Phase::Run => {
                 early.open()?;
-                self.injector.arm(fault);
-                self.submit()?
+                self.injector.arm(fault)?;
+                self.submit(job).await?
             }
             Phase::Restart => {
-                self.injector.arm(None);
-                let run = self.submit()?;
+                self.injector.disarm()?;
+                let run = self.submit(job).await?;
                 self.kill_agent_between_gates(&witness, &early).await?;
-                self.injector.arm(fault);
+                self.injector.arm(fault)?;
                 self.cluster.start_agent(0)?;
 
-                let is_reported = async |client: &Client| has_ended(client, &run, "early").await;
-                observation.hang = self.supervise("the result of `early`", is_reported).await?;
+                observation.hang =
+                    self.supervise("the result of `early`", early_result(&client, &run)).await?;
                 observation.calls = self.injector.calls();
                 run
             }
@@ -153,9 +168,7 @@ impl Rig<'_> {
         late.open()?;
 
         if observation.hang.is_none() {
-            let has_ended =
-                async |client: &Client| Ok(timeout(POLL_INTERVAL, client.wait(&run)).await.is_ok());
-            observation.hang = self.supervise("the end of the run", has_ended).await?;
+            observation.hang = self.supervise("the end of the run", client.wait(&run)).await?;
         }
         self.wait_for_cleanup(has_fault).await;
         if phase == Phase::Run {
@@ -163,14 +176,14 @@ impl Rig<'_> {
         }
         observation.has_fired = self.injector.has_fired();
 
-        self.injector.arm(None);
+        self.injector.disarm()?;
         if observation.hang.is_none() {
-            observation.hang = self.supervise("a healthy node", is_healthy).await?;
+            observation.hang = self.supervise("a healthy node", health(&client)).await?;
         }
 
         observation.witness = self.read_witness(&witness)?;
-        observation.attempts = self.read_attempts(&run)?;
-        observation.log = self.output(&["logs", &run])?;
+        observation.attempts = self.read_attempts(&run).await?;
+        observation.log = self.read_logs(&run).await;
         let logged = self.agent_log()?.split_off(logged_before);
         observation.warnings =
             logged.lines().filter(|line| !line.contains(" INFO ")).map(String::from).collect();
@@ -181,19 +194,23 @@ impl Rig<'_> {
         Ok(observation)
     }
 
-    fn submit(&self) -> Result<String> {
-        let output = self.cluster.berth(&["job", "run", "project/job.json", "--upload", "project"])?;
-        check_output(&output, exit::OK, &[])?;
-        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+    /// Starts a run, and returns its ID.
+    pub(super) async fn submit(&self, job: JobSpec) -> Result<String> {
+        self.client.submit(specs::submit(job).start()).await?.run.context("no run was started")
     }
 
     /// Kills the agent while `early` and `late` wait at their gates, and lets `early` finish.
     async fn kill_agent_between_gates(&mut self, witness: &Path, early: &Gate) -> Result<()> {
         let data_dir = self.cluster.agents[0].data_dir.clone();
-        let running = until("both tasks at their gates", TIMEOUT, async || {
-            let have_started = fs::read_to_string(witness)?.matches(PASSWORD).count() == 2;
+        let at_gates = until("both tasks at their gates", TIMEOUT, async || {
+            Ok((fs::read_to_string(witness)?.matches(PASSWORD).count() >= 2).then_some(()))
+        });
+        // The previous trial's fault can still make the agent exit.
+        self.supervise("the start of the tasks", at_gates).await?;
+
+        let running = until("the records of the running tasks", TIMEOUT, async || {
             let tasks = usize::try_from(self.client.node(NODE).await?.attempts)?;
-            Ok((have_started && attempts::running(&data_dir)?.len() == tasks).then_some(tasks))
+            Ok((attempts::running(&data_dir)?.len() == tasks).then_some(tasks))
         });
         let running = running.await?;
 
@@ -205,34 +222,43 @@ impl Rig<'_> {
         .await
     }
 
-    /// Waits for a condition, and meanwhile restarts the agent as systemd would. Returns a description of the hang
-    /// if the condition never holds.
-    async fn supervise(
+    /// Waits for an event, and meanwhile restarts the agent as systemd would. Returns a description of the hang
+    /// if the event never happens.
+    async fn supervise<T, E: Into<anyhow::Error>>(
         &mut self,
         what: &str,
-        condition: impl AsyncFn(&Client) -> Result<bool>,
+        event: impl Future<Output = Result<T, E>>,
     ) -> Result<Option<String>> {
         let started = Instant::now();
+        let mut event = pin!(event);
         while started.elapsed() < TIMEOUT {
             let daemon = self.cluster.agents[0].daemon.as_mut().context("the agent has not started")?;
             match daemon.child().try_wait()? {
                 Some(status) if status.code().is_some_and(|code| FINAL_EXIT_CODES.contains(&code)) => {
                     return Ok(Some(format!("the agent stays down after {status}")));
                 }
-                Some(_) => self.cluster.start_agent(0)?,
-                None if condition(&self.client).await? => return Ok(None),
+                Some(_) => {
+                    sleep(RESTART_DELAY).await;
+                    self.cluster.start_agent(0)?;
+                }
                 None => {}
             }
-            sleep(POLL_INTERVAL).await;
+
+            if let Ok(result) = timeout(POLL_INTERVAL, &mut event).await {
+                result.map_err(Into::into)?;
+                return Ok(None);
+            }
         }
         Ok(Some(format!("waited in vain for {what}")))
     }
 
     /// Gives the calls that follow a run their chance to be counted or to fail.
     async fn wait_for_cleanup(&self, has_fault: bool) {
+        let started = Instant::now();
         let is_done = async || {
             let has_fired = has_fault && self.injector.has_fired();
-            Ok((has_fired || self.injector.is_idle_for(IDLE)).then_some(()))
+            let is_idle = started.elapsed() >= IDLE && self.injector.is_idle_for(IDLE);
+            Ok((has_fired || is_idle).then_some(()))
         };
         // A node that never becomes idle has made those calls too by then.
         let _ = until("an idle node", 10 * IDLE, is_done).await;
@@ -248,21 +274,37 @@ impl Rig<'_> {
         Ok(fs::read_to_string(witness)?.lines().map(normalize).collect())
     }
 
-    fn read_attempts(&self, run: &str) -> Result<BTreeMap<String, Vec<End>>> {
-        let run: Value = serde_json::from_str(&self.output(&["run", "show", run, "--tasks", "-o", "json"])?)?;
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let end = |of: &Value| End { kind: text(&of["reason"]["kind"]), text: text(&of["reason"]["text"]) };
-
+    async fn read_attempts(&self, run: &str) -> Result<BTreeMap<String, Vec<End>>> {
         let mut attempts = BTreeMap::new();
-        for task in run["all_tasks"].as_array().context("the run has no tasks")? {
-            let mut ends: Vec<End> = task["attempts"].as_array().into_iter().flatten().map(end).collect();
+        for task in self.client.tasks(run, TaskFilter::default()).collect().await? {
+            let mut reasons = Vec::from_iter(task.attempts.into_iter().map(|attempt| attempt.reason));
             // A task can end without an attempt, or for another reason than its last one.
-            if ends.last() != Some(&end(task)) {
-                ends.push(end(task));
+            if reasons.last() != Some(&task.reason) {
+                reasons.push(task.reason);
             }
-            attempts.insert(text(&task["name"]), ends);
+            attempts.insert(task.name, reasons.into_iter().map(End::new).collect::<Result<_>>()?);
         }
         Ok(attempts)
+    }
+
+    /// Returns what the latest attempts have printed, with a line for each gap or error that a reader is told about.
+    async fn read_logs(&self, run: &str) -> String {
+        let mut log = String::new();
+        for task in WITNESSES {
+            for stream in [LogStream::Stdout, LogStream::Stderr] {
+                let mut items =
+                    self.client.logs(LogQuery { stream: Some(stream), ..LogQuery::new(run, task) });
+                while let Some(item) = items.next().await {
+                    match item {
+                        Ok(LogItem::Data { bytes, .. }) => log += &String::from_utf8_lossy(&bytes),
+                        Ok(LogItem::Gap { bytes, .. }) => log += &format!("a gap of {bytes} bytes\n"),
+                        Ok(LogItem::End { .. }) => {}
+                        Err(error) => log += &format!("{error}\n"),
+                    }
+                }
+            }
+        }
+        log
     }
 
     /// Runs `berth`, and returns all that it has printed.
@@ -276,15 +318,27 @@ impl Rig<'_> {
     }
 }
 
-async fn has_ended(client: &Client, run: &str, task: &str) -> Result<bool> {
-    let tasks = client.tasks(run, TaskFilter::default()).collect().await?;
-    let mut attempts = tasks.iter().filter(|view| view.name == task).flat_map(|view| &view.attempts);
-    Ok(attempts.any(|attempt| attempt.reason.is_some()))
+/// Waits until an attempt of the task `early` has a result.
+async fn early_result(client: &Client, run: &str) -> Result<(), berth_client::Error> {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let tasks = client.tasks(run, TaskFilter::default()).collect().await?;
+        let mut attempts = tasks.iter().filter(|view| view.name == "early").flat_map(|view| &view.attempts);
+        if attempts.any(|attempt| attempt.reason.is_some()) {
+            return Ok(());
+        }
+    }
 }
 
-async fn is_healthy(client: &Client) -> Result<bool> {
-    let node = client.node(NODE).await?;
-    Ok(node.state() == NodeState::Ready && node.unhealthy.is_none())
+/// Waits until the node is ready and healthy.
+async fn health(client: &Client) -> Result<(), berth_client::Error> {
+    loop {
+        let node = client.node(NODE).await?;
+        if node.state() == NodeState::Ready && node.unhealthy.is_none() {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// A FIFO from which a task reads a line before it continues.

@@ -9,11 +9,17 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use anyhow::Result;
+use berth_client::Upload;
+use berth_types::job_spec::JobSpec;
 use serde_json::{Value, json};
+
+use crate::harness::specs;
 
 /// The value of the secret `password`.
 pub(super) const PASSWORD: &str = "open-sesame-street";
 pub(super) const TASKS: [&str; 4] = ["early", "late", "last", "web"];
+/// The tasks that record what they see, and print their first and last line.
+pub(super) const WITNESSES: [&str; 3] = ["early", "late", "last"];
 const BUSYBOX: &str = "/bin/busybox";
 
 /// Runs a shell script as a `python` task.
@@ -36,12 +42,11 @@ impl Workload {
     pub(super) const ALL: [Workload; 5] =
         [Workload::Files, Workload::Container, Workload::Python, Workload::OutOfMemory, Workload::Service];
 
-    /// Writes `project/job.json` and the other inputs of a trial into `dir`. They differ for each `trial`, so that
-    /// the node has cached none of them.
-    pub(super) fn prepare(self, dir: &Path, witness: &Path, trial: u32) -> Result<()> {
-        let project = dir.join("project");
-        fs::create_dir_all(project.join("inputs"))?;
-        fs::write(project.join("inputs/data"), format!("uploaded\n{trial}\n"))?;
+    /// Returns the job and the upload of a trial, and writes its image into `dir`. They differ for each `trial`, so
+    /// that the node has cached none of them.
+    pub(super) fn prepare(self, dir: &Path, witness: &Path, trial: u32) -> Result<(JobSpec, Upload)> {
+        let mut upload = Upload::default();
+        upload.add_file("inputs/data", format!("uploaded\n{trial}\n").into_bytes())?;
 
         let image = format!("box-{trial}");
         if self == Workload::Container {
@@ -52,13 +57,17 @@ impl Workload {
             fs::write(root.join("data"), format!("unpacked\n{trial}\n"))?;
         }
 
-        let mut job = json!({ "apiVersion": "berth/v1", "kind": "Job", "name": "faults" });
+        let mut job =
+            json!({ "apiVersion": "berth/v1", "kind": "Job", "name": "faults", "tenant": "default" });
         let builder = Builder { workload: self, witness, image, volume: format!("data-{trial}") };
         job["tasks"] = builder.tasks();
         if self == Workload::Service {
             job["services"] = json!([builder.service()]);
         }
-        Ok(fs::write(project.join("job.json"), job.to_string())?)
+
+        let mut job = specs::parse("job.json", &job.to_string())?;
+        job.upload = Some(upload.name(&job.tenant));
+        Ok((job, upload))
     }
 }
 
@@ -98,7 +107,7 @@ impl Builder<'_> {
 
         match self.workload {
             Workload::Files => {
-                early["env"]["UPLOAD"] = json!("${spec.dir}");
+                early["env"]["UPLOAD"] = json!(Upload::MOUNT_PATH);
                 for task in [&mut late, &mut last] {
                     task["env"]["RUN_DIR"] = json!("${run.dir}");
                     task["volumes"] = json!([format!("{}:/data", self.volume)]);
