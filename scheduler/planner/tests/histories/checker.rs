@@ -53,6 +53,10 @@ pub(crate) struct Checker {
     /// The dates for which a job has had a run with the default customer, whether or not it has started.
     requested: BTreeSet<(usize, u64)>,
     succeeded: BTreeSet<RunKey>,
+    /// The runs whose inputs have been checked. A retry keeps the version of its job, whatever was edited since.
+    started: BTreeSet<RunKey>,
+    /// The runs that have started with a gap, each with the upstream job and time. Filling it outdates their results.
+    gaps: BTreeSet<(RunKey, usize, u64)>,
     /// The runs that have ended in any other way.
     failed: BTreeSet<RunKey>,
     /// The dates that a user has given up on, or that have had no input. `depends_on_past` passes over them.
@@ -85,6 +89,8 @@ impl Checker {
             start,
             requested: BTreeSet::new(),
             succeeded: BTreeSet::new(),
+            started: BTreeSet::new(),
+            gaps: BTreeSet::new(),
             failed: BTreeSet::new(),
             given_up: BTreeSet::new(),
             abandoned: BTreeSet::new(),
@@ -117,7 +123,9 @@ impl Checker {
         format!("j{job} ({:?}) for {}", self.model.jobs[job].follows, instant(date))
     }
 
-    pub(crate) fn observe_request(&mut self, (job, date, customer): &RunKey) {
+    pub(crate) fn observe_request(&mut self, run: &RunKey) {
+        let (job, date, customer) = run;
+        self.started.remove(run);
         if !customer.is_empty() {
             return;
         }
@@ -130,11 +138,29 @@ impl Checker {
         }
     }
 
+    /// Checks that a cause is reported once. Two reports that ask for the same commands have the same cause.
+    pub(crate) fn observe_report(&mut self, key: u64, text: String) {
+        self.count("report");
+        let remedy_of = |text: &str| text.split_once('`').map(|(_, remedy)| remedy.to_owned());
+        let remedy = remedy_of(&text);
+        let is_repeated = |(other, old): (&u64, &String)| *other != key && remedy_of(old) == remedy;
+        if remedy.is_some() && self.reports.iter().any(is_repeated) {
+            self.violate("reported twice", &text);
+        }
+        self.reports.insert(key, text);
+    }
+
     pub(crate) fn observe_dismissal(&mut self, job: usize, date: u64) {
         if self.is_done(job, date) {
             self.violate("dismissed after its success", &self.describe(job, date));
         }
         self.given_up.insert((job, date));
+
+        // A day without a run has no fixed date.
+        if !self.model.jobs[job].joined().is_empty() {
+            let dates = self.model.dates_on(job, self.model.day_of(job, date));
+            self.given_up.extend(dates.into_iter().map(|date| (job, date)));
+        }
     }
 
     /// Returns true if no run has done or attempted the work for a time, and none is going to.
@@ -144,7 +170,8 @@ impl Checker {
     }
 
     /// Checks that a run may do its work. One that a user has requested may build on the default customer's runs.
-    pub(crate) fn observe_start(&mut self, (job, date, customer): &RunKey, is_manual: bool, now: u64) {
+    pub(crate) fn observe_start(&mut self, run: &RunKey, is_manual: bool, now: u64) {
+        let (job, date, customer) = run;
         let record = &self.model.jobs[*job];
         let passes_customer = record.has_customer;
         let allows_gaps = matches!(record.follows, Follows::Gaps(_));
@@ -155,8 +182,13 @@ impl Checker {
                 self.count("reaction");
             }
             Follows::Day(_) | Follows::LastTime(_) => self.count("wait"),
+            Follows::SameTime(_) => self.count("join by time"),
             Follows::After(_) | Follows::Latest(_) if record.rules.is_empty() => self.count("join"),
             Follows::After(_) | Follows::Latest(_) | Follows::Gaps(_) => self.count("window"),
+        }
+
+        if !self.started.insert(run.clone()) {
+            return;
         }
 
         for (upstream, time) in self.model.needs(*job, *date) {
@@ -165,6 +197,7 @@ impl Checker {
             let is_met = if is_shared { has(customer) || (is_manual && has("")) } else { has("") };
             if !is_met && allows_gaps && time <= now && self.is_gap(upstream, time) {
                 self.count("allowed gap");
+                self.gaps.insert((run.clone(), upstream, time));
             } else if !is_met {
                 let run = self.describe(*job, *date);
                 let details =
@@ -215,7 +248,11 @@ impl Checker {
         let is_repeated = nearby.any(|(_, other, theirs)| {
             *theirs == customer && (*other == date || (is_join && self.model.day_of(job, *other) == day))
         });
-        if is_repeated {
+        let gaps = Vec::from_iter(self.gaps.iter().filter(|(reader, ..)| *reader == run).cloned());
+        let filled =
+            Vec::from_iter(gaps.into_iter().filter(|(_, upstream, time)| self.is_done(*upstream, *time)));
+        self.gaps.retain(|gap| !filled.contains(gap));
+        if is_repeated && filled.is_empty() {
             self.violate("succeeded twice", &self.describe(job, date));
         }
         self.succeeded.insert(run);
@@ -292,7 +329,9 @@ impl Checker {
 
         let record = &self.model.jobs[job];
         let is_coming = self.requested.contains(&(job, date)) || !record.joined().is_empty();
-        if self.has_failed(job, date) || !is_coming {
+        // A run that was cancelled before it started cannot be repeated without its inputs.
+        let has_started = self.started.contains(&(job, date, String::new()));
+        if (self.has_failed(job, date) && (has_started || record.joined().is_empty())) || !is_coming {
             return [Wait::Person(job)].into();
         }
 
@@ -395,6 +434,17 @@ impl Checker {
         for (job, date) in self.open.clone() {
             if date + 2 * DAY < now {
                 self.violate("left open", &self.describe(job, date));
+            }
+        }
+
+        for (job, record) in self.model.jobs.clone().into_iter().enumerate() {
+            let Follows::SameTime([one, other]) = record.follows else { continue };
+            let shared = self.model.times(other, self.start, now - DAY);
+            for time in self.model.times(one, self.start, now - DAY) {
+                let is_due = shared.contains(&time) && (self.is_done(one, time) || self.is_done(other, time));
+                if is_due && !self.is_done(job, time) {
+                    self.violate("left open", &self.describe(job, time));
+                }
             }
         }
 

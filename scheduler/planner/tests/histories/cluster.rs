@@ -68,6 +68,7 @@ fn spec_text(position: usize, job: &Job) -> String {
     match &job.follows {
         Follows::Nothing => {}
         Follows::After(jobs) => lines.push(format!("after: [{}]", names(jobs))),
+        Follows::SameTime(jobs) => lines.push(format!("after: [{}]", names(jobs))),
         Follows::Latest(jobs) => lines.push(format!("after: {{ jobs: [{}], join: latest }}", names(jobs))),
         Follows::Gaps(job) => lines.push(format!("after: {{ jobs: [j{job}], allow_gaps: true }}")),
         Follows::Failure(job) => lines.push(format!("after: {{ jobs: [j{job}], on: failed }}")),
@@ -175,8 +176,7 @@ impl Cluster {
                 NotificationEvent::Failed { .. } => drop(self.checker.failing.insert(job)),
                 NotificationEvent::Recovered { .. } => drop(self.checker.failing.remove(&job)),
                 NotificationEvent::Stalled { id, description, .. } => {
-                    self.checker.count("report");
-                    self.checker.reports.insert(*id, format!("j{job}: {description}"));
+                    self.checker.observe_report(*id, format!("j{job}: {description}"));
                 }
                 NotificationEvent::StallEnded { id, .. } => {
                     self.checker.count("resolution");
@@ -428,6 +428,11 @@ impl Cluster {
         }
 
         self.checker.count("backfill");
+        self.checker.log.push(format!(
+            "{} backfill j{job} from {}",
+            instant(self.now),
+            instant(logical_dates[0].0)
+        ));
         self.execute(Command::Backfill(BackfillRequest {
             tenant: TENANT.into(),
             job: format!("j{job}"),
@@ -446,19 +451,23 @@ impl Cluster {
             self.checker.has_succeeded(&key) || active.any(|run| self.key_of(self.state.run(run)) == key);
         drop(active);
 
-        if self.checker.model.jobs[job].has_customer && !is_repeated {
+        if self.checker.model.jobs[job].has_customer && !is_repeated && !self.is_ad_hoc(job, date) {
             self.checker.count("run for a customer");
             self.run(key);
         }
     }
 
-    /// Does what `berth job run --as-of` does.
-    fn run(&mut self, (job, date, customer): RunKey) {
+    /// Returns true if `berth job run --as-of` would start a run that stands for none of the job's dates.
+    fn is_ad_hoc(&mut self, job: usize, date: u64) -> bool {
         let timetable = Timetable::of(&self.state, self.handle(job));
         let requested = RequestedDate::parse(&instant(date).to_string()).unwrap();
         let resolved = timetable.run_date(&mut self.calendar, requested, Timestamp(self.now)).unwrap();
-        let ad_hoc = timetable.is_ad_hoc(resolved);
+        timetable.is_ad_hoc(resolved)
+    }
 
+    /// Does what `berth job run --as-of` does.
+    fn run(&mut self, (job, date, customer): RunKey) {
+        let ad_hoc = self.is_ad_hoc(job, date);
         self.requests += 1;
         self.execute(Command::Submit(Submit {
             tenant: TENANT.into(),

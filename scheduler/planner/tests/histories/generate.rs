@@ -6,8 +6,10 @@ use crate::model::{Cadence, DAY, Follows, HOUR, Job, Model, Rule, millis};
 const ZONES: [&str; 5] = ["UTC", "Europe/Berlin", "America/New_York", "Asia/Tokyo", "Australia/Sydney"];
 /// A job retains ten schedules, and the model assumes that it has all of them.
 const RULES_MAX: usize = 9;
-/// The number of jobs that have scheduled times. They come first.
+/// The number of jobs that any kind of trouble can befall. They come first, and have scheduled times.
 const DATED_JOBS: usize = 10;
+/// Two jobs that run several times a day, and are never edited.
+const FREQUENT_PAIR: [usize; 2] = [DATED_JOBS, DATED_JOBS + 1];
 
 /// The SplitMix64 generator.
 #[derive(Debug)]
@@ -46,8 +48,8 @@ fn rule(random: &mut Random, cadence: Cadence) -> Vec<(u64, Rule)> {
     vec![(0, Rule { cadence, hour: random.hour(), minute: random.pick(&[0, 30]), zone })]
 }
 
-/// Returns jobs of which each follows only earlier ones. Two react to the results of others, and the last two run on
-/// demand, for one customer at a time.
+/// Returns jobs of which each follows only earlier ones. One joins two jobs that run several times a day, two react to
+/// the results of others, and the last two run on demand, for one customer at a time.
 pub(crate) fn jobs(random: &mut Random) -> Model {
     let mut model = Model::default();
     let frequent = Cadence::Hours(random.pick(&[1, 6, 6, 6]));
@@ -63,8 +65,15 @@ pub(crate) fn jobs(random: &mut Random) -> Model {
         model.jobs.push(follower);
     }
 
+    let plain = |rules, follows| Job { rules, follows, has_customer: false, depends_on_past: false };
+    for step in [8, 12] {
+        let rule = Rule { cadence: Cadence::Hours(step), hour: 0, minute: 0, zone: "UTC" };
+        model.jobs.push(plain(vec![(0, rule)], Follows::Nothing));
+    }
+    model.jobs.push(plain(Vec::new(), Follows::SameTime(FREQUENT_PAIR)));
+
     for follows in [Follows::Failure(random.pick(&[0, 1, 2, 3])), Follows::End(random.pick(&[1, 2, 3, 4]))] {
-        model.jobs.push(Job { rules: Vec::new(), follows, has_customer: false, depends_on_past: false });
+        model.jobs.push(plain(Vec::new(), follows));
     }
 
     for follows in [Follows::Nothing, Follows::Day(model.jobs.len())] {
@@ -136,6 +145,7 @@ pub(crate) fn trouble(random: &mut Random, cluster: &mut Cluster) {
         15..=17 => edit_upstream_jobs(random, cluster, job),
         18 => cluster.stop_job(job, now + (1 + random.below(60)) * HOUR),
         19..=24 => cluster.dismiss(job),
+        25 => cluster.fail_next_run(random.pick(&FREQUENT_PAIR)),
         _ => {}
     }
 }

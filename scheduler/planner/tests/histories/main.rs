@@ -102,14 +102,16 @@ fn check_histories(has_trouble: bool, short_seeds: u64, common: &[&str], rare: &
     println!("{counts:?}");
     assert!(failed_seeds.is_empty(), "replay these with BERTH_TEST_SEED: {failed_seeds:?}");
 
-    for name in common.iter().chain(rare.iter().filter(|_| days >= 365)) {
+    let rare = if days >= 365 { rare } else { &[] };
+    for name in common.iter().chain(rare) {
         assert!(only.is_some() || counts.contains_key(name), "no history has reached `{name}`");
     }
 }
 
 #[test]
 fn every_date_runs_or_is_reported() {
-    let common = ["failure", "join", "window", "wait", "reaction", "report", "remedy", "resolution"];
+    let common =
+        ["failure", "join", "join by time", "window", "wait", "reaction", "report", "remedy", "resolution"];
     let rare = [
         "outage",
         "pause",

@@ -34,6 +34,8 @@ pub(crate) enum Follows {
     After(Vec<usize>),
     /// `after` with `join: latest`.
     Latest(Vec<usize>),
+    /// `after`, on two jobs that run several times a day.
+    SameTime([usize; 2]),
     /// A schedule, and `after` with `allow_gaps`.
     Gaps(usize),
     /// `after` with `on: failed`.
@@ -245,6 +247,7 @@ impl Model {
             Follows::After(jobs) if !self.jobs[job].rules.is_empty() => {
                 jobs.iter().flat_map(|&upstream| of(upstream, self.period(job, date, upstream))).collect()
             }
+            Follows::SameTime(jobs) => jobs.iter().map(|&upstream| (upstream, date)).collect(),
             Follows::Gaps(upstream) => of(*upstream, self.period(job, date, *upstream)).collect(),
             Follows::After(jobs) | Follows::Latest(jobs) => {
                 jobs.iter().flat_map(|&upstream| of(upstream, self.dates_on(upstream, day))).collect()
