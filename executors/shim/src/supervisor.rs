@@ -376,6 +376,11 @@ impl<'a> Supervisor<'a> {
 
         for output in &mut self.outputs {
             output.log.flush();
+
+            // Readers learn of output that was dropped at the end only from the length of the stream.
+            if output.log.lost() > 0 {
+                let _ = fault::retry(|| output.log.find_end());
+            }
         }
         let log_lost = self.outputs.iter().map(|output| output.log.lost()).sum();
         let [stdout, stderr] = self.outputs.each_ref().map(|output| output.log.end());

@@ -91,6 +91,20 @@ fn failed_sync_fails_the_task_and_an_empty_run_directory_is_not_synced() {
 }
 
 #[test]
+fn output_that_is_dropped_while_the_log_cannot_be_read_leaves_a_gap() {
+    with_rig(async |rig| {
+        let expected = rig.observe(Workload::Files, Phase::Run, None).await?;
+        let fault =
+            Fault { duration: Duration::from_secs(2), ..Fault::once("shim open */log", Errno::EMFILE) };
+        let seen = rig.observe(Workload::Files, Phase::Run, Some(fault)).await?;
+
+        let verdict = judge(&seen, &expected, Errno::EMFILE);
+        ensure!([Verdict::ReportedLogGap, Verdict::Right].contains(&verdict), "{verdict:?}: {}", seen.log);
+        Ok(())
+    });
+}
+
+#[test]
 fn running_attempt_is_adopted_although_its_runtime_is_unknown_at_first() {
     assert_harmless(Workload::Container, Phase::Restart, &[("agent stat */container.rec", Errno::EIO)]);
 }

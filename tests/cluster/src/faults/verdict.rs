@@ -55,8 +55,11 @@ pub(super) fn judge(seen: &Observation, expected: &Observation, error: Errno) ->
     // A task that the node has failed may have recorded less, but never anything else.
     let Difference { missing, unexpected } = Difference::between(seen, expected);
     let failures = unexpected_failures(seen, expected);
-    let is_of_failed_task =
-        |line: &&str| failures.iter().any(|(task, _)| line.split(' ').nth(1) == Some(task));
+    let is_of_failed_task = |line: &&str| {
+        let task = line.split(' ').nth(1).unwrap_or_default();
+        let is_held_back = !failures.is_empty() && seen.attempts.get(task).is_none_or(Vec::is_empty);
+        is_held_back || failures.iter().any(|(failed, _)| *failed == task)
+    };
     if !unexpected.is_empty() || !missing.iter().all(is_of_failed_task) {
         return Verdict::FalseSuccess;
     }
