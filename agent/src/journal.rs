@@ -53,6 +53,8 @@ pub mod traces;
 
 /// Parent of the attempt directories.
 pub const ATTEMPTS: &str = "attempts";
+/// The directory of the run directories, unless they are on a shared file system.
+pub(crate) const RUNS: &str = "runs";
 /// The directory of cached Python environments.
 pub const VENVS: &str = "venvs";
 /// The cache of the images that the sandbox runs.

@@ -64,8 +64,6 @@ mod metrics;
 
 /// Capacity of the executor event queue and of the request queue. Senders block when a queue is full.
 const QUEUE_CAPACITY: usize = 1024;
-/// Subdirectory of the data directory for run directories, used if the node has no shared directory.
-const RUNS: &str = "runs";
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -378,7 +376,7 @@ fn watch_disk(data_dir: PathBuf, handle: AgentHandle, tasks: &Tasks) {
 fn inventory(config: &Config) -> Result<Inventory, Error> {
     let (run_dirs, shared) = match &config.shared_dir {
         Some(shared) => (ensure_dir(shared.path.clone())?, Some(shared.name.clone())),
-        None => (ensure_dir(config.data_dir.join(RUNS))?, None),
+        None => (ensure_dir(config.data_dir.join(journal::RUNS))?, None),
     };
 
     let capacity = config.capacity.clone();

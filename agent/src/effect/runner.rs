@@ -14,6 +14,8 @@ use std::path::PathBuf;
 use berth_executors::executor::{self, Executor};
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::ExecutorKind;
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
 
 use crate::disk::Disk;
 use crate::effect::{Effect, EffectResult, Forgotten};
@@ -257,6 +259,13 @@ impl<D: Disk> EffectRunner<D> {
         if let Err(error) = self.journal.self_test() {
             return Some(format!("cannot write to the node's disk: {error}"));
         }
+
+        // Run directories can be on a file system of their own.
+        let runs = self.paths.data_dir.join(journal::RUNS);
+        if access(&runs, AccessFlags::W_OK) == Err(Errno::EROFS) {
+            return Some(format!("cannot write to {}: its file system is read-only", runs.display()));
+        }
+
         self.executors
             .iter_mut()
             .find_map(|executor| executor.self_test().err())
