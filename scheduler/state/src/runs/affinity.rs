@@ -3,7 +3,8 @@
 //! A step is one entry of a job's `tasks` within a run. The run directory holds the files that the tasks of
 //! one run share, and a volume is a directory that outlives runs. Each is created on the node of the first
 //! task that uses it, and later tasks must go to that "home" node. A run directory on a shared file system is
-//! the exception, and is accessible from every node that has that file system.
+//! the exception, and is accessible from every node that has that file system. A node that cannot start the first task
+//! does not become the home.
 //!
 //! Such a run cannot move when its home is drained. The draining node therefore keeps accepting the run's
 //! tasks until the drain's deadline, and the drain waits for the run. A cordoned node makes no such
@@ -11,9 +12,10 @@
 //!
 //! Likewise, the check of a task's postconditions goes to that task's node if it reads the host (`docs/adr/0207`).
 
-use berth_types::id::{JobHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
+use berth_types::id::{JobHandle, NodeHandle, RunHandle, StepHandle, TaskHandle, TenantHandle};
 use berth_types::job_spec::{Condition, ProgramSpec, VolumeMount};
-use berth_types::model::{FileLocation, Node, Run, Step, StepState, Volume, Writes};
+use berth_types::model::{Attempt, AttemptState, FileLocation, Node, Run, Step, StepState, Volume, Writes};
+use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 
 use super::results::checked_step;
@@ -297,6 +299,44 @@ fn lets_runs_finish(state: &State, node: &Node) -> bool {
     let Some(drain) = &node.drain else { return false };
     let is_revoked = state.identity(&node.name).is_some_and(|identity| identity.revoked);
     !drain.cordon && !is_revoked && drain.deadline.is_none_or(|deadline| state.time() < deadline)
+}
+
+/// Lets a run's directory go to another node if the only task that was to use it has never started.
+pub(super) fn release_unused_run_dir(cx: &mut Change<'_>, task: TaskHandle) {
+    let handle = cx.state.step(cx.state.task(task).step).run;
+    let run = cx.state.run(handle);
+    if run.files.is_none() || run.retries.is_some() {
+        return;
+    }
+
+    cx.spend_on_reads(run.steps.into());
+    if is_run_dir_unused(cx.state, task) {
+        tables::runs::update(cx.state, handle, |run| run.files = None);
+    }
+}
+
+fn is_run_dir_unused(state: &State, task: TaskHandle) -> bool {
+    let task = state.task(task);
+    let step = state.step(task.step);
+    let is_other_user = |other: &Step| {
+        other.position != step.position
+            && other.state != StepState::Waiting
+            && state.class(state.step_class(other)).uses_run_dir
+    };
+    if step.size > 1 || state.task_steps(state.run(step.run)).any(is_other_user) {
+        return false;
+    }
+
+    let attempts = state.tables.attempts();
+    let newest_first =
+        std::iter::successors(attempts.get(task.latest), |attempt| attempts.get(attempt.previous.get()?));
+    let failed_starts = newest_first.take_while(|attempt| has_failed_to_start(attempt)).count();
+    u32::try_from(failed_starts) == Ok(step.attempts)
+}
+
+fn has_failed_to_start(attempt: &Attempt) -> bool {
+    attempt.started.is_none()
+        && matches!(attempt.state, AttemptState::Ended { reason: EndReason::StartFailed(_), .. })
 }
 
 /// Returns true if a step needs its run directory and the only node that had the directory was removed.

@@ -36,7 +36,7 @@ use berth_types::time::{Millis, Timestamp};
 use self::failure::{
     clear_missing_dependency, record_interrupted_start, record_missing_dependency, record_node_failure,
 };
-use super::affinity::has_lost_run_dir;
+use super::affinity::{has_lost_run_dir, release_unused_run_dir};
 use super::history::{ATTEMPT_BYTES, TASK_BYTES};
 use super::index::tenant_of;
 use super::run::step::task_ended;
@@ -412,6 +412,10 @@ fn next_task_state(
         // retried. A service must outlive a bad node, so it restarts after its backoff.
         let is_service = cx.state.task_spec(cx.state.step(cx.state.task(handle).step)).service.is_some();
         return if is_service { apply_retry_policy(cx, handle, failure) } else { TaskState::Ended(failure) };
+    }
+
+    if source != FailureSource::Task {
+        release_unused_run_dir(cx, handle);
     }
 
     match (&reason, source) {

@@ -11,6 +11,7 @@
 use berth_types::command::{AttemptUpdate, Command, DrainRequest, Registration};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, RunHandle, TaskHandle};
+use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Count, Retry, TaskSpec};
 use berth_types::model::{NodeFacts, TaskState};
 use berth_types::reason::{EndReason, FailureSource};
@@ -165,6 +166,29 @@ fn missing_binary_retries_elsewhere_without_counting_attempt() {
     let attempt = cluster.place(task, second).unwrap();
     cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(cluster.result_of(run), Some(EndReason::Succeeded));
+}
+
+#[test]
+fn run_directory_moves_until_a_task_has_started_in_it() {
+    let env = vec![("DIR".to_owned(), Template::parse("${run.dir}").unwrap())];
+    let tasks = [test_task("a", &[]), test_task("b", &[0])].map(|task| TaskSpec { env: env.clone(), ..task });
+
+    for source in [FailureSource::Node, FailureSource::MissingProgram] {
+        let mut cluster = Cluster::new();
+        let [broken, healthy, other] = ["n1", "n2", "n3"].map(|name| cluster.node(name));
+        let run = cluster.run(test_job("j", tasks.to_vec()));
+        let first = cluster.task(run, 0, 0);
+
+        let attempt = cluster.place(first, broken).unwrap();
+        cluster.end_with_source(attempt, missing_binary(), source);
+        let attempt = cluster.place(first, healthy).unwrap();
+        cluster.end(attempt, EndReason::Succeeded);
+
+        let second = cluster.task(run, 1, 0);
+        let attempt = cluster.place(second, healthy).unwrap();
+        cluster.end_with_source(attempt, missing_binary(), source);
+        assert_eq!(cluster.place(second, other), None);
+    }
 }
 
 #[test]
