@@ -89,4 +89,18 @@ describe("credentials and bulk actions", () => {
       ["migration", "migration"],
     );
   });
+
+  it("shows why a job is stalled, and dismisses its date", async () => {
+    await cluster.submit("acme/load", { schedule: { cron: "0 2 * * *" }, tasks: [fake("main")] }, {});
+    const tasks = [{ name: "wait", wait_for_run: { job: "load", date: "2026-03-10" } }];
+    const run = await cluster.submit("acme/report", { tasks });
+    const page = await suite.visit("jobs/acme/report");
+    await waitForText(page, "berth job run acme/load --as-of 2026-03-10T02:00:00Z");
+    await checkPage(page, "stalled");
+
+    await submitAction(page, "Dismiss");
+    await cluster.waitForRun(run);
+    assert.equal((await cluster.rest("GET", `runs/${run}`)).status, "cancelled");
+    await page.getByRole("button", { name: "Dismiss…" }).waitFor({ state: "detached" });
+  });
 });

@@ -189,6 +189,23 @@ def test_manages_a_job(client: berth.Client) -> None:
         client.job("managed")
 
 
+def test_dismisses_a_stalled_date(client: berth.Client) -> None:
+    load = berth.Job("nightly-load", schedule={"cron": "0 2 * * *"})
+    load.add("work", **fake())
+    client.apply(load)
+    report = berth.Job("stranded")
+    report.add("wait", wait_for_run={"job": "nightly-load", "date": "2026-03-10"})
+    client.start(report)
+
+    def health() -> str:
+        return client.job("stranded").view.health.text
+
+    wait_until("the stall", lambda: "--as-of 2026-03-10T02:00:00Z" in health())
+    assert client.dismiss_dates("stranded") == 1
+    wait_until("the end of the stall", lambda: not health())
+    client.stop_job("nightly-load")
+
+
 def test_drains_a_node(operator: berth.Client) -> None:
     operator.drain_node("node", stop_after=timedelta(hours=1))
     try:
