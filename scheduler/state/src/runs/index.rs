@@ -48,7 +48,7 @@ impl Index {
     pub(crate) fn derive_run_joins(&mut self, tables: &Tables) {
         for (handle, job) in tables.jobs().iter().filter(|(_, job)| !job.deleted) {
             let spec = &tables.specs().get(job.spec).expect("a job's spec exists").spec;
-            self.add_dependencies(job.tenant, handle, spec);
+            self.add_dependencies(job.tenant, handle, &job.name, spec);
             self.charge_job(tables, handle);
         }
         for class in tables.specs().iter().flat_map(|(_, spec)| spec.classes.iter()) {
@@ -223,12 +223,18 @@ impl Index {
         self.runs_of_job().range(all).map(|(_, _, run)| *run)
     }
 
-    /// Registers the jobs that a job runs after, and those that its tasks call.
-    pub(in crate::runs) fn add_dependencies(&mut self, tenant: TenantHandle, job: JobHandle, spec: &JobSpec) {
+    /// Registers the jobs that a job runs after, and the others that its tasks call. A stored spec lacks its job's name.
+    pub(in crate::runs) fn add_dependencies(
+        &mut self,
+        tenant: TenantHandle,
+        job: JobHandle,
+        own_name: &str,
+        spec: &JobSpec,
+    ) {
         for name in spec.after.iter().flat_map(|after| &after.jobs) {
             self.runs.downstream.insert((tenant, name.clone(), job));
         }
-        for name in spec.called_jobs() {
+        for name in spec.called_jobs().filter(|name| *name != own_name) {
             self.runs.callers.insert((tenant, name.clone(), job));
         }
     }

@@ -406,7 +406,7 @@ fn add_job(
 
     tables::jobs::insert(cx.state, handle, record);
     cx.state.index.charge_job(&cx.state.tables, handle);
-    cx.state.index.add_dependencies(tenant, handle, spec);
+    cx.state.index.add_dependencies(tenant, handle, &spec.name, spec);
 
     hooks::begin_schedule(cx, handle, spec.schedule.as_ref(), cx.now);
     cx.emit(StateEvent::JobApplied { job: handle, version: 1 });
@@ -426,10 +426,10 @@ fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabl
         return false;
     }
 
-    let tenant = job.tenant;
+    let (tenant, name) = (job.tenant, job.name.clone());
     let old = Arc::clone(cx.state.spec(before));
     cx.state.index.remove_dependencies(tenant, handle, &old);
-    cx.state.index.add_dependencies(tenant, handle, spec);
+    cx.state.index.add_dependencies(tenant, handle, &name, spec);
     if old.after != spec.after {
         hooks::remap_join(cx, handle, old.after.as_ref(), spec.after.as_ref());
     }
