@@ -227,6 +227,8 @@ pub struct Outcome {
     pub ad_hoc: bool,
     /// Whether the run counts only for its own parameters, and never for its date as a whole.
     pub variant: bool,
+    /// The run's time zone, or `None` for UTC. It says to which day the date belongs, even after an edit of `after`.
+    pub timezone: Option<Arc<String>>,
 }
 
 canonical!(Outcome {
@@ -239,7 +241,8 @@ canonical!(Outcome {
     7: no_downstream,
     8: params_key,
     9: ad_hoc,
-    10: variant
+    10: variant,
+    11: timezone
 });
 
 /// The fingerprint of those parameter values of a run that differ from the defaults of its job version.
@@ -282,6 +285,7 @@ impl Outcome {
             params_key: ParamsKey::DEFAULTS,
             ad_hoc: false,
             variant: false,
+            timezone: None,
         }
     }
 }

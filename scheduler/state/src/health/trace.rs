@@ -244,32 +244,12 @@ impl<'a> Trace<'a> {
         matches!(state.date_status(job, date), DateStatus::Unfinished(_)) || self.is_backfilled(job, date)
     }
 
-    /// Returns the job's open dates, and those that it inherits from a chain of single upstream jobs.
+    /// Returns the job's own open dates and those that it inherits.
     fn open_dates(&mut self) -> BTreeMap<StalledDate, &'a OpenDate> {
         let Trace { state, job, .. } = *self;
-        let record = state.job(job);
-        let mut dates = BTreeMap::from_iter(runs::open_dates(state, job));
-        self.reads += dates.len();
-
-        let mut current = job;
-        for _ in 0..DEPTH_MAX {
-            let spec = state.spec(state.job(current).spec);
-            let after = spec.after.as_ref().filter(|after| after.joins_by_date() && after.jobs.len() == 1);
-            let Some(upstream) = after.and_then(|after| state.job_named(record.tenant, &after.jobs[0]))
-            else {
-                break;
-            };
-
-            for (stalled, open) in runs::open_dates(state, upstream) {
-                self.reads += 1;
-                let is_closed =
-                    state.tables.outcomes().get(&(job, stalled.date)).is_some_and(runs::closes_date);
-                if open.values.is_none() && stalled.date >= record.created && !is_closed {
-                    dates.entry(stalled).or_insert(open);
-                }
-            }
-            current = upstream;
-        }
+        let after = state.spec(state.job(job).spec).after.as_ref();
+        let mut dates = runs::inherited_open_dates(state, job, after, &mut self.reads);
+        dates.extend(runs::open_dates(state, job).inspect(|_| self.reads += 1));
         dates
     }
 
@@ -299,22 +279,7 @@ impl<'a> Trace<'a> {
                 is_retained && !runs::outcome_for(state, job, *date, open.key).is_some_and(runs::closes_date)
             });
         }
-
-        dates.retain(|date| self.was_stalled(*date) || !self.may_have_run_as_former_date(&timetable, *date));
         dates.into_iter().map(|date| StalledDate { date, ..open }).collect()
-    }
-
-    /// Returns true if a run near a date has followed another timetable, and has lost the record of its time zone.
-    fn may_have_run_as_former_date(&mut self, timetable: &Timetable<'_>, date: Timestamp) -> bool {
-        let Trace { state, job, .. } = *self;
-        let nearby = state.tables.outcomes().range((job, date - DAY_MARGIN)..=(job, date + DAY_MARGIN));
-        nearby.take(SEARCHED_MAX).any(|((_, other), outcome)| {
-            let is_compacted =
-                matches!(outcome.kind, OutcomeKind::Run(id) if state.run_with_id(id).is_none());
-            is_compacted
-                && !outcome.ad_hoc
-                && timetable.times(&mut self.calendar, *other..=*other, 1).is_empty()
-        })
     }
 
     /// Returns the gaps of an open date for which some upstream jobs have run with other values than the defaults.

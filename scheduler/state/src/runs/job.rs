@@ -457,7 +457,7 @@ fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabl
     let was_triggered =
         was_enabled && !cx.state.job(handle).draft && (old.schedule.is_some() || old.after.is_some());
     if was_triggered && old.after != spec.after {
-        hooks::rejoin_current_day(cx, handle);
+        hooks::rejoin_current_day(cx, handle, old.after.as_ref());
     }
     wake_job(cx, handle);
     cx.emit(StateEvent::JobApplied { job: handle, version });

@@ -15,7 +15,7 @@
 pub(super) mod join;
 pub(super) mod record;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
@@ -231,6 +231,34 @@ pub(crate) fn open_dates(state: &State, job: JobHandle) -> impl Iterator<Item = 
     let keys = ((job, Timestamp(0)), ParamsKey::DEFAULTS)..=((job, Timestamp::MAX), ParamsKey::MAX);
     let open = state.tables.open_dates().range(keys);
     open.map(|(&((_, date), key), open)| (StalledDate { date, run: None, key }, open))
+}
+
+/// Returns the open dates of the chain of single upstream jobs that begins with `after`, for which `job` is due too.
+pub(crate) fn inherited_open_dates<'a>(
+    state: &'a State,
+    job: JobHandle,
+    after: Option<&UpstreamJobs>,
+    reads: &mut usize,
+) -> BTreeMap<StalledDate, &'a OpenDate> {
+    const CHAIN_MAX: usize = 32;
+    let record = state.job(job);
+    let only_upstream = |after: Option<&UpstreamJobs>| {
+        let after = after.filter(|after| after.joins_by_date() && after.jobs.len() == 1)?;
+        state.job_named(record.tenant, &after.jobs[0])
+    };
+    let chain = std::iter::successors(only_upstream(after), |upstream| {
+        only_upstream(state.spec(state.job(*upstream).spec).after.as_ref())
+    });
+
+    let mut dates = BTreeMap::new();
+    for (stalled, open) in chain.take(CHAIN_MAX).flat_map(|upstream| open_dates(state, upstream)) {
+        *reads += 1;
+        let is_closed = state.tables.outcomes().get(&(job, stalled.date)).is_some_and(closes_date);
+        if open.values.is_none() && stalled.date >= record.created && !is_closed {
+            dates.entry(stalled).or_insert(open);
+        }
+    }
+    dates
 }
 
 /// Returns true if nothing more is owed for a date with this outcome: it has had a run, or was skipped on purpose.
@@ -517,6 +545,10 @@ pub(crate) fn timezone_of(
     let spec = state.spec(record.spec);
     let of_data = spec.data.as_ref().map(|data| &data.timezone).filter(|zone| !zone.is_empty());
 
+    if let Some(outcome) = run_that_fixes_timezone(state, job, date) {
+        return outcome.timezone.clone();
+    }
+
     let zone = match (&spec.schedule, of_data, fallback) {
         (Some(schedule), ..) => past_timezone(record, date).unwrap_or(&schedule.when.timezone),
         (None, Some(zone), _) => zone,
@@ -535,8 +567,22 @@ pub(crate) fn timezone_of(
     (!zone.is_empty()).then(|| Arc::new(zone.clone()))
 }
 
+/// Returns the outcome of a date that has had a run, if an edit may have given its job another inherited time zone since.
+/// The date keeps the zone of that run, so that it stays on its day.
+pub(crate) fn run_that_fixes_timezone(state: &State, job: JobHandle, date: Timestamp) -> Option<&Outcome> {
+    let record = state.job(job);
+    let spec = state.spec(record.spec);
+    let inherits_zone = spec.schedule.is_none() && spec.data.is_none() && spec.after.is_some();
+    if !inherits_zone || record.retimed == Timestamp(0) || date >= record.retimed + DAY_MARGIN {
+        return None;
+    }
+
+    let outcome = state.tables.outcomes().get(&(job, date))?;
+    matches!(outcome.kind, OutcomeKind::Run(_)).then_some(outcome)
+}
+
 /// Returns the time zone of the schedule that was in force at `date`, or `None` if that is the current one.
 fn past_timezone(job: &Job, date: Timestamp) -> Option<&String> {
-    let mut since = job.past_schedules.iter().filter(|past| past.until > date);
+    let mut since = job.past_schedules.iter().filter(|past| past.until >= date);
     since.find_map(|past| past.when.as_ref()).map(|when| &when.timezone)
 }

@@ -245,11 +245,21 @@ fn previous_regular_date(state: &State, job: JobHandle, date: Timestamp) -> Opti
 }
 
 /// Joins the current day again after a job has got other upstream jobs. They may have succeeded for it already, while
-/// the former triggers had yet to start its run. A day that has had a run is not repeated.
-pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle) {
+/// the former triggers had yet to start its run. A day that has had a run is not repeated. The dates that the former
+/// upstream jobs were due for stay due.
+pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle, former: Option<&UpstreamJobs>) {
+    const KEPT_DATES_MAX: usize = 100;
     const HALF_DAY: Millis = Millis::from_secs(12 * 3600);
     let spec = Arc::clone(cx.state.spec(cx.state.job(job).spec));
     let Some(after) = spec.after.as_ref().filter(|after| after.joins_by_date()) else { return };
+
+    let mut reads = 0;
+    let owed = runs::inherited_open_dates(cx.state, job, former, &mut reads);
+    let owed = Vec::from_iter(owed.into_keys().rev().take(KEPT_DATES_MAX).map(|stalled| stalled.date));
+    cx.spend_on_reads(reads);
+    for date in owed {
+        runs::open_date(cx, job, date);
+    }
 
     for name in &after.jobs {
         let state = &*cx.state;
@@ -529,6 +539,9 @@ fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin, mat
     let run = cx.state.run(upstream);
     let retries = run.retries.as_ref().is_some_and(|retries| retries.downstream);
 
+    // The time zone must not depend on which upstream job finished last, and must be the one in which the date was found.
+    let inherits_timezone = after.jobs.len() == 1 && date == run.logical_date;
+
     let mut reads = 0;
     let joins = runs::join_by_date(
         cx.state,
@@ -557,8 +570,6 @@ fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin, mat
         } else if cx.state.has_run(id) {
             existing.push((key, id));
         } else if is_ready {
-            // The time zone must not depend on which upstream job finished last.
-            let inherits_timezone = after.jobs.len() == 1;
             request_downstream(cx, DownstreamRequest { id, partners, inherits_timezone, ..request.clone() });
         }
     }
@@ -568,14 +579,32 @@ fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin, mat
         runs::open_date_with(cx, job, date, &values);
     }
 
-    // A run that was created while this success waited for the leader has read it already.
+    // A run that was created or has started while this success waited for the leader has read it already.
     if let Some(matched) = matched {
-        existing.retain(|(_, id)| cx.state.run_with_id(*id).is_none_or(|run| run < matched.outdates));
+        let succeeded = time_of_success(cx.state, job, upstream);
+        let has_read = |run: RunHandle| {
+            let started = cx.state.run(run).started;
+            run >= matched.outdates
+                || started.zip(succeeded).is_some_and(|(started, succeeded)| started >= succeeded)
+        };
+        existing.retain(|(_, id)| !cx.state.run_with_id(*id).is_some_and(has_read));
     }
 
     if is_new {
         for (key, used) in existing {
             runs::mark_outdated(cx, job, date, key, used, retries);
+        }
+    }
+}
+
+/// Returns when the part of the run `upstream` that `job` depends on has finished.
+fn time_of_success(state: &State, job: JobHandle, upstream: RunHandle) -> Option<Timestamp> {
+    let run = state.run(upstream);
+    match (runs::required_tasks(state, run.job, job), &run.state) {
+        ([], RunState::Ended { at, .. }) => Some(*at),
+        (tasks, _) => {
+            let steps = tasks.iter().filter_map(|task| runs::deciding_step(state, run, task));
+            steps.filter_map(|position| state.step(run.step(position)).times.ended()).max()
         }
     }
 }

@@ -338,6 +338,7 @@ fn an_outcome() -> Outcome {
         params_key: ParamsKey(5),
         ad_hoc: true,
         variant: true,
+        timezone: Some(Arc::new("Asia/Tokyo".into())),
     }
 }
 

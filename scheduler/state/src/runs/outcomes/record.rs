@@ -80,6 +80,7 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
     };
     let Run { id, outdated: stale, no_downstream, .. } = *run;
     let ad_hoc = is_ad_hoc(cx.state, run);
+    let timezone = run.timezone.clone();
 
     // A failure keeps its values so that users can be told how to repeat the run. A success keeps them for joins.
     let has_failed = !succeeded && matches!(run.state, RunState::Ended { .. });
@@ -102,6 +103,7 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
         params_key: key,
         ad_hoc,
         variant,
+        timezone,
         ..Outcome::new(OutcomeKind::Run(id))
     };
     record_outcome(cx, job, logical_date, outcome);

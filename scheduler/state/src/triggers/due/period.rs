@@ -172,6 +172,13 @@ fn needs_of_window(
         if times.is_empty() && is_daily {
             times.extend(overtaken_time(state, calendar, upstream, until));
         }
+
+        // The previous period has ended without a day that an edit has moved into it since.
+        if let Some(date) =
+            Timetable::of(state, upstream).date_moved_before(calendar, from + Millis(1)..=until)
+        {
+            times.insert(0, date);
+        }
         interval.times.push(times);
     }
     Some(interval)

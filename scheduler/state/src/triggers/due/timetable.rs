@@ -181,10 +181,16 @@ impl<'a> Timetable<'a> {
         if same_day.is_none() && begins_day && self.has_schedule() {
             return RunDate::Midnight(time);
         }
+
+        // A job can inherit a date on a day that has lost the time of one of its upstream jobs.
+        let day = self.daily_day(&mut calendar, time);
+        if day.is_some_and(|day| self.dates_on(&mut calendar, day).contains(&time)) {
+            return RunDate::Scheduled(time);
+        }
         RunDate::Unscheduled { time, same_day }
     }
 
-    /// Returns the first `max` scheduled times in a range.
+    /// Returns the first `max` scheduled times in a range. A day that has had a run without succeeding keeps its date.
     ///
     /// # Errors
     /// Fails if the result would be incomplete.
@@ -199,7 +205,14 @@ impl<'a> Timetable<'a> {
             return Err(Error::Unevaluable);
         }
 
-        let times = self.times(&mut calendar, range, max);
+        let mut times = self.times(&mut calendar, range, max);
+        for time in &mut times {
+            if let Some(date) = self.moved_date(&mut calendar, *time)
+                && self.outcome(date).is_some_and(|outcome| !outcome.succeeded)
+            {
+                *time = date;
+            }
+        }
         if calendar.is_exhausted() { Err(Error::Unevaluable) } else { Ok(times) }
     }
 
@@ -223,23 +236,22 @@ impl<'a> Timetable<'a> {
         times: &BTreeSet<Timestamp>,
     ) -> Result<BTreeMap<Timestamp, Timestamp>, Error> {
         let mut moved = BTreeMap::new();
-        let unused = self.unused_times(times.iter().copied());
-        let (Some(&first), Some(&last)) = (unused.first(), unused.last()) else { return Ok(moved) };
         if runs::date_sources(self.state, self.job).is_empty() {
             return Ok(moved);
         }
 
-        let margin = Millis(2 * DAY_MS);
         let mut calendar = LimitedCalendar::new(calendar, REQUEST_EVALUATIONS_MAX);
-        if self.inherits_days(&mut calendar, last) {
-            for &time in &unused {
-                let date = self.date_of_day(&mut calendar, time);
-                if self.outcome(date).is_some_and(|outcome| outcome.succeeded) {
-                    moved.insert(time, date);
-                }
+        for &time in times {
+            if let Some(date) = self.moved_date(&mut calendar, time)
+                && self.outcome(date).is_some_and(|outcome| outcome.succeeded)
+            {
+                moved.insert(time, date);
             }
         }
-        let unused = Vec::from_iter(unused.into_iter().filter(|time| !moved.contains_key(time)));
+
+        let unused = self.unused_times(times.iter().copied().filter(|time| !moved.contains_key(time)));
+        let (Some(&first), Some(&last)) = (unused.first(), unused.last()) else { return Ok(moved) };
+        let margin = Millis(2 * DAY_MS);
 
         // Collect the dates that have had runs, but that the timetable no longer produces.
         let mut former = self.dates_of_scheduled_runs(first - margin..=last + margin);

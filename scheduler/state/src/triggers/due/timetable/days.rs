@@ -10,14 +10,14 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use berth_types::job_spec::{Calendar, Pattern};
-use berth_types::model::{Outcome, OutcomeKind};
+use berth_types::model::{OutcomeKind, ParamsKey};
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
 use super::{
     DAY_MS, Era, LimitedCalendar, OFFSET_AHEAD_MAX_MS, OFFSET_BEHIND_MAX_MS, Source, Timetable, day_in,
 };
 use crate::State;
-use crate::runs::DAY_MARGIN;
+use crate::runs::{self, DAY_MARGIN};
 
 /// The number of a schedule's first times that show whether it is daily, and on which days it runs.
 const SAMPLED_TIMES: usize = 8;
@@ -42,14 +42,11 @@ impl<'a> Timetable<'a> {
 
     /// Returns the day of a logical date. An edit of `after` can have given the job another zone than the date's run had.
     fn day_of_date(&self, calendar: &LimitedCalendar<'_>, lead: &Source<'_>, date: Timestamp) -> Timestamp {
-        let record = self.state.job(self.job);
-        if lead.job != self.job
-            && let Some(&Outcome { kind: OutcomeKind::Run(id), .. }) = self.outcome(date)
-            && let Some(run) = self.state.run_with_id(id).map(|run| self.state.run(run))
-            && run.target.is_none()
-            && run.created < record.updated.max(record.retimed)
+        // A run has the zone of the first source, which says nothing about days unless that is the lead.
+        if self.sources[0].job == lead.job
+            && let Some(outcome) = runs::run_that_fixes_timezone(self.state, self.job, date)
         {
-            return day_in(calendar, run.timezone.as_deref().map_or("", String::as_str), date);
+            return day_in(calendar, outcome.timezone.as_deref().map_or("", String::as_str), date);
         }
         lead.day_of(calendar, date)
     }
@@ -118,8 +115,21 @@ impl<'a> Timetable<'a> {
         self.lead(calendar, time).is_some_and(|lead| lead.job != self.job)
     }
 
+    /// Returns the date under which the day of an inherited time has had its run, if an edit has moved it since.
+    pub(super) fn moved_date(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        time: Timestamp,
+    ) -> Option<Timestamp> {
+        let retimed = self.state.job(self.job).retimed;
+        if retimed == Timestamp(0) || time > retimed + DAY_MARGIN || !self.inherits_days(calendar, time) {
+            return None;
+        }
+        Some(self.date_of_day(calendar, time)).filter(|date| *date != time)
+    }
+
     /// Returns the date under which the day of an inherited time has had its run, or else that time.
-    pub(super) fn date_of_day(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> Timestamp {
+    fn date_of_day(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> Timestamp {
         if self.outcome(time).is_some_and(|outcome| matches!(outcome.kind, OutcomeKind::Run(_))) {
             return time;
         }
@@ -147,8 +157,52 @@ impl<'a> Timetable<'a> {
         }
 
         let times = self.times(calendar, from - DAY_MARGIN..=until + DAY_MARGIN, max.saturating_add(6));
-        let dates = BTreeSet::from_iter(times.into_iter().map(|time| self.date_of_day(calendar, time)));
+        let mut dates = BTreeSet::from_iter(times.into_iter().map(|time| self.date_of_day(calendar, time)));
+
+        // The former upstream jobs can have had days that the current ones do not share.
+        if from <= retimed {
+            dates.extend(self.dates_of_scheduled_runs(from..=until.min(retimed)));
+        }
+        for (open, _) in runs::open_dates(self.state, self.job) {
+            let is_former =
+                open.key == ParamsKey::DEFAULTS && open.date <= retimed && range.contains(&open.date);
+            if is_former
+                && self
+                    .daily_day(calendar, open.date)
+                    .is_some_and(|day| self.dates_on(calendar, day).is_empty())
+            {
+                dates.insert(open.date);
+            }
+        }
         dates.into_iter().filter(|date| range.contains(date)).take(max).collect()
+    }
+
+    /// Returns the date of a day that was due in a range and has not succeeded, if an edit has since moved it to before
+    /// the range. Only a run fixes the date of a day that a job inherits.
+    pub(crate) fn date_moved_before(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        range: RangeInclusive<Timestamp>,
+    ) -> Option<Timestamp> {
+        let Timetable { state, job, .. } = *self;
+        let (from, until) = range.into_inner();
+        if from >= state.job(job).retimed + DAY_MARGIN || !self.inherits_days(calendar, from) {
+            return None;
+        }
+
+        // The day has left a skip or an open date under its former time.
+        let until = until.min(from + DAY_MARGIN);
+        let outcomes = state.tables().outcomes().range((job, from)..=(job, until));
+        let skips = outcomes
+            .filter(|(_, outcome)| !outcome.ad_hoc && matches!(outcome.kind, OutcomeKind::Skipped(_)));
+        let open = runs::open_dates(state, job).map(|(open, _)| open.date);
+        let recorded =
+            skips.map(|((_, date), _)| *date).chain(open.filter(|date| (from..=until).contains(date)));
+
+        let day = self.daily_day(calendar, recorded.min()?)?;
+        let date = self.dates_on(calendar, day).pop()?;
+        let has_succeeded = self.outcome(date).is_some_and(|outcome| outcome.succeeded);
+        (date < from && !has_succeeded).then_some(date)
     }
 
     /// Returns the dates in a range that stand for days which an edit has left without a time.
