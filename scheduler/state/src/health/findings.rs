@@ -151,6 +151,15 @@ impl Finding {
         let job = self.cause.job;
         let name = full_name(state, job);
 
+        let is_before_job =
+            self.cause.kind == StallKind::Missing && self.cause.first < state.job(job).created;
+        if is_before_job && runs::jobs_waiting_for(state, job, &mut 0).contains(&job) {
+            return format!(
+                "each run of {name} waits for an earlier one, so none can be the first; replace its `wait_for_run` with \
+                 `depends_on_past`"
+            );
+        }
+
         let mut commands = Vec::new();
         if !state.job(job).enabled {
             commands.push(format!("berth job resume {name}"));

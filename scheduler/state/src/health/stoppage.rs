@@ -1,4 +1,4 @@
-//! Finds what keeps a job from running at all: a run that hangs or cannot be admitted, policies that discard every
+//! Finds what keeps a job from running at all: a run that hangs, is deadlocked or cannot be admitted, policies that discard every
 //! run, and upstream jobs that will never start it.
 
 use std::cell::OnceCell;
@@ -62,6 +62,7 @@ pub(super) fn is_plainly_idle(state: &State, job: JobHandle) -> bool {
 
 /// Adds to the stalls about particular times those that concern the job as a whole.
 pub(super) fn add_stalls(trace: &mut Trace<'_>, stalls: &mut Vec<Stall>) {
+    stalls.extend(deadlocked_runs(trace));
     stalls.extend(discarded_dates(trace));
     stalls.extend(unjoined(trace));
 
@@ -79,6 +80,51 @@ pub(super) fn add_stalls(trace: &mut Trace<'_>, stalls: &mut Vec<Stall>) {
             stalls.push(stall);
         }
     }
+}
+
+/// Returns a stall for each set of jobs whose runs wait for each other, if the job is among them.
+fn deadlocked_runs(trace: &Trace<'_>) -> Vec<Stall> {
+    let Trace { state, job, .. } = *trace;
+    let mut stalls: BTreeMap<StallCause, Stall> = BTreeMap::new();
+
+    for cycle in &trace.deadlocks {
+        let runs = Vec::from_iter(cycle.iter().map(|run| state.run(*run)));
+        let Some(own) = runs.iter().find(|run| run.job == job && !is_queued(run)) else { continue };
+
+        // All jobs of the cycle name the same cause, so that it is sent once.
+        let jobs = Vec::from_iter(BTreeSet::from_iter(runs.iter().map(|run| run.job)));
+        let cause = StallCause { key: hash::fingerprint(&jobs), ..cause(jobs[0], StallKind::Unplaceable) };
+        let describe = || new_stall(cause, Vec::new(), describe_deadlock(state, own, &runs));
+        stalls
+            .entry(cause)
+            .or_insert_with(describe)
+            .dates
+            .push(StalledDate::of_run(own.logical_date, own.id));
+    }
+
+    for stall in stalls.values_mut() {
+        stall.dates.sort_unstable();
+        stall.dates.dedup();
+        stall.dates.truncate(DATES_MAX);
+    }
+    stalls.into_values().collect()
+}
+
+fn is_queued(run: &Run) -> bool {
+    run.state == RunState::Waiting(RunWait::Queued)
+}
+
+fn describe_deadlock(state: &State, own: &Run, cycle: &[&Run]) -> String {
+    let name_of = |run: &Run| format!("run {} of job {}", run.id, state.job(run.job).name);
+    let others = Vec::from_iter(cycle.iter().filter(|run| run.id != own.id).map(|run| name_of(run)));
+    let through =
+        if others.is_empty() { String::new() } else { format!(", through {}", others.join(" and ")) };
+
+    let remedy = match cycle.iter().find(|run| is_queued(run)) {
+        Some(queued) => format!("raise the `concurrency` of job {}, or", state.job(queued.job).name),
+        None => "remove one of the dependencies, and".to_owned(),
+    };
+    format!("{} waits for itself{through}; {remedy} run `berth run cancel {}`", name_of(own), own.id)
 }
 
 /// Returns the stalls of other jobs whose hung or unadmittable runs this one waits for.

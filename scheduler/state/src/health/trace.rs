@@ -2,7 +2,8 @@
 //!
 //! A date is due if it has an unfinished run, if it is open (some upstream job has had a run for it, or there was no
 //! room for its own), or if it ends a time window whose inputs have begun to arrive. Whatever will happen by itself
-//! yields no gap: a time that is still ahead, a run in progress, a backfill, or a pause that has not ended.
+//! yields no gap: a time that is still ahead, a run in progress, a backfill, or a pause that has not ended. A run that
+//! turns out to wait for itself is deadlocked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use berth_types::id::{JobHandle, RunHandle, TaskHandle};
 use berth_types::job_spec::{Calendar, Control, JoinPolicy, UpstreamResult, Values};
 use berth_types::model::{
     BatchState, ControlSubject, Cursor, DateState, OpenDate, OutcomeKind, ParamsKey, Run, RunState, RunWait,
-    StallKind, StalledDate, Window,
+    StallKind, StalledDate, Step, Window,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
@@ -40,6 +41,10 @@ pub(super) struct Gap {
     pub(super) window: Option<Window>,
 }
 
+fn waits_for_runs(state: &State, step: &Step) -> bool {
+    matches!(state.task_spec(step).control(), Some(Control::Await(_) | Control::Job(_)))
+}
+
 /// The check of one job.
 pub(super) struct Trace<'a> {
     pub(super) state: &'a State,
@@ -51,6 +56,10 @@ pub(super) struct Trace<'a> {
     is_partial: bool,
     /// The unfinished runs that the job's dates wait for.
     pub(super) awaited_runs: BTreeSet<RunHandle>,
+    /// The cycles that were found. Each run waits for the next, and the last for the first.
+    pub(super) deadlocks: BTreeSet<Vec<RunHandle>>,
+    /// The runs that are being followed, each of which waits for the next.
+    path: Vec<RunHandle>,
     evaluations_before: u64,
     depth: usize,
     of_runs: BTreeMap<RunHandle, Vec<Gap>>,
@@ -78,6 +87,8 @@ impl<'a> Trace<'a> {
             reads: 1,
             is_partial: false,
             awaited_runs: BTreeSet::new(),
+            deadlocks: BTreeSet::new(),
+            path: Vec::new(),
             depth: 0,
             of_runs: BTreeMap::new(),
             of_dates: BTreeMap::new(),
@@ -440,7 +451,12 @@ impl<'a> Trace<'a> {
             self.reads += gaps.len();
             return gaps.clone();
         }
+        if self.path.contains(&handle) {
+            self.close_cycle(&[handle]);
+            return Vec::new();
+        }
 
+        self.path.push(handle);
         let gaps = self.descend(|trace| match run.state {
             RunState::Waiting(RunWait::Runs | RunWait::Inputs) => {
                 trace.reads += run.interval.as_ref().map_or(0, |interval| interval.count());
@@ -452,13 +468,7 @@ impl<'a> Trace<'a> {
             }
             RunState::Active => {
                 trace.reads += usize::from(run.steps);
-                let waits = state.task_steps(run).filter(|step| {
-                    step.live > 0
-                        && matches!(
-                            state.task_spec(step).control(),
-                            Some(Control::Await(_) | Control::Job(_))
-                        )
-                });
+                let waits = state.task_steps(run).filter(|step| step.live > 0 && waits_for_runs(state, step));
                 let mut gaps = Vec::new();
                 for task in waits.flat_map(|step| state.index.open_tasks_of(step)).take(SEARCHED_MAX) {
                     gaps.extend(trace.gaps_of_task(task));
@@ -469,13 +479,59 @@ impl<'a> Trace<'a> {
                 trace.is_partial = true;
                 Vec::new()
             }
+            RunState::Waiting(RunWait::Queued) => {
+                if trace.path.len() > 1
+                    && matches!(state.admission(run), Admission::Wait(Hold::Concurrency(_)))
+                {
+                    let running = Vec::from_iter(state.index.running_runs_of(run.job).take(DEPTH_MAX + 1));
+                    trace.close_cycle(&running);
+                }
+                Vec::new()
+            }
             RunState::Waiting(_) | RunState::Cancelling { .. } | RunState::Ended { .. } => Vec::new(),
         });
+        self.path.pop();
 
-        if !gaps.is_empty() || run.state != RunState::Active {
+        // Whether a queued run closes a cycle depends on the path that has led to it.
+        if !gaps.is_empty() || !matches!(run.state, RunState::Active | RunState::Waiting(RunWait::Queued)) {
             self.of_runs.insert(handle, gaps.clone());
         }
         gaps
+    }
+
+    /// Records a deadlock if the last run of the path waits for any one of `awaited`, and all of them wait for it.
+    fn close_cycle(&mut self, awaited: &[RunHandle]) {
+        self.reads += awaited.len();
+        let Some(start) = self.path.iter().position(|run| awaited.contains(run)) else { return };
+        let cycle = self.path[start..].to_vec();
+        if !awaited.iter().all(|run| cycle.contains(run)) || self.is_cut_short() {
+            return;
+        }
+
+        if !cycle.iter().any(|run| self.may_break_cycle(*run)) {
+            self.deadlocks.insert(cycle);
+        }
+    }
+
+    /// Returns true if a run's wait has a timeout, or another of its tasks may yet provide what a downstream job needs.
+    fn may_break_cycle(&mut self, handle: RunHandle) -> bool {
+        let state = self.state;
+        let run = state.run(handle);
+        if run.state != RunState::Active {
+            return false;
+        }
+
+        self.reads += usize::from(run.steps);
+        let under_way =
+            Vec::from_iter(state.task_steps(run).filter(|step| step.live + step.backoff + step.ready() > 0));
+        let can_time_out =
+            |step: &&Step| waits_for_runs(state, step) && state.task_spec(step).runtime.timeout.is_some();
+        if under_way.iter().any(can_time_out) {
+            return true;
+        }
+
+        let mut followers = state.downstream_of(run.job).inspect(|_| self.reads += 1);
+        under_way.len() > 1 && followers.any(|job| !runs::required_tasks(state, run.job, job).is_empty())
     }
 
     fn gaps_of_task(&mut self, task: TaskHandle) -> Vec<Gap> {

@@ -10,7 +10,7 @@ use berth_types::time::date_math::DateExpression;
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
 use super::trace::{Gap, Trace};
-use super::{findings, full_name, is_watched};
+use super::{SEARCHED_MAX, findings, full_name, is_watched, required_upstream};
 use crate::runs::{ALL_DATES, DAY_MARGIN, DateFormatter, DateStatus, Need, Timezone};
 use crate::triggers::{LimitedCalendar, Timetable};
 use crate::{State, notifications, runs, triggers};
@@ -46,7 +46,9 @@ pub fn warnings(
     for job in jobs.into_iter().filter(|job| is_watched(state, *job)) {
         let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
         warnings.extend(stranded_dates(&mut trace, format_date));
+        warnings.extend(cycle_of_waits(&mut trace, format_date));
         warnings.extend(changes_of_order(&mut trace));
+        warnings.extend(differing_defaults(state, job));
 
         work += trace.work();
         if work > WORK_MAX {
@@ -88,17 +90,20 @@ fn stranded_dates(trace: &mut Trace<'_>, format_date: DateFormatter) -> Vec<Stri
 
     let mut blocked = missing_data(trace, next_time);
     for date in dates {
-        // The run that fills a gap can have gaps of its own.
-        let mut pending = vec![(job, date)];
+        // The run that fills a gap can have gaps of its own. A job that waits for its own past is followed only once.
+        let mut pending = vec![(job, date, Vec::new())];
         let mut seen = BTreeSet::new();
-        while let Some((waiting, time)) = pending.pop()
+        while let Some((waiting, time, mut chain)) = pending.pop()
             && !trace.is_cut_short()
         {
+            chain.push(waiting);
             let needs = all_needs(trace, waiting, time, format_date);
             for gap in trace.gaps_of_needs(&needs) {
                 let Need { job, time, status, .. } = gap.need;
                 if runs::has_timetable(state, job) && seen.insert((job, time)) {
-                    pending.extend((status == DateStatus::Missing).then_some((job, time)));
+                    if status == DateStatus::Missing && !chain.contains(&job) {
+                        pending.push((job, time, chain.clone()));
+                    }
                     blocked.push((StalledDate::without_run(date), gap));
                 }
             }
@@ -116,6 +121,69 @@ fn stranded_dates(trace: &mut Trace<'_>, format_date: DateFormatter) -> Vec<Stri
         format!("{name} will wait: {}; {}", new.describe(state, job), new.remedy(state))
     };
     findings.iter().take(EXAMINED_MAX).map(describe).collect()
+}
+
+/// Warns if the job's next run will wait for itself, through the runs that it needs.
+fn cycle_of_waits(trace: &mut Trace<'_>, format_date: DateFormatter) -> Option<String> {
+    let Trace { state, job, now, .. } = *trace;
+
+    // `after` alone cannot form a cycle.
+    awaited_runs(state, job).next()?;
+    let date = Timetable::of(state, job).times(&mut trace.calendar, now + Millis(1)..=now + YEAR, 1).pop()?;
+
+    let mut pending = vec![(job, date)];
+    let mut seen = BTreeSet::new();
+    while let Some((waiting, time)) = pending.pop()
+        && seen.len() < SEARCHED_MAX
+    {
+        for need in all_needs(trace, waiting, time, format_date) {
+            // Single tasks of a run can succeed while others wait.
+            if !runs::required_tasks(state, need.job, waiting).is_empty() {
+                continue;
+            }
+            if (need.job, need.time) == (job, date) {
+                return Some(format!(
+                    "{} will wait forever: its run for {} needs job {}, which waits for that run; remove one of the \
+                     dependencies",
+                    full_name(state, job),
+                    date.rfc3339(),
+                    state.job(waiting).name
+                ));
+            }
+            if need.time > now && seen.insert((need.job, need.time)) {
+                pending.push((need.job, need.time));
+            }
+        }
+    }
+    None
+}
+
+/// Warns of each parameter whose default differs from that of an upstream job. Runs with the defaults always match.
+fn differing_defaults(state: &State, job: JobHandle) -> Vec<String> {
+    let params = &state.spec(state.job(job).spec).params;
+    let awaited = awaited_runs(state, job).map(|(other, _)| other);
+    let others = BTreeSet::from_iter(required_upstream(state, job).chain(awaited));
+
+    let mut warnings = Vec::new();
+    for other in others.into_iter().take(EXAMINED_MAX).map(|other| state.job(other)) {
+        for theirs in &state.spec(other.spec).params {
+            let ours =
+                params.iter().find(|ours| ours.name == theirs.name).and_then(|ours| ours.default.as_ref());
+            if let Some((ours, default)) = ours.zip(theirs.default.as_ref())
+                && ours != default
+            {
+                warnings.push(format!(
+                    "the default of `{}` is `{ours}` in {} and `{default}` in job {}, but their runs with the defaults count \
+                     as matching; give both the same default, or rename one parameter",
+                    theirs.name,
+                    full_name(state, job),
+                    other.name
+                ));
+            }
+        }
+    }
+    warnings.truncate(EXAMINED_MAX);
+    warnings
 }
 
 /// Returns the data in `inputs` that the job's next run needs, and that a schedule has already passed over.

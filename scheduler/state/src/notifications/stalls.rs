@@ -216,8 +216,11 @@ pub(crate) fn dismiss_dates(
     let dates = before.iter().filter(|stall| is_selected(stall)).flat_map(|stall| &stall.dates).copied();
     let dates: BTreeSet<StalledDate> = dates.filter(|date| range.contains(&date.date)).collect();
     if dates.is_empty() && !before.iter().any(is_silenced) {
+        let stalled = before.iter().filter(|stall| stall.needs_person()).flat_map(|stall| &stall.dates);
+        let oldest = stalled.map(|stalled| stalled.date).min();
+        let other = oldest.map_or_else(String::new, |date| format!(", but {} is", date.rfc3339()));
         return Err(Rejection::Invalid(format!(
-            "cannot dismiss dates of job `{name}`: none of them is stalled; see `berth why {tenant}/{name}`"
+            "cannot dismiss dates of job `{name}`: none of them is stalled{other}; see `berth why {tenant}/{name}`"
         )));
     }
     cx.spend_on_reads(before.iter().map(|stall| 1 + stall.dates.len()).sum());

@@ -405,6 +405,106 @@ fn edit_of_after_to_another_zone_repeats_no_day() {
 }
 
 #[test]
+fn day_that_an_edit_has_moved_into_a_finished_period_is_needed_by_the_next() {
+    let mut site = Site::new("2027-02-22T16");
+    site.apply("late", &[&cron("0 17 * * *")]);
+    site.apply("early", &[&cron("0 11 * * *")]);
+    site.apply("daily", &["after: [late]"]);
+    site.apply("weekly", &[&cron("30 15 * * MON"), "after: [daily]"]);
+    site.until("2027-03-01T16");
+    site.pause("daily", "2027-03-01T18");
+    site.until("2027-03-03T20");
+    site.apply("daily", &["after: [early]"]);
+
+    site.until("2027-03-08T16");
+    assert_eq!(site.succeeded("weekly"), ["03-01T15:30"]);
+    assert_contains(&site.health("weekly"), "`berth job run default/daily --as-of 2027-03-01T11:00:00Z`");
+
+    site.run("daily", "2027-03-01T11", None);
+    assert_eq!(site.succeeded("weekly"), ["03-01T15:30", "03-08T15:30"]);
+}
+
+#[test]
+fn day_keeps_its_time_zone_when_its_run_has_expired_or_is_repeated() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("jp", &[&cron_in("0 5 * * *", "Asia/Tokyo")]);
+    site.apply("us", &[&cron_in("0 14 * * *", "America/New_York")]);
+    site.apply("next", &["after: [jp]"]);
+    site.until("2027-03-02T00");
+    site.pause("next", "2027-04-10T00");
+    site.until("2027-04-10T01");
+    site.apply("next", &["after: [us]"]);
+
+    // The only run was for 2 March in Tokyo.
+    let timetable = Timetable::of(&site.cluster.state, site.job("next"));
+    let mut calendar = LimitedCalendar::for_run(&mut site.calendar);
+    let dates =
+        ["2027-03-01T00", "2027-03-02T00"].map(|day| timetable.dates_on(&mut calendar, timestamp(day)));
+    assert_eq!(dates, [[timestamp("2027-03-01T19")], [timestamp("2027-03-01T20")]]);
+
+    let repeated = site.run("next", "2027-03-01T20", None);
+    assert_eq!(site.cluster.state.run(repeated).timezone.as_deref().unwrap(), "Asia/Tokyo");
+}
+
+#[test]
+fn run_that_has_waited_for_a_result_is_not_outdated_by_it() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("a", &[&cron("0 2 * * *")]);
+    site.apply("b", &[&cron("0 7 * * *")]);
+    site.apply("both", &["after: [a, b]"]);
+    site.until("2027-03-01T03");
+    site.run("both", "2027-03-01T02", None);
+
+    site.until("2027-03-01T08");
+    let outcome = site.cluster.state.tables().outcomes().get(&(site.job("both"), timestamp("2027-03-01T02")));
+    assert!(outcome.is_some_and(|outcome| outcome.succeeded && !outcome.stale));
+}
+
+#[test]
+fn edit_of_after_keeps_the_days_that_were_due() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("daily", &[&cron("0 2 * * *")]);
+    site.apply("mondays", &[&cron("0 3 * * MON")]);
+    site.apply("middle", &["after: [daily]"]);
+    site.apply("last", &["after: [middle]"]);
+    site.apply("report", &[&cron("0 12 5 * *"), "after: [middle]"]);
+    site.failing.insert("daily");
+    site.until("2027-03-01T12");
+    site.failing = ["middle"].into();
+    site.until("2027-03-02T12");
+    site.failing.clear();
+
+    site.apply("last", &["after: [mondays]"]);
+    assert_contains(&site.health("last"), "its date 2027-03-01T03:00:00Z has no run");
+
+    // The current upstream job has no Tuesday.
+    site.apply("middle", &["after: [mondays]"]);
+    site.until("2027-03-05T13");
+    assert_contains(&site.health("report"), "needs job middle for 2027-03-02T02:00:00Z, which has failed");
+}
+
+#[test]
+fn day_that_has_had_a_run_is_requested_under_its_date() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("early", &[&cron("0 2 * * *")]);
+    site.apply("late", &[&cron("0 20 * * *")]);
+    site.apply("next", &["after: [early]"]);
+    site.failing.insert("next");
+    site.until("2027-03-01T22");
+    site.failing.clear();
+    site.pause("late", "2027-03-03T00");
+    site.until("2027-03-02T12");
+    site.apply("next", &["after: [late]"]);
+
+    let timetable = Timetable::of(&site.cluster.state, site.job("next"));
+    let range = timestamp("2027-03-01T00")..=timestamp("2027-03-03T00");
+    let times = timetable.requested_times(&mut site.calendar, range, 10).unwrap();
+    assert_eq!(times, ["2027-03-01T02", "2027-03-02T20"].map(timestamp));
+    let moved = timetable.former_times(&mut site.calendar, &times.into_iter().collect()).unwrap();
+    assert_eq!(Vec::from_iter(moved), [(timestamp("2027-03-02T20"), timestamp("2027-03-02T02"))]);
+}
+
+#[test]
 fn retry_of_a_date_from_before_an_edit_still_outdates_what_has_read_it() {
     let mut site = Site::new("2027-03-01T00");
     site.apply("load", &[&cron("0 2 * * *")]);
@@ -433,6 +533,91 @@ fn period_needs_a_day_that_an_edit_has_left_without_a_time() {
     assert_contains(&site.health("report"), remedy);
     site.run("load", "2027-03-02T00", None);
     assert_eq!(site.succeeded("report"), ["03-01T06:00", "03-02T06:00"]);
+}
+
+#[test]
+fn runs_that_wait_for_each_other_are_announced_and_reported_once() {
+    let daily = cron("0 3 * * *");
+    let waits_for_a = wait_for("a", "${run.date}");
+    for b in [&[daily.as_str(), &waits_for_a][..], &["after: [a]"], &[&daily, "after: [a]"]] {
+        let mut site = Site::new("2027-03-01T00");
+        site.apply("a", &[&daily]);
+        assert_eq!(site.apply("b", b), "");
+        assert_contains(&site.apply("a", &[&daily, &wait_for("b", "${run.date}")]), "a will wait forever");
+
+        site.until("2027-03-01T04");
+        assert_contains(&site.health("a"), "of job a waits for itself");
+        assert_contains(&site.health("b"), "waits for itself");
+        assert_eq!(site.sent(), ["a late"], "{b:?}");
+
+        site.apply("a", &[&daily]);
+        site.dismiss("a");
+        assert_eq!((site.health("a"), site.sent()[1].as_str()), (String::new(), "a resolved"));
+    }
+}
+
+#[test]
+fn run_may_wait_for_a_job_that_needs_only_one_of_its_tasks() {
+    for work in ["fake: {}", "job: { name: helper }"] {
+        let mut site = Site::new("2027-03-01T00");
+        let tasks = format!("tasks: [{{ name: t, {work} }}, {{ name: w, wait_for_run: b }}]");
+        site.apply("helper", &[]);
+        site.apply("a", &[&cron("0 3 * * *")]);
+        site.apply("b", &["after: [a.t]"]);
+        assert_eq!(site.apply("a", &[&cron("0 3 * * *"), &tasks]), "");
+
+        site.hanging = ["a", "helper"].into();
+        site.until("2027-03-01T03:30");
+        assert_eq!(site.sent(), NOTHING, "{work}");
+    }
+}
+
+#[test]
+fn edit_loses_no_day_of_a_job_whose_first_upstream_job_is_not_daily() {
+    let mut site = Site::new("2027-03-01T06");
+    site.apply("often", &[&cron("0 */3 * * *")]);
+    site.apply("nightly", &[&cron_in("0 22 * * *", "America/New_York")]);
+    site.apply("both", &["after: [often, nightly]"]);
+    site.until("2027-03-01T12");
+    site.apply("often", &[&cron("0 3,15 * * *")]);
+    site.until("2027-03-04T12");
+    assert_eq!(site.succeeded("both"), ["03-02T03:00", "03-03T03:00", "03-04T03:00"]);
+}
+
+#[test]
+fn edit_that_moves_no_day_out_of_its_period_adds_no_need() {
+    let mut site = Site::new("2027-02-28T12");
+    site.apply("two", &[&cron("0 2 * * *")]);
+    site.apply("three", &[&cron("0 3 * * *")]);
+    site.apply("daily", &["after: [two]"]);
+    site.apply("report", &[&cron("0 6 * * *"), "after: [daily]", "concurrency: 5"]);
+    site.pause("daily", "2027-03-02T07");
+    site.until("2027-03-03T07");
+    site.apply("daily", &["after: [three]"]);
+    site.run("daily", "2027-03-02T03", None);
+    assert_eq!(site.succeeded("report"), ["03-02T06:00", "03-03T06:00"]);
+}
+
+#[test]
+fn run_that_is_queued_behind_the_run_that_needs_it_is_a_deadlock() {
+    let mut site = Site::new("2027-03-01T00");
+    let warning = site.apply("chain", &[&cron("0 3 * * *"), &wait_for("chain", "${run.date-1d}")]);
+    assert_contains(&warning, "needs job chain for 2027-02-28T03:00:00Z, which has no run");
+    assert_contains(&warning, "replace its `wait_for_run` with `depends_on_past`");
+
+    site.until("2027-03-01T04");
+    site.run("chain", "2027-02-28T03", None);
+    assert_contains(&site.health("chain"), "raise the `concurrency` of job chain");
+}
+
+#[test]
+fn differing_defaults_of_a_shared_parameter_are_announced() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("load", &[&cron("0 3 * * *"), CUSTOMER]);
+    assert_eq!(site.apply("same", &["after: [load]", CUSTOMER]), "");
+
+    let warning = site.apply("other", &["after: [load]", "params: { customer: { default: x } }"]);
+    assert_contains(&warning, "the default of `customer` is `x` in default/other and `all` in job load");
 }
 
 #[test]
