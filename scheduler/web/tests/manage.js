@@ -93,9 +93,10 @@ describe("credentials and bulk actions", () => {
   it("shows why a job is stalled, and dismisses its date", async () => {
     await cluster.submit("acme/load", { schedule: { cron: "0 2 * * *" }, tasks: [fake("main")] }, {});
     const tasks = [{ name: "wait", wait_for_run: { job: "load", date: "2026-03-10" } }];
-    const run = await cluster.submit("acme/report", { tasks });
+    await cluster.submit("acme/report", { tasks }, {});
+    const run = await cluster.submit("acme/report");
     const page = await suite.visit("jobs/acme/report");
-    await waitForText(page, "berth job run acme/load --as-of 2026-03-10T02:00:00Z");
+    await waitForText(page, "needs job load for 2026-03-10T02:00:00Z");
     await checkPage(page, "stalled");
 
     await submitAction(page, "Dismiss");

@@ -195,12 +195,13 @@ def test_dismisses_a_stalled_date(client: berth.Client) -> None:
     client.apply(load)
     report = berth.Job("stranded")
     report.add("wait", wait_for_run={"job": "nightly-load", "date": "2026-03-10"})
-    client.start(report)
+    client.apply(report)
+    client.start("stranded")
 
     def health() -> str:
         return client.job("stranded").view.health.text
 
-    wait_until("the stall", lambda: "--as-of 2026-03-10T02:00:00Z" in health())
+    wait_until("the stall", lambda: "needs job nightly-load for 2026-03-10" in health())
     assert client.dismiss_dates("stranded") == 1
     wait_until("the end of the stall", lambda: not health())
     client.stop_job("nightly-load")
