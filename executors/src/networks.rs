@@ -28,8 +28,8 @@ use std::time::Duration;
 
 use berth_shim::DEFAULT_PATH;
 use berth_shim::fault;
+use berth_shim::has_carried_packets;
 use berth_shim::process::Pidfd;
-use berth_shim::sandbox::has_carried_packets;
 use berth_types::assignment::VirtualIp;
 use berth_types::encoding::hash;
 use ipnet::{IpNet, Ipv4Net};

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_shim::fault::{self, if_available};
-use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::record::FailureSource;
+use berth_shim::record::{SecretDir, SecretValues};
 use berth_types::assignment::{FileSource, Launch as LaunchParams};
 use berth_types::id::AttemptHandle;
 use nix::errno::Errno;

@@ -81,7 +81,7 @@ mod tests {
     /// The shim does not depend on the crate of the types, to stay small.
     #[test]
     fn shim_and_servers_use_the_same_names() {
-        assert_eq!(project::PROJECT_IN_SANDBOX, upload::UPLOAD_DIR);
+        assert_eq!(berth_shim::PROJECT_IN_SANDBOX, upload::UPLOAD_DIR);
         assert_eq!(project::PINS_DIR, upload::PINS_DIR);
         assert_eq!(project::LEFT_BEHIND_KEY, Outputs::LEFT_BEHIND_KEY);
     }

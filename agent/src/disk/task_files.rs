@@ -16,7 +16,7 @@ use berth_durable::if_exists;
 use berth_proto::time;
 use berth_proto::v1::file_part::Part;
 use berth_proto::v1::{FileEntry, FileKind, ReadFilesRequest as Wanted};
-use berth_shim::project::PROJECT_IN_SANDBOX;
+use berth_shim::PROJECT_IN_SANDBOX;
 use berth_shim::{SANDBOX_DIR, TMP_DIR, WORK_DIR};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 

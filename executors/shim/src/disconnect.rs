@@ -1,6 +1,6 @@
 //! The disconnect timeout: how long a task may run without contact with the servers. It is enforced even when
 //! no agent is running. For an `exec` task, the shim enforces it, with `watchdog` as a fallback. For Docker,
-//! see [`containers`].
+//! see [`crate::monitor`].
 //!
 //! The agent writes the time of its last contact to a file about once a second. During a maintenance window
 //! that time is in the future, and it moves backward if the window ends early. A shim reads the file when the
@@ -21,9 +21,6 @@ use std::time::{Duration, Instant};
 use crate::cgroup::CgroupSet;
 use crate::record::{Contact, DisconnectSpec, Record};
 use crate::{clock, fault};
-
-pub mod containers;
-pub(crate) mod watchdog;
 
 /// Extra time added to the timeout, so that a running agent stops the task first and can report the reason.
 const SLACK_MS: u64 = 1_000;
@@ -56,7 +53,7 @@ pub(crate) struct DisconnectTimeout {
     spec: DisconnectSpec,
     boot_id: String,
     /// The task's cgroups. Without them, it cannot be frozen.
-    cgroups: CgroupSet,
+    pub(crate) cgroups: CgroupSet,
     is_frozen: bool,
     /// The time until which the task may run, in milliseconds since boot.
     deadline_ms: u64,
@@ -186,7 +183,7 @@ fn read_deadline(spec: &DisconnectSpec, boot_id: &str) -> io::Result<Option<u64>
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::fs;
     use std::path::Path;
 
@@ -199,7 +196,7 @@ mod tests {
     }
 
     /// Returns the spec of attempt 1, which is never frozen.
-    pub(super) fn stopping_spec(timeout_ms: u64, grace_ms: u64, contact: &Path) -> DisconnectSpec {
+    pub(crate) fn stopping_spec(timeout_ms: u64, grace_ms: u64, contact: &Path) -> DisconnectSpec {
         DisconnectSpec {
             attempt: 1,
             timeout_ms,
@@ -209,7 +206,7 @@ mod tests {
         }
     }
 
-    pub(super) fn without_cgroups(spec: DisconnectSpec) -> DisconnectTimeout {
+    pub(crate) fn without_cgroups(spec: DisconnectSpec) -> DisconnectTimeout {
         DisconnectTimeout::new(spec, BOOT.to_owned(), CgroupSet::default())
     }
 

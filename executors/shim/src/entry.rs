@@ -11,8 +11,8 @@ use std::process::ExitCode;
 
 use nix::unistd::setsid;
 
-use crate::disconnect::containers::{self, MONITOR_FLAG};
-use crate::sandbox::probe::Probe;
+use crate::monitor::{self, MONITOR_FLAG};
+use crate::probe::Probe;
 use crate::sandbox::seccomp;
 use crate::supervisor::fork_server::{self, FORK_SERVER_FLAG};
 use crate::supervisor::lifecycle::run_shim;
@@ -77,7 +77,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
         };
         // Detach from the agent's session, because the monitor must outlive the agent.
         let _ = setsid();
-        return exit_code(containers::monitor(Path::new(dir), Path::new(socket)).is_ok());
+        return exit_code(monitor::monitor(Path::new(dir), Path::new(socket)).is_ok());
     }
 
     exit_code(run_shim(Path::new(flag_or_dir), None))

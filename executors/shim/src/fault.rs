@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use nix::errno::Errno;
-
-use crate::record::FailureSource;
+use serde::{Deserialize, Serialize};
 
 /// How long a read is repeated after node errors. A failed start is repeated for about as long.
 pub const RETRY_PERIOD: Duration = Duration::from_secs(30);
@@ -38,6 +37,20 @@ const NODE_ERRORS: [Errno; 15] = [
     Errno::ESTALE,
     Errno::EUCLEAN,
 ];
+
+/// The source of a start failure, as [`blame`] decides it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum FailureSource {
+    /// The task is invalid and would fail on any node.
+    #[default]
+    Task,
+    /// The node may lack something that every task needs. The agent finds out with a self-test.
+    Node,
+    /// This node lacks something that the task needs, such as its binary. Another node may have it.
+    MissingProgram,
+    /// The agent exited before the task started.
+    AgentRestart,
+}
 
 /// Decides whose fault a failed start is. `suspect` is whom the failed step points to, such as the task for a step
 /// that follows the task's paths. A node error is the node's fault at every step.

@@ -18,8 +18,9 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
 use crate::fault;
-use crate::launch::download::hex_digest;
-use crate::sandbox::ids::LargeIds;
+use crate::fetch::hex_digest;
+use crate::ids::LargeIds;
+pub use crate::layout::LAYER_DIR;
 use crate::{launch, sandbox};
 pub use http::AddressRules;
 pub use registry::{Credentials, Repository};
@@ -34,8 +35,6 @@ mod unpack;
 pub const IMAGE_FLAG: &str = "--image";
 /// The environment variable that holds the request. Unlike an argument, it is hidden from other users.
 pub const REQUEST_VARIABLE: &str = "BERTH_IMAGE_REQUEST";
-/// The subdirectory of a cache entry that holds a complete layer.
-pub const LAYER_DIR: &str = "layer";
 /// The maximum size of an image's `/etc/passwd` and `/etc/group`.
 pub const USER_DATABASE_BYTES_MAX: u64 = 4 << 20;
 /// The user of the helpers that talk to registries. It owns no file.

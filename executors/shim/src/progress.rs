@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::clock;
-use crate::launch::secrets::SecretValues;
 use crate::record::Record;
+use crate::record::SecretValues;
 
 pub use marks::MarkerScanner;
 pub use notify::Notified;

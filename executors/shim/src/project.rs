@@ -23,6 +23,8 @@ use std::time::{Duration, SystemTime};
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, openat, openat2, unlinkat};
 
 use crate::fault::{self, if_available, with_context};
+use crate::layout::PROJECT_IN_SANDBOX;
+use crate::record::LaunchSpec;
 use crate::record::fsync::open_output;
 use crate::{OUTPUT_FILE, SANDBOX_DIR, WORK_DIR};
 pub use spare::SPARE_COPIES_DIR;
@@ -30,8 +32,6 @@ pub(crate) use spare::{ChangeTime, SpareCopy};
 
 mod spare;
 
-/// The path at which a sandbox or a container mounts the working directory of a task that has a project.
-pub const PROJECT_IN_SANDBOX: &str = "/berth/files";
 /// The directory of an upload that holds the versions of its Python packages. Only their installer needs it.
 pub const PINS_DIR: &str = ".berth-pins";
 /// The output that names the files that a task has left behind.
@@ -120,6 +120,13 @@ enum Difference {
     Deleted,
     /// Unreadable, or beyond the limits.
     Unchecked,
+}
+
+impl LaunchSpec {
+    /// Returns the project that the attempt in `dir` works on, if it has one.
+    pub(crate) fn project_in(&self, dir: &Path) -> Option<Project> {
+        Some(Project::new(self.project.as_ref()?, dir, self.files.iter().map(|file| file.path.as_str())))
+    }
 }
 
 impl Project {

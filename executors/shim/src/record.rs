@@ -3,15 +3,17 @@
 //!
 //! `format` defines the encoding, `preallocated` reserves disk space, and [`fsync`] makes them durable.
 
+pub use crate::fault::FailureSource;
 pub use container_spec::{ContainerSpec, FileMount, PortForward};
 pub use disconnect::{Contact, ContainerTimeout};
-pub use exit::{ExitRecord, FailureSource, LogEnds, Outcome};
+pub use exit::{ExitRecord, LogEnds, Outcome};
 pub use format::{Error, Record};
 pub use launch_spec::{
     BuildSpec, DisconnectSpec, FileSource, FileSpec, LaunchSpec, LogSizes, Part, StopSpec,
 };
 pub use run::RunRecord;
 pub use sandbox_spec::{SandboxSpec, VolumeSpec};
+pub use secrets::{SecretDir, SecretValues};
 
 mod container_spec;
 mod disconnect;
@@ -22,6 +24,7 @@ mod launch_spec;
 pub(crate) mod preallocated;
 mod run;
 mod sandbox_spec;
+pub(crate) mod secrets;
 #[cfg(test)]
 pub(crate) mod tests;
 

@@ -3,8 +3,7 @@
 //!
 //! This module plans a sandbox before the clone and enters it afterward. `rootfs` builds the root file system
 //! from the host, with volumes from `idmap`. `container` builds it from an `overlay` of an image's layers
-//! instead, with users from `ids`. `init` is PID 1, and `seccomp` has the deny
-//! list. `probe` detects which of these features the host supports.
+//! instead. `seccomp` has the deny list.
 //!
 //! For an ordinary task, privileges are dropped in stages:
 //!
@@ -30,20 +29,16 @@ use seccompiler::BpfProgramRef;
 use serde::{Deserialize, Serialize};
 
 use crate::fault::{self, if_available};
+use crate::ids::Owner;
 use crate::record::{FailureSource, LaunchSpec, SandboxSpec};
 use crate::sys::{self, Namespaces};
 use container::{ContainerRoot, Credentials, Reservation};
-use ids::Owner;
-pub use init::has_carried_packets;
 use rootfs::Rootfs;
 
 pub(crate) mod container;
 pub(crate) mod idmap;
-pub(crate) mod ids;
-pub(crate) mod init;
 pub(crate) mod overlay;
 mod passwd;
-pub(crate) mod probe;
 pub(crate) mod rootfs;
 pub(crate) mod seccomp;
 
@@ -328,7 +323,7 @@ impl SecurityContext {
     }
 
     /// Leaves this process only the privileges that it needs to run tasks.
-    fn confine_init(&self) -> Result<(), (Step, Errno)> {
+    pub(crate) fn confine_init(&self) -> Result<(), (Step, Errno)> {
         self.confine()?;
 
         // Being non-dumpable protects the init's memory from tasks. Without root, however, the supervising
@@ -378,7 +373,10 @@ pub(crate) fn enter(work_dir: &CStr, security: Option<&SecurityContext>) -> Resu
 
 /// Performs the final steps before exec: starts a new session, unblocks signals, switches the user, and enters the working
 /// directory.
-fn enter_as_user(work_dir: &CStr, security: Option<&SecurityContext>) -> Result<(), (Step, Errno)> {
+pub(crate) fn enter_as_user(
+    work_dir: &CStr,
+    security: Option<&SecurityContext>,
+) -> Result<(), (Step, Errno)> {
     setsid().map_err(|error| (Step::Session, error))?;
     nix::sys::signal::SigSet::all().thread_unblock().map_err(|error| (Step::Session, error))?;
 

@@ -1,7 +1,8 @@
 //! Supervises a task. This module is the event loop that copies its output, serves requests and detects its exit.
 //!
 //! [`fork_server`] starts shims. `lifecycle` takes a shim from its launch spec to its exit record.
-//! [`control`] is the socket for the agent's requests, `termination` stops the task, and [`shutdown`] detects the host's shutdown.
+//! `start` clones the process that builds a sandbox, and `slot` reuses one. `termination` stops the task, and
+//! [`shutdown`] detects the host's shutdown.
 //!
 //! The loop runs in the shim, a process that outlives the agent, and ends in one of two ways:
 //!
@@ -24,27 +25,32 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use crate::control::Server;
 use crate::disconnect::DisconnectTimeout;
-use crate::disconnect::watchdog::Watchdog;
 use crate::fault;
-use crate::launch::{self, Init, Task};
+use crate::init::Report;
+use crate::launch;
 use crate::log::{Stream, Writer};
 use crate::process::Pidfd;
 use crate::progress::socket::ProgressSocket;
 use crate::project::{Project, SPARE_COPIES_DIR, SpareCopy};
 use crate::record::{LaunchSpec, LogEnds, Outcome};
 use crate::sandbox::container::Reservation;
-use crate::sandbox::init::Report;
 use crate::sys::{self, Exit, ExitStatus};
-use control::Server;
+use init_handle::Init;
 use shutdown::Signals;
+use start::Task;
 use termination::{TaskProcesses, Termination};
+use watchdog::Watchdog;
 
-pub mod control;
 pub mod fork_server;
+mod init_handle;
 pub(crate) mod lifecycle;
 pub mod shutdown;
-pub(crate) mod termination;
+mod slot;
+mod start;
+mod termination;
+mod watchdog;
 
 /// How long to keep reading output after the task exits, in case another process holds the pipe open.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -391,7 +397,7 @@ impl<'a> Supervisor<'a> {
 
     /// Keeps the task's tokens out of its outputs. If they cannot be checked, deletes them and returns the cause.
     fn discard_outputs_with_tokens(&mut self) -> io::Result<()> {
-        let check = || crate::tokens::check_output(Path::new("."), self.spec.secrets.as_ref());
+        let check = || crate::log::tokens::check_output(Path::new("."), self.spec.secrets.as_ref());
         let Err(error) = fault::retry(check) else { return Ok(()) };
 
         self.log(&format!("error: the outputs are discarded, because they may contain a token: {error}"));

@@ -23,8 +23,6 @@ use crate::record::{BuildSpec, LaunchSpec, SandboxSpec, StopSpec};
 
 /// The environment, relative to its cache entry.
 pub const VENV_DIR: &str = "venv";
-/// The mount point of the environment in a sandbox.
-pub const VENV_IN_SANDBOX: &str = "/berth/venv";
 /// The builder's own attempt directory, relative to the task's. If it could write to the task's directories, it could
 /// replace them with symlinks before they are mounted.
 pub const BUILDER_DIR: &str = "task/builder";

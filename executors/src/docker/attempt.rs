@@ -22,8 +22,8 @@ use std::sync::mpsc::TrySendError;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use berth_shim::disconnect::containers::DISCONNECTED_FILE;
 use berth_shim::durable_dirs::DurableDirs;
+use berth_shim::monitor::DISCONNECTED_FILE;
 use berth_shim::project::{Comparison, Project};
 use berth_shim::record::{ExitRecord, FailureSource, Outcome};
 use berth_shim::{TASK_DIR, clock, fault};

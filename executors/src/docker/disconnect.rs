@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use berth_shim::cgroup::CgroupSet;
-use berth_shim::disconnect::containers::{self, MONITOR_FLAG};
 use berth_shim::fault;
+use berth_shim::monitor::{self, MONITOR_FLAG};
 use berth_shim::process::Process;
 use berth_shim::record::{ContainerTimeout, Record};
 
@@ -42,12 +42,12 @@ impl DisconnectConfig {
             cgroups,
             spec,
         };
-        record.write_atomically(&containers::timeout_file(&self.dir, container))
+        record.write_atomically(&monitor::timeout_file(&self.dir, container))
     }
 
     /// Returns a container's cgroups if it is frozen.
     pub(super) fn frozen_cgroups(&self, container: &str) -> io::Result<Option<CgroupSet>> {
-        let Some(record) = ContainerTimeout::find(&containers::timeout_file(&self.dir, container))? else {
+        let Some(record) = ContainerTimeout::find(&monitor::timeout_file(&self.dir, container))? else {
             return Ok(None);
         };
         Ok(record.cgroups.is_frozen()?.then_some(record.cgroups))
@@ -57,7 +57,7 @@ impl DisconnectConfig {
     pub(super) fn unregister(&self, container: &str) {
         // Ignore errors. The process that enforces the timeouts also removes this file once the container no
         // longer exists.
-        let _ = fs::remove_file(containers::timeout_file(&self.dir, container));
+        let _ = fs::remove_file(monitor::timeout_file(&self.dir, container));
     }
 }
 
@@ -82,7 +82,7 @@ impl DisconnectEnforcer {
         if let Err(error) = fs::create_dir_all(&config.dir) {
             return tracing::error!(%error, "cannot create the directory for container disconnect timeouts");
         }
-        if containers::is_monitored(&config.dir) {
+        if monitor::is_monitored(&config.dir) {
             return;
         }
         let started = Command::new(&config.shim_program)

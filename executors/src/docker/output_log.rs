@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use berth_shim::fault;
-use berth_shim::launch::secrets::SecretValues;
 use berth_shim::log::{LOG_DIR, Stream, Writer};
 use berth_shim::progress::{MarkerScanner, Tracker};
+use berth_shim::record::SecretValues;
 use berth_shim::record::{LogEnds, LogSizes, Record};
 use bollard::container::LogOutput;
 use bollard::query_parameters::LogsOptions;

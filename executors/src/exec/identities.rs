@@ -20,11 +20,11 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fs, thread};
 
 use berth_shim::WORK_DIR;
-use berth_shim::launch::secrets::{SecretDir, SecretValues};
+use berth_shim::log::tokens;
 use berth_shim::process::Pidfd;
 use berth_shim::progress::{PROGRESS_FILE, Tracker, Update};
 use berth_shim::record::{FileSource, FileSpec, LaunchSpec, Part};
-use berth_shim::tokens;
+use berth_shim::record::{SecretDir, SecretValues};
 use berth_transfer_spec::connection::{self, Cloud, Settings, uses_node_identity};
 use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::CONNECTION_PREFIX;

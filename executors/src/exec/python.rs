@@ -16,10 +16,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+use berth_shim::VENV_IN_SANDBOX;
 use berth_shim::fault::{self, if_available, if_visible};
 use berth_shim::launch::is_proxy;
 use berth_shim::record::{BuildSpec, FailureSource, FileSource, FileSpec, LaunchSpec, Part};
-use berth_shim::venv::{BUILD_DIR, BUILDER_DIR, ERROR_FILE, VENV_DIR, VENV_IN_SANDBOX};
+use berth_shim::venv::{BUILD_DIR, BUILDER_DIR, ERROR_FILE, VENV_DIR};
 use berth_types::blob::Digest;
 use berth_types::job_spec::upload::UPLOAD_DIR;
 use berth_types::job_spec::{Python, PythonEntry};

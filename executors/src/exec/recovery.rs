@@ -30,11 +30,11 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use berth_shim::control::Client;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{
     ExitRecord, FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, RUN_FILE, Record, RunRecord,
 };
-use berth_shim::supervisor::control::Client;
 use berth_shim::{clock, fault};
 use berth_types::time::Timestamp;
 

@@ -14,10 +14,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use berth_shim::fence::was_fenced;
+use berth_shim::log::tokens::REJECTED_OUTPUT;
 use berth_shim::progress::PROGRESS_FILE;
 use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
-use berth_shim::tokens::REJECTED_OUTPUT;
 use berth_shim::{clock, fault};
 use berth_types::model::{OUTPUT_BYTES_MAX, Progress, RemoteJobState};
 use berth_types::reason::{EndReason, FailureSource};

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::record::Record;
+use berth_shim::record::{SecretDir, SecretValues};
 use berth_types::assignment::{FileSource, Launch, Part, Program};
 use berth_types::job_spec::CONNECTION_PREFIX;
 

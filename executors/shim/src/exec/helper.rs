@@ -15,14 +15,13 @@ use nix::unistd::{Gid, Pid, Uid, dup2_stderr, dup2_stdin, dup2_stdout, fchown};
 
 use super::relay::{Relay, winsize};
 use super::{ExecSpec, Frame, Resize};
+use crate::control::{Client, Reply, Request};
 use crate::launch::{self, Command, ExecArgs};
 use crate::log::Stream;
 use crate::process::Pidfd;
 use crate::record::{LAUNCH_SPEC_FILE, LaunchSpec, Record};
 use crate::sandbox::container::Credentials;
 use crate::sandbox::{self, SecurityContext};
-use crate::supervisor::control::{Client, Reply, Request};
-use crate::supervisor::lifecycle;
 use crate::sys::{self, Namespaces};
 
 /// The exit code with which a shell reports a command that it cannot execute.
@@ -91,7 +90,7 @@ impl ExecProcess {
         let cgroup = spec.cgroups.unified.as_deref().map(launch::open_dir).transpose();
         let cgroup = cgroup.map_err(prepare("open the task's cgroup"))?;
         let v1_tasks_files = launch::open_v1_tasks_files(&spec).map_err(prepare("open the task's cgroup"))?;
-        lifecycle::substitute_secrets(&mut spec)?;
+        launch::substitute_secrets(&mut spec)?;
 
         // If the PID has been reused by now, entering the other namespaces through the pidfd fails.
         let credentials = spec.container().map(|container| Credentials::of_init(pid, container));

@@ -23,7 +23,7 @@ use ureq::{Agent, Body, Proxy};
 use url::{Host, Url};
 
 use super::{Failure, FailureKind};
-use crate::launch::download;
+use crate::fetch;
 
 pub(super) type Response = ureq::http::Response<Body>;
 
@@ -93,7 +93,7 @@ pub(super) struct HttpClient {
 impl HttpClient {
     /// Creates a client that trusts the host's certificate authorities, and those that Docker has for `registry`.
     pub(super) fn new(registry: &str, rules: AddressRules) -> io::Result<HttpClient> {
-        let tls = download::tls_config(docker_authorities(registry)?);
+        let tls = fetch::tls_config(docker_authorities(registry)?);
         let config = |proxy| {
             Agent::config_builder()
                 .tls_config(tls.clone())

@@ -32,9 +32,9 @@ use super::{
     send,
 };
 use crate::fault;
-use crate::launch::download;
+use crate::fetch;
+use crate::ids::{IdMap, LAYER_OWNER, LargeIds, Owner, RANGE_LEN};
 use crate::sandbox::idmap::UserNamespace;
-use crate::sandbox::ids::{IdMap, LAYER_OWNER, LargeIds, Owner, RANGE_LEN};
 use crate::sandbox::overlay::{FILES_DIR, Overlay};
 use crate::sandbox::{namespace_error, seccomp};
 
@@ -81,7 +81,7 @@ pub(super) fn unpack(request: Unpack) -> io::Result<UnpackedLayer> {
         path_bytes: 0,
         dir_times: Vec::new(),
     };
-    layer.apply_archive(download::decompress(BufReader::new(&mut input))?)?;
+    layer.apply_archive(fetch::decompress(BufReader::new(&mut input))?)?;
 
     // The digest also covers what follows the archive's end marker.
     io::copy(&mut input, &mut io::sink())?;

@@ -8,7 +8,7 @@ use std::path::Path;
 use nix::unistd::{Gid, Uid, fchown};
 
 use crate::launch::run_dir;
-use crate::launch::secrets::SecretDir;
+use crate::record::SecretDir;
 use crate::record::{FileSource, FileSpec, Part};
 use crate::{INPUTS_DIR, OUTPUT_FILE, TASK_DIR, TMP_DIR, WORK_DIR};
 

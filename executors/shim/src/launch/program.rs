@@ -13,9 +13,9 @@ use crate::sandbox::rootfs::{TMP, task_dirs};
 /// The part of the host's files that a sandboxed task sees.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct View<'a> {
-    pub(super) visible: &'a [PathBuf],
+    pub(crate) visible: &'a [PathBuf],
     /// The attempt directory.
-    pub(super) dir: &'a Path,
+    pub(crate) dir: &'a Path,
 }
 
 impl View<'_> {

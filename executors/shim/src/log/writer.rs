@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 use super::{LOG_DIR, Segment, Stream, encode_entry, segment_numbers, segments, shipped_offsets};
 use crate::clock;
-use crate::launch::secrets::SecretDir;
+use crate::log::tokens::TokenMask;
 use crate::record::LogSizes;
-use crate::tokens::TokenMask;
+use crate::record::SecretDir;
 
 /// The length that is recorded for a gap in the log when the number of missing bytes is unknown.
 pub const UNKNOWN_GAP: u64 = 1;

@@ -11,13 +11,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
-use crate::launch::secrets::SecretValues;
+use crate::layout::PROGRESS_SOCKET;
 use crate::progress::{MarkerScanner, Tracker};
+use crate::record::SecretValues;
 
-/// The socket's name in the attempt directory.
-pub const PROGRESS_SOCKET: &str = "sock";
-/// The socket's path inside a sandbox or container.
-pub const SOCKET_IN_SANDBOX: &str = "/berth/sock";
 /// Maximum datagram size in bytes.
 const DATAGRAM_MAX: usize = 8 << 10;
 /// Maximum datagrams read per call, so that a chatty task cannot starve the shim's other work.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::sandbox::ids::{LargeIds, Owner};
+use crate::ids::{LargeIds, Owner};
 
 /// The settings of a sandbox that runs an image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Record;
 use crate::clock;
+use crate::fault::FailureSource;
 
 /// How the task's process ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,20 +19,6 @@ pub enum Outcome {
     Failed { cause: String },
     /// Failed to start.
     NotStarted { cause: String, source: FailureSource },
-}
-
-/// The source of a start failure, as [`crate::fault::blame`] decides it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum FailureSource {
-    /// The task is invalid and would fail on any node.
-    #[default]
-    Task,
-    /// The node may lack something that every task needs. The agent finds out with a self-test.
-    Node,
-    /// This node lacks something that the task needs, such as its binary. Another node may have it.
-    MissingProgram,
-    /// The agent exited before the task started.
-    AgentRestart,
 }
 
 /// The authoritative result of an attempt.

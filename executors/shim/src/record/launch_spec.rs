@@ -6,13 +6,10 @@ use berth_types::name::RESERVED_ENV_PREFIX;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::{ContainerSpec, Record, SandboxSpec};
+use super::{ContainerSpec, Record, SandboxSpec, SecretDir};
 use crate::cgroup::CgroupSet;
-use crate::launch::secrets::SecretDir;
-use crate::launch::{DEFAULT_PATH, WORK_DIR};
+use crate::layout::{DEFAULT_PATH, PROJECT_IN_SANDBOX, SANDBOX_DIR, WORK_DIR};
 use crate::process::Process;
-use crate::project::{PROJECT_IN_SANDBOX, Project};
-use crate::sandbox::rootfs::SANDBOX_DIR;
 
 /// Log rotation settings for each output stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -182,11 +179,6 @@ impl LaunchSpec {
 
     pub(crate) fn variable(&self, wanted: &str) -> Option<&str> {
         self.environment.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
-    }
-
-    /// Returns the project that the attempt in `dir` works on, if it has one.
-    pub(crate) fn project_in(&self, dir: &Path) -> Option<Project> {
-        Some(Project::new(self.project.as_ref()?, dir, self.files.iter().map(|file| file.path.as_str())))
     }
 
     /// Returns the variables of the task's preloader: all but those of Berth's that differ between the tasks of a run.

@@ -86,7 +86,7 @@ pub(crate) fn sample_spec() -> LaunchSpec {
             contact: "/data/contact".into(),
         }),
         open_files: Some(1024),
-        secrets: Some(crate::launch::secrets::SecretDir("/m/a b".into())),
+        secrets: Some(SecretDir("/m/a b".into())),
         log: LogSizes::default(),
     }
 }

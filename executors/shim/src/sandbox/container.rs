@@ -4,8 +4,7 @@
 //! The user namespace is entered last and owns no other namespace, so root in the container has power over its
 //! files and processes, but not over its mounts or its network.
 //!
-//! `mounts` adds Berth's directories to the image, `populate` fills empty volumes from it, and `ports` forwards the
-//! published ports.
+//! `mounts` adds Berth's directories to the image, and `populate` fills empty volumes from it.
 
 use std::fs;
 use std::io;
@@ -16,23 +15,19 @@ use nix::errno::Errno;
 use nix::unistd::Gid;
 
 use super::idmap::{self, UserNamespace};
-use super::ids::{ContainerIds, LAYER_OWNER, LentRange, Owner};
 use super::overlay::Overlay;
 use super::rootfs::Rootfs;
 use super::seccomp;
 use crate::cache::Lease;
 use crate::fault::if_available;
-use crate::image::LAYER_DIR;
+use crate::ids::{ContainerIds, LAYER_OWNER, LentRange, Owner};
+use crate::layout::{LAYER_DIR, WRITABLE_LAYER_DIR};
 use crate::record::{ContainerSpec, FailureSource, LaunchSpec, SandboxSpec};
 use crate::sys;
 use mounts::Mounts;
 
 mod mounts;
 mod populate;
-pub(crate) mod ports;
-
-/// A container's writable layer, relative to its attempt directory.
-pub const WRITABLE_LAYER_DIR: &str = "writable-layer";
 
 /// A failure to set up a container. The message is shown to the user.
 #[derive(Debug, thiserror::Error)]

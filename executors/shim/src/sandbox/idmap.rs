@@ -19,8 +19,8 @@ use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Gid, Pid, Uid, pause, setgroups, setresgid, setresuid};
 use serde::{Deserialize, Serialize};
 
-use super::ids::{IdMap, Owner, OwnerMap, RANGE_LEN, VOLUME_OWNER};
 use crate::fault::{self, if_available, if_visible};
+use crate::ids::{IdMap, Owner, OwnerMap, RANGE_LEN, VOLUME_OWNER};
 use crate::record::VolumeSpec;
 use crate::sys::{self, MountAttributes, Namespaces};
 

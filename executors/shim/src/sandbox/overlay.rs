@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MsFlags, mount};
 
 use super::idmap::{DetachedMount, UserNamespace};
-use super::ids::Owner;
 use super::rootfs;
+use crate::ids::Owner;
 use crate::sys::MountAttributes;
 
 /// The subdirectory of a layer that holds its files, in the format of an overlay's upper directory.

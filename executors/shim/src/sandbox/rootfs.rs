@@ -17,26 +17,18 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::{chdir, fchdir, geteuid, mkdir, pivot_root, symlinkat};
 
-use crate::launch::WORK_DIR;
-use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
-use crate::project::PROJECT_IN_SANDBOX;
+use crate::layout::{
+    PROGRESS_SOCKET, PROJECT_IN_SANDBOX, SECRETS_IN_SANDBOX, SOCKET_IN_SANDBOX, TASK_DIR,
+    TASK_DIR_IN_SANDBOX, TMP_DIR, VENV_IN_SANDBOX, WORK_DIR,
+};
 use crate::record::{LaunchSpec, SandboxSpec};
 use crate::sandbox::idmap::{DetachedMount, OwnerMounts};
 use crate::sys::{self, MountAttributes};
-use crate::venv::VENV_IN_SANDBOX;
 
 use plan::{Phase, Plan};
 pub(super) use plan::{is_host_dir, look_up};
 pub(crate) use system::{SHARED_MEMORY, TMP, mount_shared_memory};
 
-/// The task's private directory, relative to the attempt directory. It is owned by the task's user.
-pub const TASK_DIR: &str = "task";
-/// The task's temporary directory, relative to the attempt directory. A sandbox mounts it at `/tmp`.
-pub const TMP_DIR: &str = "task/tmp";
-/// Takes the place of the attempt directory in a sandbox, so that all tasks of a slot have the same paths.
-pub const SANDBOX_DIR: &str = "/berth";
-pub(crate) const TASK_DIR_IN_SANDBOX: &str = "/berth/task";
-pub(crate) const SECRETS_IN_SANDBOX: &str = "/berth/secrets";
 /// Host paths that every task sees if they exist: binaries, libraries, and configuration such as CA
 /// certificates and time zones.
 const HOST_SYSTEM_PATHS: [&str; 9] =

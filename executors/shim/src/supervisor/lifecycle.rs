@@ -26,20 +26,20 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{dup2_stdout, setsid};
 
 use crate::cache::Lease;
+use crate::control::Server;
 use crate::durable_dirs::DurableDirs;
-use crate::launch::secrets::SecretDir;
-use crate::launch::{self, Task, WORK_DIR, files, run_dir};
+use crate::launch::{self, files, run_dir, substitute_secrets};
+use crate::layout::{PROGRESS_SOCKET, SECRETS_IN_SANDBOX, TASK_DIR, TMP_DIR, WORK_DIR};
 use crate::process::Process;
-use crate::progress::socket::{self, PROGRESS_SOCKET, ProgressSocket};
+use crate::progress::socket::{self, ProgressSocket};
 use crate::project::{Project, SpareCopy};
 use crate::record::preallocated::PreallocatedRecord;
 use crate::record::{
     BuildSpec, EXIT_FILE, ExitRecord, LaunchSpec, Outcome, RUN_FILE, Record, RunRecord, format, fsync,
 };
-use crate::sandbox::rootfs::{SECRETS_IN_SANDBOX, TASK_DIR, TMP_DIR};
-use crate::slot::{IdleSandbox, MemoryMeter, Origin};
-use crate::supervisor::control::Server;
 use crate::supervisor::shutdown::Signals;
+use crate::supervisor::slot::{IdleSandbox, MemoryMeter, Origin};
+use crate::supervisor::start::{self, Task};
 use crate::supervisor::{Supervisor, TaskResult, fork_server};
 use crate::venv::{BUILDER_DIR, Build};
 use crate::{WRITABLE_LAYER_DIR, clock, fault, sys};
@@ -142,7 +142,7 @@ impl Shim<'_> {
                 (None, Some((build, venv))) => {
                     start_builder(venv, &spec, &dir, build, &mut resources.control)
                 }
-                (None, None) => launch::launch(&spec, &dir, None, &mut resources.control),
+                (None, None) => start::launch(&spec, &dir, None, &mut resources.control),
             };
             Ok((task?, build))
         });
@@ -298,7 +298,7 @@ fn start_builder(
     }
     symlink(dir.join(PROGRESS_SOCKET), own_dir.join(PROGRESS_SOCKET)).map_err(launch::Error::Files)?;
 
-    launch::launch(&builder, &own_dir, Some(&build.lock), control)
+    start::launch(&builder, &own_dir, Some(&build.lock), control)
 }
 
 /// Supervises a build, publishes its result, and then runs the task. The builder's exit code never becomes the task's, where
@@ -324,7 +324,7 @@ fn build_and_run(
     };
     origin.refresh(spec);
 
-    let started = published.and_then(|()| launch::launch(spec, dir, None, supervisor.control()));
+    let started = published.and_then(|()| start::launch(spec, dir, None, supervisor.control()));
     match started {
         Ok(task) => {
             let child = task.child.as_raw();
@@ -373,16 +373,6 @@ fn prepare_files(spec: &LaunchSpec, spare: Option<SpareCopy>) -> Result<(), laun
 fn open_durable_dirs(spec: &LaunchSpec) -> io::Result<DurableDirs> {
     let volumes = spec.sandbox.iter().flat_map(|sandbox| &sandbox.volumes).filter(|volume| !volume.read_only);
     DurableDirs::open(spec.run_dir.as_deref(), volumes.map(|volume| volume.source.as_path()))
-}
-
-/// Substitutes secrets into the task's environment, in this process's memory only.
-pub(crate) fn substitute_secrets(spec: &mut LaunchSpec) -> Result<(), launch::Error> {
-    let values = spec.secrets.as_ref().map(SecretDir::values).transpose();
-    let values = values.map_err(launch::Error::Secrets)?.unwrap_or_default();
-    for (key, parts) in spec.secret_environment.drain(..) {
-        spec.environment.push((key, values.substitute(&parts).map_err(launch::Error::Secrets)?));
-    }
-    Ok(())
 }
 
 /// The resources that a supervisor needs. They are created before the task starts, because from then on a

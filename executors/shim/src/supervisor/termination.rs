@@ -13,9 +13,9 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid};
 
 use crate::cgroup::CgroupSet;
+use crate::control::{Reply, Request};
 use crate::fault;
 use crate::record::StopSpec;
-use crate::supervisor::control::{Reply, Request};
 
 /// The processes of a running task.
 #[derive(Debug, Clone)]

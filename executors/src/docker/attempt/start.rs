@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use berth_shim::cgroup::CgroupSet;
 use berth_shim::fault;
-use berth_shim::launch::secrets::SecretDir;
 use berth_shim::process::Process;
+use berth_shim::record::SecretDir;
 use berth_shim::record::{FailureSource, PortForward};
 use berth_types::job_spec::Network;
 use berth_types::job_spec::upload::UPLOAD_DIR;

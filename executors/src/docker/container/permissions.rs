@@ -13,8 +13,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use berth_shim::launch::run_dir;
-use berth_shim::launch::secrets::SecretDir;
 use berth_shim::project::Project;
+use berth_shim::record::SecretDir;
 use berth_shim::{Owner, TASK_DIR, TMP_DIR, WORK_DIR};
 use berth_types::assignment::{LaunchFile, Part};
 use berth_types::job_spec::upload::UPLOAD_DIR;

@@ -1,6 +1,6 @@
 """The preloader: imports modules once, and then forks the tasks of its slot, one after another.
 
-The arguments are the directory of the tasks' script, and the modules. `shim/src/sandbox/init/preloader.rs`
+The arguments are the directory of the tasks' script, and the modules. `shim/src/init/preloader.rs`
 describes the protocol on stdin.
 """
 

@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use berth_shim::cgroup::CgroupSet;
+use berth_shim::control::{Client, Request};
 use berth_shim::process::Pidfd;
-use berth_shim::supervisor::control::{Client, Request};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::exec::recovery;

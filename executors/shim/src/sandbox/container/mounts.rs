@@ -23,13 +23,11 @@ use nix::unistd::fchdir;
 
 use super::{Error, populate};
 use crate::fault::{self, if_available};
-use crate::launch::WORK_DIR;
-use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
-use crate::project::PROJECT_IN_SANDBOX;
+use crate::ids::{self, ContainerIds, IdMap, Owner, RANGE_LEN, VOLUME_OWNER};
+use crate::layout::{PROGRESS_SOCKET, PROJECT_IN_SANDBOX, SOCKET_IN_SANDBOX, TASK_DIR, TMP_DIR, WORK_DIR};
 use crate::record::{ContainerSpec, LaunchSpec, SandboxSpec};
 use crate::sandbox::idmap::{DetachedMount, OwnerMounts, UserNamespace};
-use crate::sandbox::ids::{self, ContainerIds, IdMap, Owner, RANGE_LEN, VOLUME_OWNER};
-use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR, is_host_dir, look_up};
+use crate::sandbox::rootfs::{is_host_dir, look_up};
 use crate::sys::MountAttributes;
 
 /// The directories that the kernel provides. Berth's helpers use them as the host's root, so nothing of the

@@ -17,8 +17,8 @@ use nix::unistd::{fchdir, syncfs};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::fault::{self, if_available};
+use crate::ids::Owner;
 use crate::sandbox::idmap::DetachedMount;
-use crate::sandbox::ids::Owner;
 
 /// Holds the copy until it is complete. The next task repeats an interrupted one.
 const STAGING_DIR: &str = ".berth-populating";

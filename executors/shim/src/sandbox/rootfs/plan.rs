@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 
 use super::{MountOp, Rootfs};
 use crate::fault::{if_available, if_visible, with_context};
+use crate::ids::Owner;
 use crate::record::{LaunchSpec, SandboxSpec, VolumeSpec};
 use crate::sandbox::idmap::{DetachedMount, UserNamespace};
-use crate::sandbox::ids::Owner;
 use crate::sandbox::passwd::{self, PASSWD};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";

@@ -22,10 +22,10 @@ use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, chroot, fchdir, geteuid};
 
 use crate::fault;
-use crate::launch::Init;
 use crate::record::LaunchSpec;
 use crate::sandbox::idmap::DetachedMount;
 use crate::sandbox::rootfs::{self, SHARED_MEMORY, TMP, TaskDir};
+use crate::supervisor::init_handle::Init;
 use crate::sys::{self, MountAttributes, Namespaces};
 
 /// The directories that are replaced, and in which host paths can be mounted. `/var/tmp` is a symlink to `/tmp`.

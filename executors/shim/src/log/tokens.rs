@@ -10,7 +10,7 @@ use berth_types::secret_forms;
 use memchr::memmem;
 
 use crate::OUTPUT_FILE;
-use crate::launch::secrets::SecretDir;
+use crate::record::SecretDir;
 use crate::record::fsync::{OUTPUT_MAX, open_output};
 
 /// Replaces the outputs of a task that wrote a token to them.

@@ -24,8 +24,8 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout};
 
-use super::{SecurityContext, Step};
 use crate::launch::{self, Command, EXIT_NOT_STARTED, ExecArgs};
+use crate::sandbox::{self, SecurityContext, Step};
 use crate::sys::{self, Exit, ExitStatus};
 pub(crate) use channel::{Failure, Report, Request};
 use leftovers::Leftovers;
@@ -169,7 +169,7 @@ impl<'a> Init<'a> {
             let redirected =
                 stdin.map_or(Ok(()), dup2_stdin).and(dup2_stdout(stdout)).and(dup2_stderr(stderr));
             redirected.map_err(|errno| (Step::Session, errno))?;
-            super::enter_as_user(&args.work_dir, self.security)
+            sandbox::enter_as_user(&args.work_dir, self.security)
         };
 
         // Until it calls exec, the child shares this process's memory, so it can report a failure here (vfork(2)).

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::fault;
-use crate::launch::Init;
 use crate::record::{LaunchSpec, SandboxSpec};
+use crate::supervisor::init_handle::Init;
 pub(crate) use meter::MemoryMeter;
 
 mod meter;

@@ -5,16 +5,14 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use ::ring::digest::{Context, SHA256};
-use flate2::read::MultiGzDecoder;
-use rustls::crypto::ring;
 use ureq::Agent;
-use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
 
 use crate::fault;
+use crate::fetch::{decompress, hex_digest, tls_config};
+use crate::launch::Failure;
 use crate::record::{FailureSource, FileSource, FileSpec};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,13 +24,6 @@ const UNPACKED_MAX: u64 = 64 << 30;
 /// Suffix of a file that is still being downloaded.
 const PARTIAL_SUFFIX: &str = ".part";
 const BUFFER_BYTES: usize = 64 << 10;
-
-/// A failure that a child of the shim reports in words, such as that of a download. The text is shown to the user.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub(crate) text: String,
-    pub(crate) source: FailureSource,
-}
 
 /// Downloads every file that has a URL into the current directory.
 pub(crate) fn download_all(files: &[FileSpec]) -> Result<(), Failure> {
@@ -56,29 +47,6 @@ pub(crate) fn download_all(files: &[FileSpec]) -> Result<(), Failure> {
         })?;
     }
     Ok(())
-}
-
-/// Returns TLS settings that trust the host's certificate authorities, in addition to `roots`.
-pub(crate) fn tls_config(mut roots: Vec<Certificate<'static>>) -> TlsConfig {
-    // A certificate that could not be read would make its servers look untrustworthy.
-    let mut native = Vec::new();
-    let _ = fault::retry(|| {
-        let loaded = rustls_native_certs::load_native_certs();
-        native = loaded.certs;
-        loaded.errors.into_iter().find(|error| fault::is_node_error(error)).map_or(Ok(()), Err)
-    });
-    roots.extend(native.iter().map(|certificate| Certificate::from_der(certificate).to_owned()));
-
-    #[expect(
-        deprecated,
-        reason = "the other crypto providers offer a newer key exchange, but take minutes to build"
-    )]
-    let provider = ring::default_provider();
-    TlsConfig::builder()
-        .provider(TlsProvider::Rustls)
-        .unversioned_rustls_crypto_provider(Arc::new(provider))
-        .root_certs(RootCerts::Specific(Arc::new(roots)))
-        .build()
 }
 
 fn agent() -> Agent {
@@ -134,10 +102,6 @@ fn fetch(agent: &Agent, path: &Path, url: &str, sha256: &str) -> Result<PathBuf,
     Ok(partial.into())
 }
 
-pub(crate) fn hex_digest(hasher: Context) -> String {
-    hasher.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn finish(path: &Path, partial: &Path, executable: bool) -> io::Result<()> {
     fs::set_permissions(partial, Permissions::from_mode(if executable { 0o755 } else { 0o644 }))?;
     fs::rename(partial, path)
@@ -151,20 +115,6 @@ fn unpack_to(path: &Path, archive: &Path) -> io::Result<()> {
     let mut archive = tar::Archive::new(decompressed.take(UNPACKED_MAX));
     archive.set_preserve_permissions(false);
     archive.unpack(path)
-}
-
-/// Returns the tar archive in a plain, gzip or zstd stream.
-pub(crate) fn decompress<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut magic = Vec::new();
-    input.by_ref().take(4).read_to_end(&mut magic)?;
-    let whole = io::Cursor::new(magic.clone()).chain(input);
-
-    match magic[..] {
-        [0x1f, 0x8b, ..] => Ok(Box::new(MultiGzDecoder::new(whole))),
-        [0x28, 0xb5, 0x2f, 0xfd] => Ok(Box::new(zstd::Decoder::new(whole)?)),
-        [b'P', b'K', ..=8, _] => Err(io::Error::other("zip archives are not supported; use a tar archive")),
-        _ => Ok(Box::new(whole)),
-    }
 }
 
 /// Builds a failure whose message includes the error's source, because a `tar` error alone names only the

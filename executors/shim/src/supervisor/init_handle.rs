@@ -1,4 +1,4 @@
-//! The shim's handle to the init of its sandbox. See [`crate::sandbox::init`].
+//! The shim's handle to the init of its sandbox. See [`crate::init`].
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -9,12 +9,12 @@ use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use super::program::View;
-use super::{Command, Error, ExecArgs, ScriptFailure, Task, output_pipe, resolve_program};
+use super::start::{Task, output_pipe};
+use crate::init::{Failure, Report, Request};
+use crate::launch::{Command, Error, ExecArgs, ScriptFailure, View, resolve_program};
 use crate::process::Pidfd;
 use crate::project::ChangeTime;
 use crate::record::LaunchSpec;
-use crate::sandbox::init::{Failure, Report, Request};
 use crate::sys;
 
 /// How long to wait for a killed init, so that a process that is stuck in the kernel cannot block the shim.
