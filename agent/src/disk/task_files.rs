@@ -16,8 +16,7 @@ use berth_durable::if_exists;
 use berth_proto::time;
 use berth_proto::v1::file_part::Part;
 use berth_proto::v1::{FileEntry, FileKind, ReadFilesRequest as Wanted};
-use berth_shim::PROJECT_IN_SANDBOX;
-use berth_shim::{SANDBOX_DIR, TMP_DIR, WORK_DIR};
+use berth_shim::{TMP_DIR, WORK_DIR, locate_output};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
 /// Maximum number of bytes of file data in one part of a response.
@@ -102,15 +101,8 @@ pub fn serve(roots: &Roots, request: &Wanted, mut emit: impl FnMut(Part) -> bool
 
 /// Opens a regular file in the working directory or `/tmp` of the attempt in `dir`, by the path that the task uses.
 pub(crate) fn open(dir: &Path, path: &str) -> Result<File, Error> {
-    // Depending on its isolation, the task knows its directories by their paths on the host or in the sandbox.
-    let beneath = |root: &Path| Path::new(path).strip_prefix(root).ok().and_then(Path::to_str);
-    let in_own = |name| beneath(&dir.join(name)).or_else(|| beneath(&Path::new(SANDBOX_DIR).join(name)));
-    let in_tmp = in_own(TMP_DIR).or_else(|| beneath(Path::new("/tmp")));
-    let in_work_dir = in_own(WORK_DIR).or_else(|| beneath(Path::new(PROJECT_IN_SANDBOX)));
-    let (name, root, relative) = match (in_work_dir, in_tmp) {
-        (None, Some(relative)) => ("tmp", TMP_DIR, relative),
-        (relative, _) => ("work", WORK_DIR, relative.unwrap_or(path)),
-    };
+    let (root, relative) = locate_output(dir, path);
+    let name = if root == TMP_DIR { "tmp" } else { "work" };
 
     let found = Root::open(name, dir, Path::new(root))?.find(Path::new(relative), path)?;
     match kind(&found.metadata) {

@@ -15,6 +15,7 @@ use std::path::Path;
 
 use berth_executors::executor::AttemptResult;
 use berth_shim::fault;
+use berth_shim::log::masking::OUTPUT_FILES_MAX;
 use berth_shim::record::fsync::{OUTPUT_MAX, open_output};
 use berth_types::blob::{BLOB_BYTES_MAX, Digest};
 use berth_types::id::AttemptHandle;
@@ -24,8 +25,6 @@ use super::blobs::Content;
 use super::{BlobClient, Error, blocking};
 use crate::disk::task_files;
 
-/// The maximum number of output files. Their digests take half of a report.
-const FILES_MAX: usize = 500;
 /// The maximum number of an attempt's files that are open at once.
 const OPEN_FILES_MAX: usize = 32;
 /// A server searches a batch of files for secrets within one request, which must not time out.
@@ -157,8 +156,10 @@ fn file_paths(output: &[u8]) -> Result<Vec<String>, String> {
         }
 
         paths.insert(target);
-        if paths.len() > FILES_MAX {
-            return Err(format!("a task can output at most {FILES_MAX} files; put them in an archive"));
+        if paths.len() > OUTPUT_FILES_MAX {
+            return Err(format!(
+                "a task can output at most {OUTPUT_FILES_MAX} files; put them in an archive"
+            ));
         }
     }
 

@@ -1,5 +1,7 @@
 //! The paths that the agent, the processes of this crate and their tasks agree on.
 
+use std::path::Path;
+
 /// The task's private directory, relative to the attempt directory. It is owned by the task's user.
 pub const TASK_DIR: &str = "task";
 /// The task's working directory, relative to the attempt directory.
@@ -32,3 +34,18 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 
 /// The subdirectory of a cache entry that holds a complete layer.
 pub const LAYER_DIR: &str = "layer";
+
+/// Splits the path of an output file, as the task of the attempt in `dir` knows it, into [`WORK_DIR`] or
+/// [`TMP_DIR`] and the rest.
+pub fn locate_output<'a>(dir: &Path, path: &'a str) -> (&'static str, &'a str) {
+    // Depending on its isolation, the task knows its directories by their paths on the host or in the sandbox.
+    let beneath = |root: &Path| Path::new(path).strip_prefix(root).ok().and_then(Path::to_str);
+    let in_own = |name| beneath(&dir.join(name)).or_else(|| beneath(&Path::new(SANDBOX_DIR).join(name)));
+    let in_tmp = in_own(TMP_DIR).or_else(|| beneath(Path::new("/tmp")));
+    let in_work_dir = in_own(WORK_DIR).or_else(|| beneath(Path::new(PROJECT_IN_SANDBOX)));
+
+    match (in_work_dir, in_tmp) {
+        (None, Some(relative)) => (TMP_DIR, relative),
+        (relative, _) => (WORK_DIR, relative.unwrap_or(path)),
+    }
+}

@@ -87,7 +87,7 @@ pub use ids::{LargeIds, Owner, SMALL_IDS, UnusableId, VOLUME_OWNER};
 pub use init::has_carried_packets;
 pub use layout::{
     DEFAULT_PATH, INPUTS_DIR, OUTPUT_FILE, PROGRESS_SOCKET, PROJECT_IN_SANDBOX, SANDBOX_DIR,
-    SOCKET_IN_SANDBOX, TASK_DIR, TMP_DIR, VENV_IN_SANDBOX, WORK_DIR, WRITABLE_LAYER_DIR,
+    SOCKET_IN_SANDBOX, TASK_DIR, TMP_DIR, VENV_IN_SANDBOX, WORK_DIR, WRITABLE_LAYER_DIR, locate_output,
 };
 pub use probe::{KERNEL_MIN, Probe};
 pub use progress::socket::{bind as hear_at, drain_datagrams};

@@ -16,7 +16,7 @@ pub use reader::{Chunk, Reader, since, tail_bytes, tail_lines};
 pub use writer::{UNKNOWN_GAP, Writer};
 
 mod reader;
-pub mod tokens;
+pub mod masking;
 #[cfg(test)]
 mod tests;
 mod writer;

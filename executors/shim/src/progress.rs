@@ -11,13 +11,14 @@
 use std::collections::VecDeque;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
+use berth_mask::Matcher;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::clock;
 use crate::record::Record;
-use crate::record::SecretValues;
 
 pub use marks::MarkerScanner;
 pub use notify::Notified;
@@ -252,7 +253,7 @@ pub struct Tracker {
     /// Time of the last write, on the boot clock.
     saved_at: u64,
     /// Secret values to mask in progress updates.
-    secrets: SecretValues,
+    secrets: Arc<Matcher>,
 }
 
 impl Tracker {
@@ -264,7 +265,7 @@ impl Tracker {
     }
 
     /// Masks these secrets in future updates.
-    pub fn mask_secrets(&mut self, secrets: SecretValues) {
+    pub fn mask_secrets(&mut self, secrets: Arc<Matcher>) {
         self.secrets = secrets;
     }
 
@@ -302,7 +303,7 @@ impl Tracker {
 
         let current = &mut self.current;
         // Mask first, because a truncated secret would no longer be recognized.
-        let clean = |text: &str, max| truncate_line(&self.secrets.mask(text), max);
+        let clean = |text: &str, max| truncate_line(&self.secrets.mask_text(text), max);
         current.total = update.total.or(current.total);
         if let Some(unit) = update.unit {
             current.unit = clean(&unit, UNIT_MAX);

@@ -19,9 +19,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use berth_mask::Matcher;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -156,15 +158,15 @@ impl<'a> Supervisor<'a> {
         task: Task,
         control: Server,
         progress: ProgressSocket,
+        matcher: &Arc<Matcher>,
         signals: &'a Signals,
     ) -> Supervisor<'a> {
-        let output = |pipe, stream| Output {
-            stream,
-            pipe: Some(pipe),
+        let output = |pipe, stream| {
             // A restarted service continues its log.
-            log: Writer::resume(Path::new("."), stream, spec.log)
-                .unwrap_or_else(|_| Writer::resume_later(Path::new("."), stream, spec.log))
-                .masking_tokens(spec.secrets.as_ref()),
+            let mut log = Writer::resume(Path::new("."), stream, spec.log)
+                .unwrap_or_else(|_| Writer::resume_later(Path::new("."), stream, spec.log));
+            log.mask(Arc::clone(matcher), spec.secrets.as_ref());
+            Output { stream, pipe: Some(pipe), log }
         };
         let mut supervisor = Supervisor {
             spec,
@@ -369,15 +371,9 @@ impl<'a> Supervisor<'a> {
         self.progress.receive();
         self.progress.save(true);
 
-        let mut outcome = self.outcome();
+        let outcome = self.outcome();
         if !has_survivors && !self.is_preparing {
             self.check_project(&outcome);
-        }
-        if let Err(error) = self.discard_outputs_with_tokens()
-            && outcome == Outcome::Exited(0)
-        {
-            outcome =
-                Outcome::Failed { cause: format!("cannot check the task's outputs for tokens: {error}") };
         }
 
         for output in &mut self.outputs {
@@ -393,20 +389,6 @@ impl<'a> Supervisor<'a> {
         let stopped = self.termination.is_stopping();
         let exit = if let Some(Report::Exited { exit, .. }) = self.report { Some(exit) } else { None };
         TaskResult { outcome, exit, log_lost, has_survivors, stopped, log_ends: LogEnds { stdout, stderr } }
-    }
-
-    /// Keeps the task's tokens out of its outputs. If they cannot be checked, deletes them and returns the cause.
-    fn discard_outputs_with_tokens(&mut self) -> io::Result<()> {
-        let check = || crate::log::tokens::check_output(Path::new("."), self.spec.secrets.as_ref());
-        let Err(error) = fault::retry(check) else { return Ok(()) };
-
-        self.log(&format!("error: the outputs are discarded, because they may contain a token: {error}"));
-        if let Err(error) = std::fs::remove_file(crate::OUTPUT_FILE)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            self.log(&format!("error: cannot delete the outputs: {error}"));
-        }
-        Err(error)
     }
 
     /// Copies the rest of the output, until both pipes are closed or [`DRAIN_TIMEOUT`] has passed.

@@ -23,6 +23,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use berth_shim::durable_dirs::DurableDirs;
+use berth_shim::log::masking;
 use berth_shim::monitor::DISCONNECTED_FILE;
 use berth_shim::project::{Comparison, Project};
 use berth_shim::record::{ExitRecord, FailureSource, Outcome};
@@ -105,18 +106,11 @@ impl Attempt {
             None => fault::retry(|| open_durable_dirs(&shared, &launch)),
         });
 
-        let mut log = OutputLog::resume(&self.launch.dir, self.shared.config.log);
-        let secrets =
-            fault::retry_briefly(|| self.shared.config.secrets.get(Kind::Container, &self.launch.name));
+        let config = &self.shared.config;
+        let mut log =
+            OutputLog::resume(&self.launch.dir, config.log).masking(&config.secrets, &self.launch.name);
         let mut usage = Usage::default();
         let socket = self.socket.take();
-        match secrets {
-            Ok(secrets) => log.mask(secrets),
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the secrets to mask; discarding the task's progress");
-                log.discard_progress();
-            }
-        }
 
         // Copy the output and sample the usage for as long as the container runs.
         let phase = {
@@ -211,7 +205,7 @@ impl Attempt {
             log.append_message(&warning);
         }
 
-        let record = ExitRecord {
+        let mut record = ExitRecord {
             outcome: exited.outcome,
             oom: exited.oom,
             started_ms: Some(exited.started.0),
@@ -226,8 +220,10 @@ impl Attempt {
         };
         let shared = Arc::clone(shared);
         let launch = launch.clone();
-        let writing =
-            spawn_blocking(move || write_result(&shared, &launch, record, comparison, durable_dirs));
+        let writing = spawn_blocking(move || {
+            masking::screen_outputs(&launch.dir, fault::retry(|| log.matcher()), &mut record);
+            write_result(&shared, &launch, record, comparison, durable_dirs)
+        });
         writing.await.expect("the blocking task does not panic")
     }
 

@@ -8,17 +8,20 @@
 //! For example, the cursor says that the message of time T starts at offset 1,000, and the segments end at
 //! 1,250. The replay drops the messages before T, counts offsets from 1,000, and skips 250 bytes before it
 //! writes again. The cursor may thus lag behind the segments, and is saved only every few seconds.
+//!
+//! The task's secrets are masked on the way. That keeps all offsets, but holds back bytes that could start a secret.
 
 use std::fs;
 use std::future::pending;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use berth_mask::Matcher;
 use berth_shim::fault;
 use berth_shim::log::{LOG_DIR, Stream, Writer};
 use berth_shim::progress::{MarkerScanner, Tracker};
-use berth_shim::record::SecretValues;
 use berth_shim::record::{LogEnds, LogSizes, Record};
 use bollard::container::LogOutput;
 use bollard::query_parameters::LogsOptions;
@@ -29,6 +32,8 @@ use tokio::time::{sleep, timeout};
 
 use super::container::permissions::progress_dir;
 use super::engine::Engine;
+use crate::executor::Kind;
+use crate::secrets::Secrets;
 
 /// Minimum interval between cursor writes.
 const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,8 +62,9 @@ pub(super) struct OutputLog {
     dir: PathBuf,
     marks: MarkerScanner,
     progress: Tracker,
-    /// False if the progress could contain secrets that are not masked.
-    may_save_progress: bool,
+    /// The store and the attempt's name in it, until the secrets to mask have been read.
+    unread_secrets: Option<(Secrets, String)>,
+    matcher: Arc<Matcher>,
 }
 
 impl OutputLog {
@@ -75,7 +81,8 @@ impl OutputLog {
         let mut log = OutputLog {
             cursor_path,
             has_cursor: false,
-            may_save_progress: true,
+            unread_secrets: None,
+            matcher: Arc::default(),
             streams,
             saved: None,
             dir: dir.to_owned(),
@@ -114,19 +121,31 @@ impl OutputLog {
         Ok(())
     }
 
-    /// Masks these secrets in the container's progress reports.
-    pub(super) fn mask(&mut self, secrets: SecretValues) {
-        self.progress.mask_secrets(secrets);
+    /// Masks the secrets of the attempt called `name`. Nothing is copied until they can be read.
+    pub(super) fn masking(self, secrets: &Secrets, name: &str) -> OutputLog {
+        OutputLog { unread_secrets: Some((secrets.clone(), name.to_owned())), ..self }
     }
 
-    pub(super) fn discard_progress(&mut self) {
-        self.may_save_progress = false;
+    /// Returns what recognizes the attempt's secrets.
+    pub(super) fn matcher(&mut self) -> io::Result<Arc<Matcher>> {
+        if let Some((secrets, name)) = &self.unread_secrets {
+            self.mask(secrets.get(Kind::Container, name)?.matcher());
+        }
+        Ok(Arc::clone(&self.matcher))
+    }
+
+    fn mask(&mut self, matcher: Matcher) {
+        self.matcher = Arc::new(matcher);
+        self.unread_secrets = None;
+
+        self.progress.mask_secrets(Arc::clone(&self.matcher));
+        for stream in &mut self.streams {
+            stream.writer.mask(Arc::clone(&self.matcher), None);
+        }
     }
 
     fn save_progress(&mut self, is_final: bool) {
-        if self.may_save_progress {
-            self.progress.save(&self.dir, is_final);
-        }
+        self.progress.save(&self.dir, is_final);
     }
 
     /// Returns the number of bytes that could not be written to disk.
@@ -179,6 +198,7 @@ impl OutputLog {
             sleep(RETRY_DELAY).await;
         }
 
+        self.streams.iter_mut().for_each(|stream| stream.writer.flush());
         self.save_progress(true);
         self.save();
     }
@@ -187,6 +207,7 @@ impl OutputLog {
     pub(super) fn append_message(&mut self, message: &str) {
         let [_, stderr] = &mut self.streams;
         stderr.writer.write(format!("berth: {message}\n").as_bytes());
+        stderr.writer.flush();
     }
 
     /// Marks the end of the log as lost. A gap is appended to both streams, because it is unknown which of
@@ -204,9 +225,9 @@ impl OutputLog {
         follow: bool,
         socket: Option<&UnixDatagram>,
     ) -> Option<()> {
-        if let Err(error) = self.find_ends() {
+        if let Err(error) = self.matcher().and_then(|_| self.find_ends()) {
             // The output stays in the engine's log until the caller tries again.
-            tracing::debug!(container, %error, "cannot find the end of the attempt's log");
+            tracing::debug!(container, %error, "cannot read the attempt's secrets or the end of its log");
             return None;
         }
 
@@ -325,6 +346,8 @@ struct StreamState {
     position: Position,
     /// Offset of the next message. `None` until the first message of a request arrives.
     at: Option<u64>,
+    /// The timestamp of the previous message.
+    time: i64,
 }
 
 impl StreamState {
@@ -333,7 +356,7 @@ impl StreamState {
             tracing::error!(dir = %dir.display(), %error, "cannot resume log");
             Writer::resume_later(dir, stream, sizes)
         });
-        StreamState { writer, position, at: None }
+        StreamState { writer, position, at: None, time: 0 }
     }
 
     /// Resets the read offset before the engine replays its log from the saved position or an earlier one.
@@ -341,10 +364,16 @@ impl StreamState {
         self.at = None;
     }
 
+    /// Returns the offset of the first byte that the writer has not received.
+    fn copied(&self) -> u64 {
+        self.writer.offset() + self.writer.held_bytes()
+    }
+
     /// Writes the part of a message that has not been written yet, and returns that part.
     fn append<'a>(&mut self, message: &'a [u8]) -> &'a [u8] {
         let (time, bytes) = split(message);
-        let time = time.unwrap_or(self.position.time);
+        let previous_time = if self.at.is_some() { self.time } else { self.position.time };
+        let time = time.unwrap_or(previous_time);
 
         // Find the message's offset in the stream. At the start of a replay, that is unknown until the
         // message at the saved position arrives. Older messages have been copied already.
@@ -360,11 +389,13 @@ impl StreamState {
             }
         };
 
-        if time != self.position.time {
+        // The position must not pass bytes that are held back, because a restarted agent has to read them again.
+        if time != previous_time && at <= self.writer.offset() {
             self.position = Position { time, offset: at };
         }
+        self.time = time;
 
-        let already_written = usize::try_from(self.writer.offset().saturating_sub(at)).unwrap_or(usize::MAX);
+        let already_written = usize::try_from(self.copied().saturating_sub(at)).unwrap_or(usize::MAX);
         let new_bytes = bytes.get(already_written..).unwrap_or_default();
         self.writer.write(new_bytes);
         self.at = Some(at + u64::try_from(bytes.len()).expect("lengths fit in 64 bits"));

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fs, thread};
 
 use berth_shim::WORK_DIR;
-use berth_shim::log::tokens;
+use berth_shim::log::masking;
 use berth_shim::process::Pidfd;
 use berth_shim::progress::{PROGRESS_FILE, Tracker, Update};
 use berth_shim::record::{FileSource, FileSpec, LaunchSpec, Part};
@@ -254,7 +254,7 @@ impl Identities {
             let token = self
                 .token(&grant)
                 .map_err(|source| Error::Token { connection: connection.to_owned(), source })?;
-            tokens::register(dir, &token, grants.len() + 1).map_err(Error::Store)?;
+            masking::register_token(dir, &token, grants.len() + 1).map_err(Error::Store)?;
 
             // The token is delivered as an extra secret. Its name cannot collide with those of the tenant's
             // own secrets, which cannot contain a colon.
@@ -361,7 +361,7 @@ impl Identities {
         for grant in &grants {
             // Without a new token, the transfer fails with its own error when the old one expires.
             let Ok(token) = self.token(grant) else { continue };
-            let registered = tokens::register(dir, &token, grants.len());
+            let registered = masking::register_token(dir, &token, grants.len());
             match registered.and_then(|()| dir.replace_file(grant.file, token.as_bytes())) {
                 // The attempt has not started yet, or has just finished.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -14,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use berth_shim::fence::was_fenced;
-use berth_shim::log::tokens::REJECTED_OUTPUT;
+use berth_shim::log::masking::REJECTED_OUTPUT;
 use berth_shim::progress::PROGRESS_FILE;
 use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
@@ -118,7 +118,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> io::Result<AttemptResult> {
         Outcome::NotStarted { cause, .. } => EndReason::StartFailed(cause.into()),
     };
 
-    let output = match output(dir) {
+    let mut output = match output(dir) {
         Ok(output) => output,
         Err(error) if fault::is_node_error(&error) => {
             return Err(fault::with_context("cannot read BERTH_OUTPUT", error));
@@ -131,6 +131,16 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> io::Result<AttemptResult> {
             Vec::new()
         }
     };
+
+    if let Some(cause) = output.strip_prefix(REJECTED_OUTPUT.as_bytes()) {
+        // The outputs of a task that was stopped are not stored anyway.
+        if reason.is_success() && !record.stopped {
+            let cause = String::from_utf8_lossy(&cause[..cause.len().min(CAUSE_BYTES_MAX)]);
+            let cause = cause.lines().next().unwrap_or_default();
+            reason = EndReason::InvalidOutput(format!("BERTH_OUTPUT: {cause}").into());
+        }
+        output.clear();
+    }
 
     // The exit code can mislead in two ways. A task of the Python SDK can exit with 0 although its function
     // never returned. And a failure can come from the `berth-transfer` wrapper, which could not start the
@@ -195,10 +205,6 @@ fn output(dir: &Path) -> io::Result<Vec<u8>> {
     if let Some(file) = fsync::open_output(dir)? {
         // Read one byte more than the limit, so that an oversized output can be recognized later.
         file.take(OUTPUT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    }
-
-    if bytes.starts_with(REJECTED_OUTPUT) {
-        return Err(io::Error::other("it was discarded, because it contained a connection's token"));
     }
     Ok(bytes)
 }

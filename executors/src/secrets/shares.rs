@@ -22,6 +22,8 @@ const CAPACITY: u64 = TMPFS_BYTES / 4 * 3;
 const PAGE_BYTES: u64 = 4 << 10;
 /// Allowance for the tokens of node identities, and for the files that give a program its connections.
 const TOKEN_BYTES: u64 = 32 << 10;
+/// How many times larger than the values the matcher is that masks them. It is in memory too, though not in the tmpfs.
+const MATCHER_FACTOR: u64 = 32;
 /// The file in an attempt's secrets directory from which a restarted agent reads its [`Charge`].
 const CHARGE_FILE: &str = "charge";
 
@@ -60,7 +62,7 @@ impl Charge {
         });
 
         let sizes = files
-            .chain([stored, tokens])
+            .chain([stored * (1 + MATCHER_FACTOR), tokens])
             .chain(environment)
             .map(|bytes: u64| (bytes / PAGE_BYTES + 1) * PAGE_BYTES);
         Charge { tenant: launch.labels.tenant.clone(), bytes: sizes.sum() }

@@ -185,7 +185,8 @@ with open('/proc/self/mem', 'rb', 0) as memory:
         memory.seek(int(start, 16))
         assert not re.search(rb's\\dcr\\dt', memory.read(int(end, 16) - int(start, 16)))";
     let Some(mut node) = Node::new("") else { return };
-    let mut launch = node.launch("import library, os; print(os.environ['TOKEN'], open('token').read())");
+    let mut launch =
+        node.launch("import library, os; print(os.environ['TOKEN'].upper(), open('token').read())");
     let secret = vec![Part::Secret("token".to_owned())];
     launch.params.secret_env.push(("TOKEN".to_owned(), secret.clone()));
     launch.params.files.push(LaunchFile {
@@ -193,7 +194,7 @@ with open('/proc/self/mem', 'rb', 0) as memory:
         executable: false,
         source: FileSource::SecretText(secret),
     });
-    assert_eq!(node.run(&launch), "s3cr3t s3cr3t\n");
+    assert_eq!(node.run(&launch), "S3CR3T ******\n");
     node.run(&node.launch(SEARCH));
 }
 

@@ -76,6 +76,7 @@ fn sample_spec(boot_id: String) -> LaunchSpec {
         preloader: None,
         slot: "n".into(),
         may_reuse_slot: false,
+        is_built_in: false,
         warning: None,
         earlier_cpu_us: 0,
         shim_cgroups: vec![],

@@ -16,6 +16,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use berth_mask::CONTAINS_SECRET;
 use berth_proto::agent;
 use berth_proto::agent::attempt_blobs_server::AttemptBlobs;
 use berth_proto::convert::blob as convert;
@@ -30,7 +31,6 @@ use berth_types::time::Millis;
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
-use super::agents::masking::CONTAINS_SECRET;
 use super::agents::own_attempt;
 use super::authorize::Authorized;
 use super::{Api, error_status, find_tenant, invalid, malformed};

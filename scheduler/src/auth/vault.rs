@@ -5,12 +5,10 @@
 //! decryption tries each key of the keyring, which has several after a rotation. A *connection* is a secret
 //! that holds a data store's settings and credential.
 //!
-//! `Mask` replaces the current and previous values of secrets in task output with asterisks. In a stream, a
-//! secret can span two chunks. If `swordfish` is a secret, pushing `pw: sword` yields `pw: ` and holds back
-//! the rest. Pushing `fish!` then yields `*********!`.
+//! `Mask` replaces the current and previous values of a run's secrets with asterisks. A node has already masked
+//! those of the task itself, but a task can also print another task's (ADR 218).
 
 mod matchers;
-mod values;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +16,7 @@ use std::io::{self, Read};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, iter};
 
-use berth_logstore::text;
+use berth_mask::{Matcher, Stream};
 use berth_state::State;
 use berth_tls::{Credentials, LiveKeys, SecretsKey};
 use berth_transfer_spec::connection::{self, fields};
@@ -26,17 +24,11 @@ use berth_types::assignment::SECRET_BYTES_MAX;
 use berth_types::encoding::Bytes;
 use berth_types::id::{RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec::template::{Template, Variable};
-use berth_types::job_spec::{CONNECTION_PREFIX, ProgramSpec, TaskSpec};
-use berth_types::time::Timestamp;
+use berth_types::job_spec::{ProgramSpec, TaskSpec};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 
-use crate::raft_log::audit;
 use matchers::{Matchers, TENANT_BYTES_MAX};
-use values::SecretMatcher;
-
-/// The byte that starts a terminal's escape sequence.
-const ESCAPE: u8 = 0x1b;
 
 /// Uses the keys that encrypt tenants' secrets. All servers in the cluster share them.
 pub struct Vault {
@@ -222,11 +214,8 @@ fn associated_data(tenant: &str, name: &str) -> Vec<u8> {
 #[derive(Clone, Default)]
 pub(crate) struct Mask {
     /// Empty only in the default mask.
-    values: Arc<OnceLock<SecretMatcher>>,
-    /// The most recently emitted bytes, unmasked, for recognizing a secret that began in them.
-    emitted: Vec<u8>,
-    /// Buffered bytes that may be the start of a secret.
-    buffered: Vec<u8>,
+    values: Arc<OnceLock<Matcher>>,
+    stream: Stream,
 }
 
 impl Mask {
@@ -250,9 +239,8 @@ impl Mask {
         Mask::within(state, owner, spec, vault, usize::MAX).expect("no total exceeds this limit")
     }
 
-    /// Builds the mask for a spec's secrets, including their previous values and the encoded form of
-    /// connections' passwords. Returns `None` if it would take the top-level tenant's masks above
-    /// `bytes_max`.
+    /// Builds the mask for a spec's secrets, including their previous values. Returns `None` if it would take
+    /// the top-level tenant's masks above `bytes_max`.
     fn within(
         state: &State,
         owner: TenantHandle,
@@ -261,7 +249,7 @@ impl Mask {
         bytes_max: usize,
     ) -> Option<Mask> {
         let tenant = &state.tenant(owner).name;
-        // Secrets that have since been deleted cannot be masked.
+        // A deleted secret is masked only by the nodes, for the tasks that have received it.
         let known = secrets_of(state, spec).into_iter().filter_map(|name| {
             let secret = state.tables().secrets().get(&(owner, name.clone()))?;
             Some((name, secret))
@@ -269,102 +257,43 @@ impl Mask {
         let sealed = known.flat_map(|(name, secret)| {
             iter::once(&secret.ciphertext).chain(&secret.previous).map(move |sealed| (name.clone(), sealed))
         });
-        let values = sealed.filter_map(|(name, sealed)| {
-            let mut value = vault.decrypt(tenant, &name, sealed)?;
-            if name.starts_with(CONNECTION_PREFIX) {
-                value = format!("{value}\n{}", fields::encoded_password(&value));
-            }
-            Some(value)
-        });
+        let values = sealed.filter_map(|(name, sealed)| vault.decrypt(tenant, &name, sealed));
 
         let values = vault.matchers.get(state.index().quotas.top(owner), values, bytes_max)?;
         Some(Mask { values, ..Mask::default() })
     }
 
-    /// Returns `true` if every value that the run's secrets have had since `since` can still be masked. The
-    /// state drops the values of deleted secrets and retains only a few previous values.
-    pub(crate) fn is_complete(
-        state: &State,
-        run: RunHandle,
-        since: Timestamp,
-        vault: Option<&Vault>,
-    ) -> bool {
-        let owner = state.job(state.run(run).job).tenant;
-        secrets_of(state, state.run(run).spec).into_iter().all(|name| {
-            if vault.is_none() {
-                return false;
-            }
-
-            let Some(secret) = state.tables().secrets().get(&(owner, name.clone())) else { return false };
-            if secret.changed <= since {
-                return true;
-            }
-
-            // The secret has changed at least once, even if the audit log no longer has the event.
-            let changes = audit::count_secret_changes(state, &state.tenant(owner).name, &name, since).max(1);
-            changes <= secret.previous.len()
-        })
-    }
-
     #[cfg(test)]
     pub(crate) fn new(values: impl Iterator<Item = String>) -> Mask {
-        Mask { values: Arc::new(OnceLock::from(SecretMatcher::new(values))), ..Mask::default() }
+        Mask { values: Arc::new(OnceLock::from(Matcher::new(values))), ..Mask::default() }
     }
 
-    fn matcher(&self) -> &SecretMatcher {
-        self.values.get_or_init(SecretMatcher::default)
+    fn matcher(&self) -> &Matcher {
+        self.values.get_or_init(Matcher::default)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lookbehind() == 0
+        self.matcher().is_empty()
     }
 
-    /// Masks all secrets in `bytes`. Returns an offset at which the stream can safely be split, because it is
-    /// not inside a secret or what could be the start of one.
+    /// See [`Matcher::mask`].
     pub(crate) fn apply(&self, bytes: &mut [u8]) -> usize {
-        let mut cut = bytes.len() - self.matcher().partial_suffix_len(bytes);
-        for found in self.matcher().find(bytes) {
-            if found.contains(&cut) {
-                cut = found.start;
-            }
-            bytes[found].fill(b'*');
-        }
-
-        // Also match with escape sequences removed. Programs such as `grep` insert color codes inside a
-        // secret, but terminals and search results still show it in one piece.
-        if !self.is_empty() && bytes.contains(&ESCAPE) {
-            let offsets: Vec<usize> = text::visible(bytes).flatten().collect();
-            let plain: Vec<u8> = offsets.iter().map(|at| bytes[*at]).collect();
-            for at in self.matcher().find(&plain).into_iter().flatten() {
-                bytes[offsets[at]] = b'*';
-            }
-        }
-
-        cut
+        self.matcher().mask(bytes)
     }
 
-    /// Returns whether a stream of any length contains a secret.
-    pub(crate) fn is_found_in(&self, mut reader: impl Read) -> io::Result<bool> {
-        const CHUNK_BYTES: u64 = 256 << 10;
-        let mut window = Vec::new();
-        while reader.by_ref().take(CHUNK_BYTES).read_to_end(&mut window)? > 0 {
-            let mut masked = window.clone();
-            self.apply(&mut masked);
-            if masked != window {
-                return Ok(true);
-            }
+    /// Returns the number of the first line that keeps `bytes` from being an output.
+    pub(crate) fn find_in_output(&self, bytes: &[u8]) -> Option<usize> {
+        self.matcher().find_in_output(bytes)
+    }
 
-            // Keep enough to find a secret that spans two chunks.
-            window.drain(..window.len().saturating_sub(self.lookbehind()));
-        }
-        Ok(false)
+    /// Returns whether an output file of any length contains a secret.
+    pub(crate) fn is_found_in(&self, reader: impl Read) -> io::Result<bool> {
+        Ok(self.matcher().find_in_file(reader)?.is_some())
     }
 
     /// Returns `text` with all secrets masked.
     pub(crate) fn text(&self, text: &str) -> String {
-        let mut bytes = text.as_bytes().to_vec();
-        self.apply(&mut bytes);
-        String::from_utf8_lossy(&bytes).into_owned()
+        self.matcher().mask_text(text)
     }
 
     /// Returns the number of preceding bytes needed to tell whether a byte is part of a secret.
@@ -372,34 +301,16 @@ impl Mask {
         self.matcher().lookbehind()
     }
 
-    /// Masks the next bytes of a stream. Returns the number of bytes that were buffered by earlier calls, and
-    /// the masked output, which starts with those bytes. Trailing bytes that could be the start of a secret
-    /// are buffered for the next call.
+    /// Masks the next bytes of a stream. Returns the number of bytes that earlier calls have held back, and the
+    /// masked output, which starts with those bytes.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> (usize, Vec<u8>) {
-        let before = self.buffered.len();
-        self.buffered.extend_from_slice(bytes);
-
-        let retained = self.matcher().partial_suffix_len(&self.buffered);
-        (before, self.emit(self.buffered.len() - retained))
+        let held = self.stream.held_bytes();
+        (held, self.stream.push(self.values.get_or_init(Matcher::default), bytes))
     }
 
-    /// Masks and returns all remaining buffered bytes. Call this at the end of the stream.
+    /// Returns the bytes that are held back. Call this at the end of the stream.
     pub(crate) fn flush(&mut self) -> Vec<u8> {
-        self.emit(self.buffered.len())
-    }
-
-    /// Masks and returns the first `count` buffered bytes. A secret may start in earlier output or continue
-    /// in the remaining buffer.
-    fn emit(&mut self, count: usize) -> Vec<u8> {
-        let mut all = [&self.emitted[..], &self.buffered[..]].concat();
-        self.apply(&mut all);
-        let from = self.emitted.len();
-        let emitted = all[from..from + count].to_vec();
-
-        self.emitted.extend(self.buffered.drain(..count));
-        let excess = self.emitted.len().saturating_sub(self.lookbehind());
-        self.emitted.drain(..excess);
-        emitted
+        self.stream.flush()
     }
 }
 
@@ -417,6 +328,7 @@ fn is_displayable(name: &str, value: &str) -> bool {
 mod tests {
     use berth_types::command::Command;
     use berth_types::id::EntryId;
+    use berth_types::time::Timestamp;
 
     use super::*;
     use crate::raft_log::Request;
@@ -493,13 +405,6 @@ mod tests {
     }
 
     #[test]
-    fn masks_trimmed_and_colorized_secrets() {
-        let mut text = *b"pass1word, pass\x1b[31m1\x1b[mword";
-        Mask::new([" pass1word ".to_owned()].into_iter()).apply(&mut text);
-        assert_eq!(&text, b"*********, ****\x1b[31m*\x1b[m****");
-    }
-
-    #[test]
     fn masking_at_split_point_matches_masking_whole() {
         let mask = Mask::new(["abcda", "dabx", "admin2024!", "admin"].map(str::to_owned).into_iter());
         let text = b"abcdabcdabx admin2024! admin abcda\n";
@@ -538,8 +443,10 @@ mod tests {
     #[test]
     fn hostile_secrets_and_output_are_safe_to_mask() {
         let mask = Mask::new(["password".to_owned()].into_iter());
-        berth_fuzz::check_parser(&["pass\x1b[31mword"], |text| mask.text(text) != text);
-        berth_fuzz::check_parser(&["password1"], |secret| {
+        berth_fuzz::check_parser(&["pass\x1b[31mword", "p%61ss\\u0077o&#114;d"], |text| {
+            mask.text(text) != text
+        });
+        berth_fuzz::check_parser(&["password1", "a://b:password1@c?pwd={d}"], |secret| {
             // Building a matcher is slow in an unoptimized build.
             secret.len() <= 1_000
                 && Mask::new([secret.to_owned()].into_iter()).text("a password1") != "a password1"

@@ -7,7 +7,7 @@
 //!
 //! - Normally all bytes are accepted, except for an ending that could be the start of a secret.
 //! - None are accepted if the tenant is over its rate limit, or if the write fails.
-//! - All are accepted but discarded if the attempt is unknown, or its secrets can no longer be masked.
+//! - All are accepted but discarded if the attempt is unknown.
 
 mod owner;
 
@@ -86,10 +86,8 @@ impl Intake {
             buckets: Arc::default(),
             ingested: metrics
                 .counter("ingested_bytes", "Bytes of task output that this server has ingested from nodes"),
-            dropped: metrics.counter(
-                "dropped_bytes",
-                "Bytes of task output dropped because their run or one of its secrets was deleted",
-            ),
+            dropped: metrics
+                .counter("dropped_bytes", "Bytes of task output dropped because their run was deleted"),
             throttled: metrics.counter(
                 "throttled_batches",
                 "Log batches deferred because a tenant exceeded its rate limit",
@@ -146,10 +144,7 @@ impl Intake {
 
         for (position, part) in parts.iter().enumerate() {
             let instant = Instant::now();
-            let can_mask =
-                |owner: &Owner| Mask::is_complete(state, owner.run, owner.placed, self.vault.as_deref());
-            let Some(Owner { tenant_key, run, source, has_failed, .. }) =
-                Owner::of(state, &log_batch.node, part).filter(can_mask)
+            let Some(Owner { tenant_key, run, source, has_failed }) = Owner::of(state, &log_batch.node, part)
             else {
                 // Acknowledge the dropped bytes, or the node would resend them forever.
                 self.dropped.inc_by(part.data.len() as u64);

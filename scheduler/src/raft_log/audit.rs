@@ -17,7 +17,6 @@ use berth_types::command::{
 use berth_types::id::{RunId, TokenHash};
 use berth_types::model::{AuditEvent, AuditEventKind, NodeBinding, PoolSpec, Retention};
 use berth_types::resources;
-use berth_types::time::Timestamp;
 
 /// Maximum number of lines in a diff. Each has at most [`LINE_MAX`] characters.
 const LINES_MAX: usize = 40;
@@ -204,8 +203,10 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             cluster_event("skip log entry", &index.to_string())
         }
         Command::RequireAuth => cluster_event("require auth", ""),
-        Command::SetSecret { tenant, name, .. } => as_work_event(audit_event(tenant, SET_SECRET, name, [])),
-        Command::DeleteSecret { tenant, name } => as_work_event(audit_event(tenant, DELETE_SECRET, name, [])),
+        Command::SetSecret { tenant, name, .. } => as_work_event(audit_event(tenant, "set secret", name, [])),
+        Command::DeleteSecret { tenant, name } => {
+            as_work_event(audit_event(tenant, "delete secret", name, []))
+        }
         Command::RetryNotifications(notifications) => {
             let count = format!("{} notifications", notifications.len());
             as_work_event(audit_event("", "retry notifications", "", [count]))
@@ -362,22 +363,6 @@ pub(crate) fn tokens_created_by(state: &State, tenant: &str, name: &str) -> Vec<
         Some((hash, state.token_name(token.tenant, &token.name)))
     });
     named.collect()
-}
-
-const SET_SECRET: &str = "set secret";
-const DELETE_SECRET: &str = "delete secret";
-
-/// Counts how often a secret was set or deleted after `since`, according to the retained audit events.
-pub(crate) fn count_secret_changes(state: &State, tenant: &str, name: &str, since: Timestamp) -> usize {
-    let records = state.tables().job_audit_log().range(0..).rev().map(|(_, record)| record);
-    let audit_events = records.take_while(|record| record.at > since).map(|record| &record.audit_event);
-    audit_events
-        .filter(|audit_event| {
-            [SET_SECRET, DELETE_SECRET].contains(&audit_event.action.as_str())
-                && audit_event.tenant == tenant
-                && audit_event.object == name
-        })
-        .count()
 }
 
 /// The kind of object that an audit event refers to.

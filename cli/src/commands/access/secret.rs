@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use berth_client::api::SecretView;
 use berth_client::time;
 use berth_spec::escape;
-use berth_types::secret_forms;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
@@ -90,7 +89,7 @@ fn value_warning(value: &str) -> Option<&'static str> {
         return Some("the value is empty");
     }
 
-    secret_forms::of(value).is_empty().then_some("the value is too short to be masked in logs and outputs")
+    (!berth_mask::is_recognizable(value)).then_some("the value is too short to be masked in logs and outputs")
 }
 
 /// Prompts for a value without echo, or reads it from piped stdin and strips the trailing newline.

@@ -11,10 +11,13 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use berth_mask::Matcher;
 
 use super::{LOG_DIR, Segment, Stream, encode_entry, segment_numbers, segments, shipped_offsets};
 use crate::clock;
-use crate::log::tokens::TokenMask;
+use crate::log::masking::LogMask;
 use crate::record::LogSizes;
 use crate::record::SecretDir;
 
@@ -46,7 +49,7 @@ pub struct Writer {
     lost: u64,
     /// When to retry after a failed write. Uses the boot clock, because the wall clock can go backward.
     retry_at_boot: u64,
-    mask: Option<TokenMask>,
+    mask: Option<LogMask>,
     /// True until the end of a previous writer's log is known. Meanwhile, `offset` counts from that end.
     must_find_end: bool,
 }
@@ -155,14 +158,21 @@ impl Writer {
 
     /// Inserts a gap of [`UNKNOWN_GAP`] to mark an unknown number of missing bytes.
     pub fn skip_unknown(&mut self) {
+        self.flush();
         self.lost += UNKNOWN_GAP;
         self.offset += UNKNOWN_GAP;
         self.current = None;
     }
 
-    /// Masks the task's tokens, if it has any. Call [`Writer::flush`] at the end of the stream.
-    pub(crate) fn masking_tokens(self, secrets: Option<&SecretDir>) -> Writer {
-        Writer { mask: TokenMask::of(secrets), ..self }
+    /// Masks the secrets of `matcher` from now on, and the tokens that the agent adds to `secrets`. Call
+    /// [`Writer::flush`] at the end of the stream.
+    pub fn mask(&mut self, matcher: Arc<Matcher>, secrets: Option<&SecretDir>) {
+        self.mask = LogMask::new(matcher, secrets);
+    }
+
+    /// Returns the number of bytes after [`Writer::offset`] that could be the start of a secret, and are not written yet.
+    pub fn held_bytes(&self) -> u64 {
+        length(self.mask.as_ref().map_or(0, LogMask::held_bytes))
     }
 
     pub fn write(&mut self, bytes: &[u8]) {
@@ -170,9 +180,9 @@ impl Writer {
         self.write_at(masked.as_deref().unwrap_or(bytes), Now::read());
     }
 
-    /// Writes the bytes that were held back because they could have been the start of a token.
-    pub(crate) fn flush(&mut self) {
-        if let Some(rest) = self.mask.as_mut().map(TokenMask::flush) {
+    /// Writes the bytes that were held back because they could have been the start of a secret.
+    pub fn flush(&mut self) {
+        if let Some(rest) = self.mask.as_mut().map(LogMask::flush) {
             self.write_at(&rest, Now::read());
         }
     }

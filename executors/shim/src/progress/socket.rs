@@ -10,10 +10,12 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use berth_mask::Matcher;
 
 use crate::layout::PROGRESS_SOCKET;
 use crate::progress::{MarkerScanner, Tracker};
-use crate::record::SecretValues;
 
 /// Maximum datagram size in bytes.
 const DATAGRAM_MAX: usize = 8 << 10;
@@ -63,7 +65,7 @@ pub(crate) struct ProgressSocket {
 
 impl ProgressSocket {
     /// Records the updates from `socket` (see [`bind`]) in the attempt directory, with `secrets` masked.
-    pub(crate) fn new(socket: UnixDatagram, dir: &Path, secrets: SecretValues) -> ProgressSocket {
+    pub(crate) fn new(socket: UnixDatagram, dir: &Path, secrets: Arc<Matcher>) -> ProgressSocket {
         let mut tracker = Tracker::default();
         tracker.mask_secrets(secrets);
         ProgressSocket { dir: dir.to_owned(), socket, scanner: MarkerScanner::default(), tracker }
@@ -101,7 +103,7 @@ mod tests {
     #[test]
     fn applies_valid_datagrams_and_ignores_invalid_ones() {
         let dir = tempfile::tempdir().unwrap();
-        let mut socket = ProgressSocket::new(bind(dir.path()).unwrap(), dir.path(), SecretValues::default());
+        let mut socket = ProgressSocket::new(bind(dir.path()).unwrap(), dir.path(), Arc::default());
         let task = UnixDatagram::unbound().unwrap();
         task.connect(dir.path().join(PROGRESS_SOCKET)).unwrap();
 

@@ -86,7 +86,7 @@ fn record_round_trips_within_limits() {
 fn every_text_is_masked_before_it_is_truncated() {
     let secret = "a-secret-that-is-longer-than-a-unit";
     let mut tracker = Tracker::default();
-    tracker.mask_secrets(SecretValues(vec![("pw".into(), format!(" {secret}\n"))]));
+    tracker.mask_secrets(Arc::new(Matcher::new([format!(" {secret}\n")])));
     let metrics = vec![(secret.to_owned(), secret.to_owned())];
     tracker.apply(update(&format!("1/2 {secret}")).with(Some(secret.to_owned()), metrics));
     assert!(!format!("{:?}", tracker.current).contains("a-secret"), "{:?}", tracker.current);

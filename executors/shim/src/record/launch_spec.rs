@@ -98,6 +98,9 @@ pub struct LaunchSpec {
     pub open_files: Option<u64>,
     /// The directory that holds the values of the secrets that the spec references.
     pub secrets: Option<SecretDir>,
+    /// True if the program is Berth's own. Its outputs are checked for secrets only by the servers, which reject a
+    /// queue's messages one by one.
+    pub is_built_in: bool,
     pub log: LogSizes,
 }
 

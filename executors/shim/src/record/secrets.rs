@@ -11,7 +11,6 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use berth_types::secret_forms;
 use serde::{Deserialize, Serialize};
 
 use crate::record::Part;
@@ -57,23 +56,6 @@ impl SecretValues {
             }
         }
         Ok(text)
-    }
-
-    /// Masks all forms of the secrets in `text`.
-    pub fn mask(&self, text: &str) -> String {
-        let all_forms = self.0.iter().flat_map(|(_, value)| secret_forms::of(value));
-        let mut found: Vec<String> = all_forms.filter(|form| text.contains(form.as_str())).collect();
-
-        // Mask the longest forms first, because one may contain another.
-        found.sort_by_key(|form| std::cmp::Reverse(form.len()));
-        // Surrounding whitespace stays, because it may separate the secret from other words.
-        found.retain(|form| !form.trim().is_empty());
-
-        let mut masked = text.to_owned();
-        for form in &found {
-            masked = masked.replace(form.trim(), "****");
-        }
-        masked
     }
 }
 
@@ -149,15 +131,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn substitutes_and_masks_values() {
+    fn substitutes_values() {
         let values = SecretValues(vec![("db/pw".into(), "a\nb\0c".into()), ("x".into(), String::new())]);
         let parts = [Part::Text("\0db/pw\0:".into()), Part::Secret("db/pw".into()), Part::Secret("x".into())];
         assert_eq!(values.substitute(&parts).unwrap(), "\0db/pw\0:a\nb\0c");
         assert!(values.substitute(&[Part::Secret("unknown".into())]).is_err());
         assert_eq!(SecretValues::decode(&values.encode()).unwrap(), values);
         assert!(!format!("{values:?}").contains('a'));
-        let values = SecretValues(vec![("a".into(), "pass\nwords".into()), ("b".into(), "password".into())]);
-        assert_eq!(values.mask("password, words and pas"), "****, **** and pas");
     }
 
     #[test]

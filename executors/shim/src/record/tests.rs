@@ -66,6 +66,7 @@ pub(crate) fn sample_spec() -> LaunchSpec {
         needs_run_dir: true,
         slot: "run.step.0.1".into(),
         may_reuse_slot: true,
+        is_built_in: false,
         warning: None,
         earlier_cpu_us: 7,
         project: Some("/uploads/a/files".into()),

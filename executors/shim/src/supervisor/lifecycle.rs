@@ -16,9 +16,11 @@ use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, symlink};
 use std::path::Path;
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use berth_mask::Matcher;
 use nix::sys::prctl;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::signal::SigSet;
@@ -30,6 +32,7 @@ use crate::control::Server;
 use crate::durable_dirs::DurableDirs;
 use crate::launch::{self, files, run_dir, substitute_secrets};
 use crate::layout::{PROGRESS_SOCKET, SECRETS_IN_SANDBOX, TASK_DIR, TMP_DIR, WORK_DIR};
+use crate::log::masking;
 use crate::process::Process;
 use crate::progress::socket::{self, ProgressSocket};
 use crate::project::{Project, SpareCopy};
@@ -174,13 +177,13 @@ impl Shim<'_> {
         build: Option<Build>,
         resources: Resources,
     ) -> io::Result<()> {
-        let Resources { mut origin, is_reused, meter, control, progress, durable_dirs, run, exit } =
+        let Resources { mut origin, is_reused, meter, control, progress, matcher, durable_dirs, run, exit } =
             resources;
         let start = Start { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() };
         notify_agent(&format!("started {}", start.wall_ms));
 
         let child = task.child.as_raw();
-        let mut supervisor = Supervisor::new(spec, task, control, progress, &self.signals);
+        let mut supervisor = Supervisor::new(spec, task, control, progress, &matcher, &self.signals);
         if let Some(warning) = &spec.warning {
             supervisor.log(&format!("warning: {warning}"));
         }
@@ -210,6 +213,7 @@ impl Shim<'_> {
         if !record.stopped && self.signals.wait_for_shutdown(supervisor.was_init_signaled()) {
             record.outcome = Outcome::Disconnected;
         }
+        masking::screen_outputs(dir, fault::retry(|| masking::for_outputs(spec, &matcher)), &mut record);
         durable_dirs.sync_before(&mut record, Path::new("."));
         write_exit_record(exit, &record)?;
 
@@ -386,6 +390,8 @@ struct Resources {
     meter: Option<MemoryMeter>,
     control: Server,
     progress: ProgressSocket,
+    /// Recognizes the secrets with which the task starts.
+    matcher: Arc<Matcher>,
     /// Empty until the task is about to start.
     durable_dirs: DurableDirs,
     exit: PreallocatedRecord,
@@ -399,7 +405,7 @@ impl Resources {
         // A task whose secrets are gone does not start, but needs these resources to record that.
         let secrets =
             spec.secrets.as_ref().map(|secrets| fault::if_available(secrets.values())).transpose()?;
-        let secrets = secrets.flatten().unwrap_or_default();
+        let matcher = Arc::new(secrets.flatten().unwrap_or_default().matcher());
         let here = Path::new(".");
         let is_reused = reused.is_some();
         let mut control = Server::default();
@@ -415,7 +421,8 @@ impl Resources {
         // includes their predecessors, so they need a meter.
         let reuses_cgroups = spec.slot != spec.name && !spec.cgroups.is_empty();
         Ok(Resources {
-            progress: ProgressSocket::new(origin.progress.try_clone()?, here, secrets),
+            progress: ProgressSocket::new(origin.progress.try_clone()?, here, Arc::clone(&matcher)),
+            matcher,
             origin,
             is_reused,
             meter: reuses_cgroups.then(|| MemoryMeter::start(&spec.cgroups)),

@@ -150,3 +150,31 @@ fn undelivered_tail_becomes_gap() {
     assert_eq!(log.ends(), LogEnds { stdout: Some(2 + UNKNOWN_GAP), stderr: Some(UNKNOWN_GAP) });
     assert_eq!(log.lost(), 2 * UNKNOWN_GAP);
 }
+
+#[test]
+fn secret_across_messages_is_masked_whenever_the_agent_restarts() {
+    let messages = || {
+        let texts = [(1, "a\n"), (2, "pw: sw"), (3, "or"), (4, "d"), (4, "fish\n"), (5, "swan\n")];
+        texts.map(|(second, text)| stdout_message(second, text)).into_iter()
+    };
+    let masking_log = |dir: &Path| {
+        let mut log = log(dir);
+        log.mask(Matcher::new(["swordfish"]));
+        log
+    };
+
+    for cut in 0..=6 {
+        let home = tempfile::tempdir().unwrap();
+        let mut first = masking_log(home.path());
+        for _ in 0..2 {
+            rewind(&mut first);
+            messages().take(cut).for_each(|message| first.append(message));
+        }
+        first.save();
+        drop(first);
+
+        let mut second = masking_log(home.path());
+        messages().for_each(|message| second.append(message));
+        assert_eq!(written(home.path()), "a\npw: *********\nswan\n", "{cut}");
+    }
+}

@@ -103,6 +103,7 @@ impl Launcher {
             preloader: None,
             slot: slot.to_owned(),
             may_reuse_slot: false,
+            is_built_in: is_transfer,
             warning: None,
             secrets: None,
             cgroups: CgroupSet::default(),

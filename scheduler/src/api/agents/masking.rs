@@ -13,6 +13,7 @@
 use std::future::pending;
 use std::sync::Arc;
 
+use berth_mask::CONTAINS_SECRET;
 use berth_proto::agent::{self, attempt_report, from_agent};
 use berth_proto::convert::report;
 use berth_state::State;
@@ -27,10 +28,6 @@ use super::may_act_for;
 use crate::auth::Identity;
 use crate::auth::vault::{Mask, Vault};
 use crate::raft_log::Log;
-
-/// The end of the message for an output that is rejected.
-pub(in crate::api) const CONTAINS_SECRET: &str =
-    "contains the value of a secret, which viewers could read; use the secret in the downstream task instead";
 
 /// Masks the reports of one agent session on the blocking pool, so that a tenant with large secrets cannot
 /// delay the node's heartbeats.
@@ -165,11 +162,6 @@ impl<'a> Masks<'a> {
         }
 
         mask_update(&mut update, &mask);
-        if !self.knows_secrets_of(attempt) {
-            let cause = "cannot check it for secrets, because one was deleted or changed too often";
-            discard_output(&mut update, cause);
-        }
-
         report.update = Some(report::update_to_proto(&update));
     }
 
@@ -220,20 +212,6 @@ impl<'a> Masks<'a> {
                 && condition.subject.to_string().starts_with("azqueue://")
         })
     }
-
-    /// Returns whether the mask covers every secret value that the attempt may have received. It does not if
-    /// a secret was deleted while the attempt ran, or changed more often than the state keeps previous
-    /// values.
-    fn knows_secrets_of(&self, handle: AttemptHandle) -> bool {
-        let state = self.state;
-        let Some(attempt) = state.tables().attempts().get(handle).filter(|attempt| attempt.is_live()) else {
-            return true;
-        };
-
-        let step = state.step_of_attempt(handle);
-        state.task_spec(step).secrets().next().is_none()
-            || Mask::is_complete(state, step.run, attempt.placed, Some(self.vault))
-    }
 }
 
 /// Removes the messages that contain a secret from a poller's report, and appends their IDs to its checkpoint, so that
@@ -246,7 +224,7 @@ fn reject_messages(report: &str, mask: &Mask) -> String {
     let mut rejected = String::new();
     for line in report.lines() {
         match line.strip_prefix("message=").and_then(|message| message.split_once(' ')) {
-            Some((id, data)) if mask.text(data) != data => rejected.extend([" ", id]),
+            Some((id, data)) if mask.find_in_output(data.as_bytes()).is_some() => rejected.extend([" ", id]),
             _ => accepted.push(line),
         }
     }
@@ -277,11 +255,7 @@ fn mask_update(update: &mut AttemptUpdate, mask: &Mask) {
         progress.note = mask.text(&progress.note);
     }
 
-    // Masking preserves the length, so the first byte that differs in a masked copy locates the first secret.
-    let mut masked = output.clone();
-    mask.apply(&mut masked);
-    if let Some(at) = output.iter().zip(&masked).position(|(plain, masked)| plain != masked) {
-        let line = output[..at].split(|byte| *byte == b'\n').count();
+    if let Some(line) = mask.find_in_output(output) {
         discard_output(update, &format!("line {line} {CONTAINS_SECRET}"));
     }
 }

@@ -60,6 +60,16 @@ async fn store_secret(
              docs/guides/access-control.md to add them";
         return Err(error_status(ErrorCode::Membership, message));
     };
+
+    // Deployment scripts set every secret each time. A new version would displace a value that is still masked.
+    let view = admitted.read(false).await?;
+    let owner = view.state.tenant_named(&tenant);
+    let current = owner.and_then(|owner| view.state.tables().secrets().get(&(owner, name.clone())));
+    if current.and_then(|secret| vault.decrypt(&tenant, &name, &secret.ciphertext)).as_ref() == Some(&value) {
+        return Ok(Response::new(v1::SetSecretReply { index: view.applied.index }));
+    }
+    drop(view);
+
     let sealed = vault.encrypt(&tenant, &name, &value, &request_key);
 
     // The state machine cannot decrypt a connection, so the command carries the two facts that it needs in

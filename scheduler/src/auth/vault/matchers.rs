@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
+use berth_mask::{Matcher, VALUES_BYTES_MAX, charged_bytes};
 use berth_types::id::TenantHandle;
 use ring::digest::{Context, Digest, SHA256};
-
-use super::values::{SecretMatcher, VALUES_BYTES_MAX, charged_bytes};
 
 /// The total size of the values in a top-level tenant's matchers above which its streams get no new one.
 pub(super) const TENANT_BYTES_MAX: usize = VALUES_BYTES_MAX;
@@ -19,7 +18,7 @@ struct Entry {
     /// A hash of the values, by which masks find a matcher to share.
     digest: Digest,
     bytes: usize,
-    matcher: Weak<OnceLock<SecretMatcher>>,
+    matcher: Weak<OnceLock<Matcher>>,
 }
 
 impl Matchers {
@@ -30,7 +29,7 @@ impl Matchers {
         tenant: TenantHandle,
         values: impl Iterator<Item = String>,
         bytes_max: usize,
-    ) -> Option<Arc<OnceLock<SecretMatcher>>> {
+    ) -> Option<Arc<OnceLock<Matcher>>> {
         let mut kept = Vec::new();
         let mut bytes = 0;
         let mut hash = Context::new(&SHA256);
@@ -41,8 +40,8 @@ impl Matchers {
             bytes += charged_bytes(&value);
             kept.push(value);
             if bytes > VALUES_BYTES_MAX {
-                // Such a matcher masks everything, and keeps only this value.
-                bytes = length;
+                // Such a matcher masks everything, and keeps no value.
+                bytes = 0;
                 break;
             }
         }
@@ -54,7 +53,7 @@ impl Matchers {
         };
 
         // Building is slow, so it happens outside the lock that all tenants share.
-        matcher.get_or_init(|| SecretMatcher::new(kept.into_iter()));
+        matcher.get_or_init(|| Matcher::new(kept));
         Some(matcher)
     }
 
@@ -64,7 +63,7 @@ impl Matchers {
         digest: Digest,
         bytes: usize,
         bytes_max: usize,
-    ) -> Option<Arc<OnceLock<SecretMatcher>>> {
+    ) -> Option<Arc<OnceLock<Matcher>>> {
         let mut tenants = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let entries = tenants.entry(tenant).or_default();
         entries.retain(|entry| entry.matcher.strong_count() > 0);
@@ -97,7 +96,7 @@ mod tests {
         let first = get(1, "geheim").unwrap();
         let second = get(1, "geheim").unwrap();
         assert!(Arc::ptr_eq(&first, &second));
-        assert_eq!(first.get().unwrap().find(b"a geheim").pop(), Some(2..8));
+        assert_eq!(first.get().unwrap().mask_text("a geheim"), "a ******");
         assert!(get(1, "secret").is_none());
         assert!(get(2, "secret").is_some());
         drop((first, second));

@@ -9,7 +9,6 @@ use berth_types::id::{IdPrefix, RunHandle};
 use berth_types::job_spec::Count;
 use berth_types::model::AttemptState;
 use berth_types::reason::EndReason;
-use berth_types::time::Timestamp;
 
 use crate::logs::tenant;
 
@@ -20,7 +19,6 @@ const RUNS_MAX: usize = 8;
 pub(super) struct Owner {
     pub(super) tenant_key: String,
     pub(super) run: RunHandle,
-    pub(super) placed: Timestamp,
     /// Whether the attempt exited with a nonzero code.
     pub(super) has_failed: bool,
     pub(super) source: Source,
@@ -61,8 +59,6 @@ impl Owner {
                     }
                 )
             });
-            let placed = record.map(|attempt| attempt.placed);
-            let placed = placed.or_else(|| Some(state.done_task(step, index)?.time_range(run).0))?;
 
             let source = Source {
                 kind: if part.stream() == LogStream::Stderr { Kind::Stderr } else { Kind::Stdout }.into(),
@@ -74,13 +70,7 @@ impl Owner {
                 attempt_handle: attempt.0,
                 node: node.to_owned(),
             };
-            Some(Owner {
-                tenant_key: tenant::key_of_job(state, run.job),
-                run: handle,
-                has_failed,
-                placed,
-                source,
-            })
+            Some(Owner { tenant_key: tenant::key_of_job(state, run.job), run: handle, has_failed, source })
         })
     }
 }

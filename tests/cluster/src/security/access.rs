@@ -236,8 +236,7 @@ fn secrets_reach_task_and_leak_nowhere_else() {
         check_output(&secure.local(&["run", "cancel", &latest_run(&secure, "stays")?])?, exit::OK, &[])?;
         check_output(&secure.local(&["run", "wait", "stays"])?, exit::RUN_FAILED, &["cancelled"])?;
 
-        // The tasks have printed the secret, so their raw logs are deleted first. No other file may contain
-        // it.
+        // The tasks have printed the secret, but not even their logs on the node may contain it.
         node.stop().await?;
         let written = node.data_dir.join("attempts");
         for entry in fs::read_dir(&written)? {
@@ -247,7 +246,6 @@ fn secrets_reach_task_and_leak_nowhere_else() {
                 continue;
             }
             ensure!(contains_text(&log, "it is")?, "the task's output is missing from {}", log.display());
-            fs::remove_dir_all(log)?;
         }
         ensure!(!contains_text(&secure.dir, VALUE)?, "the secret is on the disk of a server or node");
         Ok(())
@@ -374,5 +372,48 @@ fn permitted_commands_make_no_denied_request() {
             check_output(&output, exit::OK, &[]).with_context(|| line)?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn changing_or_deleting_a_secret_neither_reveals_it_nor_costs_output() {
+    with_cluster(0, async |cluster| {
+        let secure = SecureServer::start(cluster).await?;
+        let _node = secure.node("a").await?;
+        let berth = |line: &str| secure.local(&Vec::from_iter(line.split(' ')));
+        let set = |value: &str| {
+            fs::write(secure.dir.join("value"), value)?;
+            check_output(&berth("secret set k --file value")?, exit::OK, &[])
+        };
+        let wait_for = async |line: &str, text: &str| {
+            let is_shown = async || Ok(String::from_utf8(berth(line)?.stdout)?.contains(text).then_some(()));
+            until(text, READY_TIMEOUT, is_shown).await
+        };
+
+        let script = format!(
+            "echo before $K; until test -e {}/go; do sleep 0.1; done; echo after $K; echo n=1 > $BERTH_OUTPUT",
+            secure.dir.display()
+        );
+        let spec = format!(
+            "apiVersion: berth/v1\nkind: Job\nname: rotated\ntasks:\n  - name: work\n    \
+             exec: {{ command: [sh, -c, \"{script}\"] }}\n    env: {{ K: '${{secrets.k}}' }}\n    \
+             resources: {{ cpu: 100m, memory: 16Mi }}\n"
+        );
+        fs::write(secure.dir.join("rotated.yaml"), spec)?;
+        set("swordfish")?;
+        check_output(&berth("job run rotated.yaml")?, exit::OK, &[])?;
+        wait_for("logs rotated", "before *********").await?;
+
+        let listed = berth("secret list -o json")?.stdout;
+        set("swordfish")?;
+        ensure!(berth("secret list -o json")?.stdout == listed, "an unchanged value has created a version");
+
+        (0..5).try_for_each(|number| set(&format!("value-{number}")))?;
+        check_output(&berth("secret delete k --force")?, exit::OK, &[])?;
+        fs::write(secure.dir.join("go"), "")?;
+
+        check_output(&berth("run wait rotated")?, exit::OK, &["succeeded"])?;
+        check_output(&berth("logs rotated")?, exit::OK, &["before *********\nafter *********"])?;
+        wait_for("search after", "after *********").await
     });
 }
