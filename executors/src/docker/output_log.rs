@@ -37,11 +37,12 @@ use crate::secrets::Secrets;
 
 /// Minimum interval between cursor writes.
 const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(2);
-/// Timeout for each read while draining the log of an exited container.
-const DRAIN_READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Total time allowed for draining a log, including retries. The attempt's result is not reported until
-/// draining ends.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the engine may stay silent while it sends the log of an exited container. It reads the log from its
+/// start to find the first message, which takes minutes on an overloaded host.
+const DRAIN_READ_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long failed requests for that log are repeated while none yields new output. The attempt's result is not
+/// reported until draining ends.
+const DRAIN_RETRY_PERIOD: Duration = Duration::from_secs(30);
 /// Delay before reading the log again after an interruption.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Name of the file in the log directory that records how much of the engine's log has been copied.
@@ -184,11 +185,17 @@ impl OutputLog {
         LogEnds { stdout, stderr }
     }
 
-    /// Copies the remaining log of an exited container. Anything that the engine does not deliver in time
-    /// becomes a gap.
+    /// Copies the remaining log of an exited container. If the engine stops delivering it, the rest becomes a
+    /// gap.
     pub(super) async fn drain(&mut self, engine: &Engine, container: &str) {
-        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        let mut deadline = Instant::now() + DRAIN_RETRY_PERIOD;
+        let mut ends = self.ends();
         while self.read_once(engine, container, false, None).await.is_none() {
+            if self.ends() != ends {
+                ends = self.ends();
+                deadline = Instant::now() + DRAIN_RETRY_PERIOD;
+            }
+
             let gone = engine.inspect(container).await.is_err_and(|error| error.is_not_found());
             if gone || Instant::now() >= deadline {
                 tracing::warn!(container, "cannot read the end of the container's log");

@@ -33,6 +33,7 @@ mod layers;
 mod pulls;
 mod registry;
 mod tasks;
+mod output;
 
 mod contract {
     berth_executors::contract_suite!(match super::Host::new() {
