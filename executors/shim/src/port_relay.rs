@@ -4,35 +4,39 @@
 //! it ends with the task. Unlike NAT rules, it reserves its ports, serves the host's loopback interface and other
 //! tasks, and is unaffected by a restart of the agent or a reload of the firewall.
 //!
-//! The relay is a single poll(2) loop. Each accepted TCP connection is paired with a new one to the
-//! container. Each UDP client gets a socket of its own to the container, which identifies the client that a
-//! reply is for.
+//! The relay is a single epoll(7) loop, so the cost of a packet does not depend on the number of clients. `tcp` pairs
+//! each accepted connection with a new one to the container, and `udp` remembers the clients of datagrams.
 
-use std::collections::BTreeMap;
+mod tcp;
+mod udp;
+
+use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
-use std::os::fd::{AsFd, AsRawFd};
-use std::time::{Duration, Instant};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags, poll};
+use nix::errno::Errno;
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
-use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, connect, socket};
+use nix::sys::socket::{
+    AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, setsockopt, socket, sockopt,
+};
 
 use crate::fault;
 use crate::launch;
 use crate::record::{LaunchSpec, PortForward};
 use crate::sandbox;
 use crate::sys::{self, Namespaces};
+use tcp::{Connection, Next};
 
-/// The number of TCP connections, and of UDP clients, that are served at once. Further connections wait, and
-/// the datagrams of further clients are dropped.
-const CLIENTS_MAX: usize = 4_096;
 /// Holds any UDP datagram.
 const BUFFER_BYTES: usize = 64 << 10;
-/// How long a UDP client can be silent and still get replies.
-const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_TIMEOUT_MS: u16 = 10_000;
+const EVENTS_MAX: usize = 256;
+/// The intervals for forgetting idle UDP clients, and for looking after connections that are about to be reset.
+const IDLE_INTERVAL_MS: u16 = 10_000;
+const RESET_INTERVAL_MS: u16 = 5;
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(10);
 const READY: &str = "ready";
 
@@ -87,193 +91,147 @@ fn confine(spec: &LaunchSpec, user: u32) -> io::Result<()> {
     Ok(set_pdeathsig(Signal::SIGKILL)?)
 }
 
-#[derive(Default)]
 struct Relay {
+    /// The events of a port carry its index, and those of a connection or a UDP client a higher ID.
+    epoll: Epoll,
     /// The host's sockets, each with the container's address.
-    tcp_ports: Vec<(TcpListener, SocketAddrV4)>,
-    udp_ports: Vec<(UdpSocket, SocketAddrV4)>,
-    connections: Vec<Connection>,
-    /// The socket to the container and the time of its last use, by the index in `udp_ports` and the client.
-    udp_clients: BTreeMap<(usize, SocketAddr), (UdpSocket, Instant)>,
+    ports: Vec<(Port, SocketAddrV4)>,
+    last_id: u64,
+    connections: HashMap<u64, Connection>,
+    /// The connections that have more to copy, and those that are about to be reset.
+    busy: BTreeSet<u64>,
+    resetting: BTreeSet<u64>,
+    udp_clients: udp::Clients,
 }
 
-/// A socket that is ready.
-enum Ready {
-    TcpPort(usize),
-    UdpPort(usize),
-    Connection(usize),
-    UdpClient(usize, SocketAddr),
+enum Port {
+    Tcp(TcpListener),
+    Udp(UdpSocket),
 }
 
 impl Relay {
-    fn bind(address: Ipv4Addr, ports: &[PortForward]) -> io::Result<Relay> {
-        let mut relay = Relay::default();
-        for port in ports {
-            let own = (Ipv4Addr::UNSPECIFIED, port.host);
-            let target = SocketAddrV4::new(address, port.container);
-            let explain = |error: io::Error| match error.kind() {
-                io::ErrorKind::AddrInUse => io::Error::other(PortForward::conflict_message(port.host)),
-                _ => error,
-            };
+    fn bind(address: Ipv4Addr, forwards: &[PortForward]) -> io::Result<Relay> {
+        let epoll = Epoll::new(EpollCreateFlags::empty())?;
+        let mut ports = Vec::new();
+        for forward in forwards {
+            for any in [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()] {
+                let socket = match open_port(any, forward) {
+                    Ok(socket) => socket,
+                    // The host has no IPv6.
+                    Err(Errno::EAFNOSUPPORT | Errno::EADDRNOTAVAIL) if any.is_ipv6() => continue,
+                    Err(Errno::EADDRINUSE) => {
+                        return Err(io::Error::other(PortForward::conflict_message(forward.host)));
+                    }
+                    Err(errno) => return Err(errno.into()),
+                };
 
-            if port.udp {
-                let socket = UdpSocket::bind(own).map_err(explain)?;
-                socket.set_nonblocking(true)?;
-                relay.udp_ports.push((socket, target));
-            } else {
-                let listener = TcpListener::bind(own).map_err(explain)?;
-                listener.set_nonblocking(true)?;
-                relay.tcp_ports.push((listener, target));
+                epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, ports.len() as u64))?;
+                let port = if forward.udp { Port::Udp(socket.into()) } else { Port::Tcp(socket.into()) };
+                ports.push((port, SocketAddrV4::new(address, forward.container)));
             }
         }
-        Ok(relay)
+
+        Ok(Relay {
+            epoll,
+            last_id: ports.len() as u64,
+            ports,
+            connections: HashMap::new(),
+            busy: BTreeSet::new(),
+            resetting: BTreeSet::new(),
+            udp_clients: udp::Clients::default(),
+        })
     }
 
     fn run(mut self) -> ! {
         let mut buffer = vec![0; BUFFER_BYTES];
+        let mut events = [EpollEvent::empty(); EVENTS_MAX];
         loop {
-            for ready in self.wait() {
-                // An error concerns one client, which sees a closed connection or a lost datagram.
-                let _ = match ready {
-                    Ready::TcpPort(index) => self.accept(index),
-                    Ready::UdpPort(index) => self.forward_datagram(index, &mut buffer),
-                    Ready::UdpClient(index, client) => self.return_datagram(index, client, &mut buffer),
-                    Ready::Connection(index) => self.connections[index].transfer(&mut buffer),
-                };
+            let idle_ms = if self.resetting.is_empty() { IDLE_INTERVAL_MS } else { RESET_INTERVAL_MS };
+            let timeout_ms = if self.busy.is_empty() { idle_ms } else { 0 };
+            let count = self.epoll.wait(&mut events, timeout_ms).unwrap_or(0);
+
+            for event in &events[..count] {
+                // An error concerns one client, which sees a reset or a lost datagram.
+                let _ = self.handle(event, &mut buffer);
             }
-
-            self.connections.retain(|connection| connection.flows != [Flow::Ended; 2]);
-            self.udp_clients.retain(|_, (_, last_use)| last_use.elapsed() < UDP_IDLE_TIMEOUT);
+            self.transfer(&mut buffer);
+            self.udp_clients.remove_idle();
         }
     }
 
-    fn wait(&self) -> Vec<Ready> {
-        let mut watched = Vec::new();
-        let mut watch = |socket, events, ready| watched.push((PollFd::new(socket, events), ready));
-
-        if self.connections.len() < CLIENTS_MAX {
-            for (index, (listener, _)) in self.tcp_ports.iter().enumerate() {
-                watch(listener.as_fd(), PollFlags::POLLIN, Ready::TcpPort(index));
+    fn handle(&mut self, event: &EpollEvent, buffer: &mut [u8]) -> io::Result<()> {
+        let id = event.data();
+        if let Some(connection) = self.connections.get_mut(&id) {
+            if event.events().contains(EpollFlags::EPOLLERR) {
+                connection.check_errors();
             }
+            self.busy.insert(id);
+            return Ok(());
         }
-        for (index, (socket, _)) in self.udp_ports.iter().enumerate() {
-            watch(socket.as_fd(), PollFlags::POLLIN, Ready::UdpPort(index));
+
+        if let Some((route, to_container)) = self.udp_clients.find(id)
+            && let (Port::Udp(socket), _) = &self.ports[route.port]
+        {
+            let length = to_container.recv(buffer)?;
+            return udp::reply(socket, &route, &buffer[..length]);
         }
-        for (&(index, client), (socket, _)) in &self.udp_clients {
-            watch(socket.as_fd(), PollFlags::POLLIN, Ready::UdpClient(index, client));
-        }
-        for (index, Connection { ends, flows }) in self.connections.iter().enumerate() {
-            for (from, flow) in flows.iter().enumerate() {
-                match flow {
-                    Flow::AwaitsData => {
-                        watch(ends[from].as_fd(), PollFlags::POLLIN, Ready::Connection(index))
-                    }
-                    Flow::AwaitsRoom => {
-                        watch(ends[1 - from].as_fd(), PollFlags::POLLOUT, Ready::Connection(index))
-                    }
-                    Flow::Ended => {}
-                }
+        self.serve_port(usize::try_from(id).unwrap_or(usize::MAX), buffer)
+    }
+
+    /// Accepts a connection or forwards a datagram. An `index` that is no port's belongs to a client that is gone.
+    fn serve_port(&mut self, index: usize, buffer: &mut [u8]) -> io::Result<()> {
+        let Some((port, target)) = self.ports.get(index) else { return Ok(()) };
+        self.last_id += 1;
+
+        match port {
+            Port::Tcp(listener) => {
+                // Without a free descriptor, the listener stays ready, so the pause prevents a busy loop.
+                let (client, _) =
+                    listener.accept().inspect_err(|_| std::thread::sleep(ACCEPT_ERROR_DELAY))?;
+                let connection = Connection::open(client, *target, &self.epoll, self.last_id)?;
+                self.connections.insert(self.last_id, connection);
             }
-        }
-
-        let (mut sockets, names): (Vec<_>, Vec<_>) = watched.into_iter().unzip();
-        let _ = poll(&mut sockets, POLL_TIMEOUT_MS);
-        sockets
-            .iter()
-            .zip(names)
-            .filter(|(socket, _)| socket.any() == Some(true))
-            .map(|(_, name)| name)
-            .collect()
-    }
-
-    fn accept(&mut self, index: usize) -> io::Result<()> {
-        let (listener, target) = &self.tcp_ports[index];
-        // Without a free descriptor, the listener stays ready, so the pause prevents a busy loop.
-        let (client, _) = listener.accept().inspect_err(|_| std::thread::sleep(ACCEPT_ERROR_DELAY))?;
-        client.set_nonblocking(true)?;
-
-        let server = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_NONBLOCK, None)?;
-        match connect(server.as_raw_fd(), &SockaddrIn::from(*target)) {
-            Ok(()) | Err(nix::Error::EINPROGRESS) => {}
-            Err(errno) => return Err(errno.into()),
-        }
-
-        let ends = [client, TcpStream::from(server)];
-        for end in &ends {
-            end.set_nodelay(true)?;
-        }
-        // The socket to the container becomes writable once it is connected.
-        self.connections.push(Connection { ends, flows: [Flow::AwaitsRoom, Flow::AwaitsData] });
-        Ok(())
-    }
-
-    fn forward_datagram(&mut self, index: usize, buffer: &mut [u8]) -> io::Result<()> {
-        let (port, target) = &self.udp_ports[index];
-        let (length, client) = port.recv_from(buffer)?;
-
-        if !self.udp_clients.contains_key(&(index, client)) && self.udp_clients.len() < CLIENTS_MAX {
-            let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-            socket.connect(target)?;
-            socket.set_nonblocking(true)?;
-            self.udp_clients.insert((index, client), (socket, Instant::now()));
-        }
-        if let Some((socket, last_use)) = self.udp_clients.get_mut(&(index, client)) {
-            *last_use = Instant::now();
-            socket.send(&buffer[..length])?;
-        }
-        Ok(())
-    }
-
-    fn return_datagram(&self, index: usize, client: SocketAddr, buffer: &mut [u8]) -> io::Result<()> {
-        let (to_container, _) = &self.udp_clients[&(index, client)];
-        let length = to_container.recv(buffer)?;
-
-        let (port, _) = &self.udp_ports[index];
-        port.send_to(&buffer[..length], client).map(drop)
-    }
-}
-
-struct Connection {
-    /// The sockets to the client and to the container.
-    ends: [TcpStream; 2],
-    /// The state of the data that comes from each end.
-    flows: [Flow; 2],
-}
-
-/// The state of one direction of a connection: waiting until its source is readable, waiting until its
-/// destination is writable, or closed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Flow {
-    AwaitsData,
-    AwaitsRoom,
-    Ended,
-}
-
-impl Connection {
-    fn transfer(&mut self, buffer: &mut [u8]) -> io::Result<()> {
-        for from in 0..2 {
-            if self.flows[from] != Flow::Ended {
-                let copied = copy_available(&self.ends[from], &self.ends[1 - from], buffer);
-                self.flows[from] = copied.inspect_err(|_| self.flows = [Flow::Ended; 2])?;
+            Port::Udp(socket) => {
+                let (length, route) = udp::receive(socket, index, buffer)?;
+                let to_container = self.udp_clients.find_or_add(route, *target, &self.epoll, self.last_id)?;
+                to_container.send(&buffer[..length])?;
             }
         }
         Ok(())
     }
+
+    /// Gives each connection that has work one turn.
+    fn transfer(&mut self, buffer: &mut [u8]) {
+        self.busy.append(&mut self.resetting);
+        for id in std::mem::take(&mut self.busy) {
+            match self.connections.get_mut(&id).map(|connection| connection.transfer(buffer)) {
+                Some(Next::AtOnce) => _ = self.busy.insert(id),
+                Some(Next::Soon) => _ = self.resetting.insert(id),
+                Some(Next::Never) => _ = self.connections.remove(&id),
+                Some(Next::OnEvent) | None => {}
+            }
+        }
+    }
 }
 
-/// Copies as much as `to` accepts at once. The rest stays in the kernel, so a connection needs no buffer.
-fn copy_available(mut from: &TcpStream, mut to: &TcpStream, buffer: &mut [u8]) -> io::Result<Flow> {
-    let available = match from.peek(buffer) {
-        Ok(0) => return to.shutdown(Shutdown::Write).map(|()| Flow::Ended),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Flow::AwaitsData),
-        peeked => peeked?,
-    };
-    let written = match to.write(&buffer[..available]) {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Flow::AwaitsRoom),
-        written => written?,
-    };
+/// Listens on all addresses of the family of `any`.
+fn open_port(any: IpAddr, forward: &PortForward) -> Result<OwnedFd, Errno> {
+    let family = if any.is_ipv6() { AddressFamily::Inet6 } else { AddressFamily::Inet };
+    let kind = if forward.udp { SockType::Datagram } else { SockType::Stream };
+    let socket = socket(family, kind, SockFlag::SOCK_NONBLOCK, None)?;
 
-    // So far, the bytes were only peeked at.
-    from.read_exact(&mut buffer[..written])?;
-    Ok(Flow::AwaitsData)
+    if any.is_ipv6() {
+        setsockopt(&socket, sockopt::Ipv6V6Only, &true)?;
+    }
+    match any {
+        _ if !forward.udp => setsockopt(&socket, sockopt::ReuseAddr, &true)?,
+        IpAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
+        IpAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
+    }
+
+    bind(socket.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(any, forward.host)))?;
+    if !forward.udp {
+        listen(&socket, Backlog::MAXALLOWABLE)?;
+    }
+    Ok(socket)
 }

@@ -375,6 +375,15 @@ pub(crate) fn set_terminal_size(terminal: BorrowedFd<'_>, size: libc::winsize) {
     unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
 }
 
+/// Returns the number of bytes that were written to a TCP socket and that its peer has not acknowledged. See
+/// `SIOCOUTQ` in tcp(7).
+pub(crate) fn unacknowledged_bytes(socket: BorrowedFd<'_>) -> libc::c_int {
+    let mut bytes = 0;
+    // SAFETY: the integer outlives the call, and this ioctl writes nothing else.
+    unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    bytes
+}
+
 /// Replaces the session keyring inherited from the agent with a new one. See keyrings(7).
 pub(crate) fn join_new_keyring() {
     const JOIN_SESSION_KEYRING: libc::c_long = 1;

@@ -1,7 +1,7 @@
 //! Chooses the host's ports for those that a container publishes.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
 
 use berth_shim::fault;
 use berth_shim::record::PortForward;
@@ -72,12 +72,16 @@ fn host_port(port: &Port, policy: &Policy, tenant: &str) -> Result<u16, Error> {
 
 /// Returns a port from the kernel's ephemeral range that is currently unused for the protocol of `port`.
 fn unused_port(port: &Port) -> io::Result<Option<u16>> {
-    let any = (Ipv4Addr::UNSPECIFIED, 0);
-    let address = if port.udp {
-        UdpSocket::bind(any).and_then(|socket| socket.local_addr())
-    } else {
-        TcpListener::bind(any).and_then(|listener| listener.local_addr())
+    let bind = |any: IpAddr| {
+        if port.udp {
+            UdpSocket::bind((any, 0)).and_then(|socket| socket.local_addr())
+        } else {
+            TcpListener::bind((any, 0)).and_then(|listener| listener.local_addr())
+        }
     };
+
+    // By default, a socket for IPv6 takes its port for IPv4 too.
+    let address = bind(Ipv6Addr::UNSPECIFIED.into()).or_else(|_| bind(Ipv4Addr::UNSPECIFIED.into()));
     Ok(fault::if_available(address)?.map(|address| address.port()))
 }
 

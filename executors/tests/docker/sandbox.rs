@@ -33,6 +33,7 @@ mod layers;
 mod pulls;
 mod registry;
 mod tasks;
+mod ports;
 mod output;
 
 mod contract {

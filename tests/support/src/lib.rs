@@ -1,10 +1,12 @@
-//! What the tests of all crates share: asking for a host's capabilities, reporting skips, and reserving ports.
+//! What the tests of all crates share: asking for a host's capabilities, reporting skips, reserving ports, and checks
+//! of port forwarding.
 //!
 //! libtest cannot mark a running test as skipped. A test that lacks a prerequisite therefore calls one of the `require`
 //! functions or [`skip`], and returns. `cargo xtask test` finds the message in the test's output, counts the test as
 //! skipped, and fails if `BERTH_TEST_NO_SKIPS` is set.
 
 mod capabilities;
+pub mod forwarding;
 mod ports;
 
 use std::env;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use berth_proxy::Protocol::{self, Http, Tcp};
 use berth_proxy::{Endpoint, Task};
+use berth_test_support::forwarding;
 use socket2::SockRef;
 
 use crate::harness::{Cluster, PORT, TENANT, Wire, wait_until};
@@ -120,6 +121,16 @@ fn a_request_outlasts_the_replacement_of_its_proxies_and_holds_up_a_drain() {
     assert_eq!(cluster.far.client.drain(endpoint.attempt).unwrap(), 1);
     server.send("HTTP/1.1 204 No Content\r\n\r\n");
     assert!(client.head().starts_with("http/1.1 204"));
+}
+
+#[test]
+fn tcp_passes_the_checks_of_published_container_ports() {
+    on_both_paths(Tcp, |cluster, listener| {
+        let entry = (cluster.near.address, crate::harness::PUBLISHED).into();
+        forwarding::check_tcp_streams(entry, listener);
+        forwarding::check_tcp_resets(entry, listener);
+        forwarding::check_tcp_response_before_reset(entry, listener);
+    });
 }
 
 #[test]

@@ -5,9 +5,8 @@
 //! `base` has a shell and the users `root` and `app` (UID 1000).
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream, UdpSocket};
+use std::net::{Shutdown, TcpStream};
 use std::thread;
-use std::time::Duration;
 
 use berth_executors::executor::{Executor, Launch, Program, Recovered};
 use berth_executors::policy::{Switch, Tenants};
@@ -101,10 +100,10 @@ fn everything_works_after_a_change_of_user() {
 #[test]
 fn published_ports_outlast_the_agent_and_end_with_the_task() {
     let Some(host) = Host::new() else { return };
-    let script = "echo hello > /greeting; nc -ll -p 80 -e cat & until netstat -lt | grep -q :80; do sleep 0.05; done; echo up; wait";
+    let script = "nc -ll -p 80 -e cat & until netstat -lt | grep -q :80; do sleep 0.05; done; echo up; wait";
     let mut launch = host.script("base", script);
-    let port = |name: &str, udp| Port { name: name.to_owned(), container: 80, node: None, udp };
-    launch.params.container.ports = vec![port("tcp", false), port("udp", true)];
+    launch.params.container.ports =
+        vec![Port { name: "tcp".to_owned(), container: 80, node: None, udp: false }];
 
     // This agent is dropped at once, and the next one adopts the container.
     host.start().start_until_up(&launch);
@@ -124,34 +123,9 @@ fn published_ports_outlast_the_agent_and_end_with_the_task() {
     });
     assert!(echoed == sent);
 
-    // BusyBox has no UDP server, so the test listens in the container's network.
-    let server = bind_in_network(&launch);
-    let client = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut message = [0; 4];
-    for socket in [&server, &client] {
-        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    }
-    client.send_to(b"ping", ("127.0.0.1", ports[1].port)).unwrap();
-    server.send_to(b"pong", server.recv_from(&mut message).unwrap().1).unwrap();
-    client.recv(&mut message).unwrap();
-    assert_eq!(&message, b"pong");
-
     agent.kill(&launch);
     wait_for("the port to close", || TcpStream::connect(("127.0.0.1", ports[0].port)).is_err());
     assert!(!launch.dir.join(berth_shim::WRITABLE_LAYER_DIR).exists());
-}
-
-/// Binds UDP port 80 in a container's network. It uses a new thread, because `setns` moves its caller.
-fn bind_in_network(launch: &Launch) -> UdpSocket {
-    use berth_shim::record::{RUN_FILE, Record, RunRecord};
-
-    let init = RunRecord::read(&launch.dir.join(RUN_FILE)).unwrap().unwrap().task;
-    let network = std::fs::File::open(format!("/proc/{}/ns/net", init.pid)).unwrap();
-    let bind = move || {
-        nix::sched::setns(network, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-        UdpSocket::bind("0.0.0.0:80").unwrap()
-    };
-    thread::spawn(bind).join().unwrap()
 }
 
 #[test]
