@@ -33,7 +33,7 @@
 //! | `init` | PID 1 of a slot without an image | `CAP_KILL`, `CAP_SETUID`, `CAP_SETGID` and the task's grants, under the task's seccomp filter | signals, the preloader's messages, and what a task leaves in its namespaces |
 //! | `download` | fetches and unpacks a task's files | the task's | HTTP responses and archives |
 //! | `port_relay` | forwards a container's published ports | the task's user and cgroups with seccomp, in the host's network | packets, which it does not parse |
-//! | [`exec`] | one helper per `berth exec` | root, in the task's namespaces; the command has the task's privileges | the client's frames and the command's output, which it only relays, and the task's `PATH` |
+//! | [`exec`] | one helper per `berth exec` | root, in the task's namespaces; the command has the task's privileges | the client's frames and the command's output, which it only relays; without an image, the task's `PATH` |
 //! | [`image`] | describes or downloads an image | a user that owns no file, with seccomp; root for the operator's local images | a registry's responses |
 //! | [`image`] | unpacks a layer | root in a user namespace, inside the layers, with seccomp | the layer |
 //! | [`monitor`] | enforces the disconnect timeouts of Docker's containers | root | none |

@@ -370,6 +370,19 @@ pub(crate) fn set_controlling_terminal() {
     unsafe { libc::ioctl(libc::STDIN_FILENO, libc::TIOCSCTTY, 0) };
 }
 
+/// Unlocks the other end of a pseudoterminal, and opens it without looking up its path. See ioctl_tty(2).
+pub(crate) fn open_terminal_peer(master: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    let unlocked: libc::c_int = 0;
+    let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
+    // SAFETY: the integer outlives the first call, which only reads it. The second takes only integers, and the
+    // descriptor that it returns is new and has no other owner.
+    unsafe {
+        Errno::result(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const unlocked))?;
+        let peer = Errno::result(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags))?;
+        Ok(OwnedFd::from_raw_fd(peer))
+    }
+}
+
 pub(crate) fn set_terminal_size(terminal: BorrowedFd<'_>, size: libc::winsize) {
     // SAFETY: the struct outlives the call, and this ioctl only reads it.
     unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };

@@ -1,13 +1,16 @@
 //! The helper process of `berth exec`, which enters the task's namespaces and starts the command. See setns(2).
+//!
+//! From then on, it is the host's root among the tenant's files. It must call nothing that reads configuration or
+//! loads code, as the C library does to look up users, groups, hosts, locales and time zones (ADR 219).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use nix::errno::Errno;
-use nix::pty::{OpenptyResult, openpty};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
@@ -81,6 +84,10 @@ impl ExecProcess {
                 Error::NotRunning
             }
         };
+        if request.command.is_empty() {
+            return Err(prepare("run the command")(io::Error::other("it is empty")));
+        }
+
         let dir = fs::canonicalize(dir).map_err(not_found)?;
         let mut spec =
             LaunchSpec::find(&dir.join(LAUNCH_SPEC_FILE)).map_err(not_found)?.ok_or(Error::NotRunning)?;
@@ -104,10 +111,18 @@ impl ExecProcess {
             })?;
         }
 
-        spec.command = request.command;
+        // A container's init searches the image for the program, with no more than the container's privileges.
+        spec.command = match spec.container() {
+            Some(container) => {
+                let enter =
+                    [spec.command[0].clone(), "enter".to_owned(), container.work_dir.display().to_string()];
+                enter.into_iter().chain(request.command).collect()
+            }
+            None => request.command,
+        };
         spec.environment.retain(|(key, _)| request.environment.iter().all(|(name, _)| name != key));
         spec.environment.extend(request.environment);
-        let work_dir = spec.work_dir(&dir);
+        let work_dir = if spec.container().is_some() { "/".into() } else { spec.work_dir(&dir) };
         let program = launch::resolve_program(&spec, &work_dir, None)?;
         let security = spec.sandbox.as_ref().map(|sandbox| SecurityContext::new(sandbox, credentials));
 
@@ -217,15 +232,19 @@ fn namespaces_of(spec: &LaunchSpec) -> CloneFlags {
 /// The child's ends of its streams, followed by the helper's ends of the input and of the outputs.
 type Streams = (ChildStdio, File, Vec<(Stream, File)>);
 
-/// Opens a pseudoterminal in the task's devpts instance, owned by the task's user.
+/// Opens a pseudoterminal in the task's devpts instance, owned by the task's user. No task can replace `/dev/ptmx`.
+///
+/// openpty(3) is no option, because before glibc 2.33 it looks up the group `tty` through NSS.
 fn terminal(size: Resize, user: Option<u32>) -> io::Result<Streams> {
-    let OpenptyResult { master, slave } = openpty(Some(&winsize(size)), None)?;
+    let master = File::options().read(true).write(true).custom_flags(libc::O_NOCTTY).open("/dev/ptmx")?;
+    let slave = sys::open_terminal_peer(master.as_fd())?;
+    sys::set_terminal_size(master.as_fd(), winsize(size));
     if let Some(user) = user {
         fchown(&slave, Some(Uid::from_raw(user)), Some(Gid::from_raw(user)))?;
     }
 
     let stdio = ChildStdio { stdin: slave.try_clone()?, stdout: slave.try_clone()?, stderr: slave };
-    Ok((stdio, master.try_clone()?.into(), vec![(Stream::Stdout, master.into())]))
+    Ok((stdio, master.try_clone()?, vec![(Stream::Stdout, master)]))
 }
 
 fn pipes() -> io::Result<Streams> {
