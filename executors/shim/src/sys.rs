@@ -28,8 +28,6 @@ pub(crate) enum Namespaces {
     /// The `Sandbox` namespaces plus a user namespace, in which the child of a non-root process has the
     /// capabilities to set up the sandbox.
     RootlessSandbox,
-    /// Only a user namespace. The parent writes its ID maps.
-    User,
 }
 
 /// Builds the argument of clone3(2). `cgroup` is the directory of the v2 cgroup in which the process starts.
@@ -45,7 +43,6 @@ fn clone_args(namespaces: Namespaces, cgroup: Option<BorrowedFd<'_>>) -> libc::c
         Namespaces::PidAndMount => pid_and_mount,
         Namespaces::Sandbox => pid_and_mount | ipc_and_uts,
         Namespaces::RootlessSandbox => pid_and_mount | ipc_and_uts | libc::CLONE_NEWUSER,
-        Namespaces::User => libc::CLONE_NEWUSER,
     };
     args.flags |= u64::from(flags.unsigned_abs());
 

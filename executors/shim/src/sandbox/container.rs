@@ -100,8 +100,8 @@ impl ContainerRoot {
 
         let own_groups = container.groups.iter().filter_map(|group| process_ids.groups.get(*group));
         let host_groups = own_groups.chain(sandbox.groups.iter().copied()).map(Gid::from_raw).collect();
-        let credentials =
-            Credentials { namespace: UserNamespace::new(&process_ids)?, user: container.user, host_groups };
+        let namespace = UserNamespace::owned_by(sandbox.owner.unwrap_or(ids.task_user), &process_ids)?;
+        let credentials = Credentials { namespace, user: container.user, host_groups };
 
         let layers: Vec<PathBuf> = container.layers.iter().map(|entry| entry.join(LAYER_DIR)).collect();
         let file_ids = UserNamespace::new(&ids.for_files(LAYER_OWNER))?;

@@ -12,11 +12,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::sched::{CloneFlags, setns};
+use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitStatus, waitpid};
-use nix::unistd::{Gid, Pid, Uid, pause, setgroups, setresgid, setresuid};
+use nix::unistd::{Gid, Pid, Uid, geteuid, pause, seteuid, setgroups, setresgid, setresuid};
 use serde::{Deserialize, Serialize};
 
 use crate::fault::{self, if_available, if_visible};
@@ -26,6 +26,7 @@ use crate::sys::{self, MountAttributes, Namespaces};
 
 /// The number of a volume's entries that are searched for one that belongs to a task's user.
 const SEARCHED_ENTRIES_MAX: usize = 256;
+const CAP_SYS_ADMIN: u8 = 21;
 
 /// Whether a bind mount also has the mounts below its source.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -242,21 +243,42 @@ impl UserNamespace {
         UserNamespace::new(&OwnerMap::from(IdMap::identity()).with_exchange(Owner::both(owner), user))
     }
 
+    /// Creates a namespace in which no code of a tenant runs.
     pub(crate) fn new(map: &OwnerMap) -> io::Result<UserNamespace> {
-        let child = sys::clone_process(Namespaces::User, None, || {
-            // The child process only keeps the namespace alive until it is killed.
-            let _ = set_pdeathsig(Signal::SIGKILL);
+        UserNamespace::owned_by(geteuid().as_raw(), map)
+    }
+
+    /// Creates a namespace whose processes count toward the limits of the host's user `owner`, such as those on
+    /// queued signals and inotify instances. See user_namespaces(7).
+    pub(crate) fn owned_by(owner: u32, map: &OwnerMap) -> io::Result<UserNamespace> {
+        let (ours, theirs) = sys::message_sockets()?;
+        let child = sys::clone_process(Namespaces::None, None, move || {
+            let sent = enter_new_namespace(owner)
+                .and_then(|namespace| sys::send(theirs.as_fd(), &[0], &[namespace.as_fd()]));
+            if let Err(error) = sent {
+                return fault::errno_of(&error).unwrap_or(Errno::EINVAL) as i32;
+            }
+
+            // The maps can only be written through a process in the namespace.
             loop {
                 pause();
             }
-        })
-        .map_err(super::namespace_error)?;
+        })?;
+        let child = Pid::from_raw(child);
 
-        let namespace = map_and_open(Pid::from_raw(child), map);
+        let received = sys::receive(ours.as_fd(), &mut [0]).and_then(|(_, mut descriptors)| {
+            // The kernel drops a descriptor for which this process has no room.
+            let namespace = descriptors.pop().ok_or(Errno::EMFILE)?;
+            fs::write(format!("/proc/{child}/uid_map"), map.users.to_string())?;
+            fs::write(format!("/proc/{child}/gid_map"), map.groups.to_string())?;
+            Ok(UserNamespace(namespace))
+        });
 
-        let _ = kill(Pid::from_raw(child), Signal::SIGKILL);
-        let _ = waitpid(Pid::from_raw(child), None);
-        Ok(UserNamespace(namespace?.into()))
+        let _ = kill(child, Signal::SIGKILL);
+        match waitpid(child, None) {
+            Ok(WaitStatus::Exited(_, number)) => Err(super::namespace_error(Errno::from_raw(number))),
+            _ => received,
+        }
     }
 
     /// Runs `work` in a child process that is root in the namespace. Only the number of its error is returned.
@@ -295,11 +317,18 @@ impl UserNamespace {
     }
 }
 
-/// Writes the ID maps of a child's new user namespace, and opens that namespace.
-fn map_and_open(child: Pid, map: &OwnerMap) -> io::Result<File> {
-    fs::write(format!("/proc/{child}/uid_map"), map.users.to_string())?;
-    fs::write(format!("/proc/{child}/gid_map"), map.groups.to_string())?;
-    File::open(format!("/proc/{child}/ns/user"))
+/// Moves this process into a new user namespace that belongs to `owner`, and opens it.
+fn enter_new_namespace(owner: u32) -> io::Result<File> {
+    if owner != geteuid().as_raw() {
+        // Changing the effective user clears the effective capabilities, and some hosts require one for a namespace.
+        seteuid(Uid::from_raw(owner))?;
+        sys::retain_capabilities(&[CAP_SYS_ADMIN])?;
+    }
+    unshare(CloneFlags::CLONE_NEWUSER)?;
+
+    // The change of user has cleared the parent-death signal.
+    set_pdeathsig(Signal::SIGKILL)?;
+    File::open("/proc/self/ns/user")
 }
 
 /// Sets all user and group IDs of this process.
