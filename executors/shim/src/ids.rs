@@ -74,7 +74,7 @@ impl LargeIds {
         self.position(valid).ok_or(UnusableId(id))
     }
 
-    fn position(&self, id: u32) -> Option<u32> {
+    pub(crate) fn position(&self, id: u32) -> Option<u32> {
         if id < SMALL_IDS {
             return Some(id);
         }

@@ -45,6 +45,7 @@ use start::Task;
 use termination::{TaskProcesses, Termination};
 use watchdog::Watchdog;
 
+mod foreign_files;
 pub mod fork_server;
 mod init_handle;
 pub(crate) mod lifecycle;
@@ -374,6 +375,13 @@ impl<'a> Supervisor<'a> {
         let outcome = self.outcome();
         if !has_survivors && !self.is_preparing {
             self.check_project(&outcome);
+        }
+
+        // Most tasks have a run directory, so it is searched only when that may explain a failure.
+        if matches!(outcome, Outcome::Exited(1..))
+            && let Some(warning) = foreign_files::check_run_dir(self.spec)
+        {
+            self.log(&warning);
         }
 
         for output in &mut self.outputs {

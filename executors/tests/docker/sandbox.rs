@@ -30,11 +30,12 @@ use registry::{Layer, Registry};
 
 mod escapes;
 mod layers;
+mod output;
+mod ports;
 mod pulls;
 mod registry;
 mod tasks;
-mod ports;
-mod output;
+mod users;
 
 mod contract {
     berth_executors::contract_suite!(match super::Host::new() {

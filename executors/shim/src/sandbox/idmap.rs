@@ -59,25 +59,10 @@ impl DetachedMount {
         mut map: OwnerMap,
         unprivileged: Option<Owner>,
     ) -> io::Result<DetachedMount> {
-        if let Some(user) = unprivileged {
-            let is_own = |file: &fs::Metadata| map.users.get(file.uid()) == Some(user.user);
-            let top = fs::metadata(&spec.source)?;
-            let mut has_own_entry = false;
-            for entry in fs::read_dir(&spec.source)?.take(SEARCHED_ENTRIES_MAX) {
-                // Another task may have deleted the entry.
-                has_own_entry =
-                    berth_durable::if_exists(entry?.metadata())?.is_some_and(|file| is_own(&file));
-                if has_own_entry {
-                    break;
-                }
-            }
-            if !is_own(&top) && !has_own_entry {
-                // An operator may have restored the directory as root, whom a task must never stand for.
-                let stored = |id| {
-                    if (VOLUME_OWNER..VOLUME_OWNER + RANGE_LEN).contains(&id) { id } else { VOLUME_OWNER }
-                };
-                map = map.with_exchange(Owner { user: stored(top.uid()), group: stored(top.gid()) }, user);
-            }
+        if let Some(user) = unprivileged
+            && let Some(owner) = adopted_owner(&spec.source, |owner| map.users.get(owner) == Some(user.user))?
+        {
+            map = map.with_exchange(owner, user);
         }
 
         let attributes = if spec.read_only { MountAttributes::READ_ONLY } else { MountAttributes::NONE };
@@ -132,6 +117,24 @@ impl DetachedMount {
     pub(crate) fn attach_on(&self, target: BorrowedFd<'_>) -> Result<(), Errno> {
         sys::attach_mount(self.0.as_fd(), target, c"")
     }
+}
+
+/// Returns the stored owner that a task stands for in a volume, or `None` if it has files there under its own ID.
+pub(crate) fn adopted_owner(volume: &Path, is_own: impl Fn(u32) -> bool) -> io::Result<Option<Owner>> {
+    let top = fs::metadata(volume)?;
+    if is_own(top.uid()) {
+        return Ok(None);
+    }
+    for entry in fs::read_dir(volume)?.take(SEARCHED_ENTRIES_MAX) {
+        // Another task may have deleted the entry.
+        if berth_durable::if_exists(entry?.metadata())?.is_some_and(|file| is_own(file.uid())) {
+            return Ok(None);
+        }
+    }
+
+    // An operator may have restored the directory as root, whom a task must never stand for.
+    let stored = |id| if (VOLUME_OWNER..VOLUME_OWNER + RANGE_LEN).contains(&id) { id } else { VOLUME_OWNER };
+    Ok(Some(Owner { user: stored(top.uid()), group: stored(top.gid()) }))
 }
 
 impl AsFd for DetachedMount {

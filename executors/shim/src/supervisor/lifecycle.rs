@@ -43,7 +43,7 @@ use crate::record::{
 use crate::supervisor::shutdown::Signals;
 use crate::supervisor::slot::{IdleSandbox, MemoryMeter, Origin};
 use crate::supervisor::start::{self, Task};
-use crate::supervisor::{Supervisor, TaskResult, fork_server};
+use crate::supervisor::{Supervisor, TaskResult, foreign_files, fork_server};
 use crate::venv::{BUILDER_DIR, Build};
 use crate::{WRITABLE_LAYER_DIR, clock, fault, sys};
 
@@ -186,6 +186,9 @@ impl Shim<'_> {
         let mut supervisor = Supervisor::new(spec, task, control, progress, &matcher, &self.signals);
         if let Some(warning) = &spec.warning {
             supervisor.log(&format!("warning: {warning}"));
+        }
+        for warning in foreign_files::check_volumes(spec) {
+            supervisor.log(&warning);
         }
 
         if !is_reused || !supervisor.exits_within(FAST_PATH_WINDOW) {

@@ -16,6 +16,10 @@ use crate::executor::Launch;
 use crate::images::store::UnpackedImage;
 use crate::{networks, staging};
 
+/// The rest of Docker's default capabilities. They have no effect in a user namespace that owns neither the network nor
+/// the devices, but the kernel refuses to run a file that asks for a missing one, as Debian's `ping` does.
+const INERT_CAPABILITIES: [&str; 2] = ["MKNOD", "NET_RAW"];
+
 /// Returns the path of the executable that all containers mount as their init.
 fn init_file(config: &Config) -> PathBuf {
     config.root_dir.with_file_name("container-init")
@@ -98,8 +102,11 @@ impl<'a> ContainerPlan<'a> {
             sandbox.writable_paths_owner = launch.params.tenant_user;
             sandbox.groups.clear();
         }
-        sandbox.capabilities =
-            DEFAULT_CAPABILITIES.into_iter().filter_map(super::launch_spec::capability_number).collect();
+        sandbox.capabilities = DEFAULT_CAPABILITIES
+            .into_iter()
+            .chain(INERT_CAPABILITIES)
+            .filter_map(super::launch_spec::capability_number)
+            .collect();
 
         let tmpfs: Vec<PathBuf> = options.tmpfs.iter().map(PathBuf::from).collect();
         sandbox.read_only_paths = mountable_host_paths(sandbox, launch, image, &tmpfs)

@@ -30,7 +30,7 @@ pub(super) fn with_volume(mut launch: Launch, path: &str) -> Launch {
     launch
 }
 
-fn without_image(mut launch: Launch) -> Launch {
+pub(super) fn without_image(mut launch: Launch) -> Launch {
     if let Program::Container { command, .. } = launch.params.program {
         launch.params.program = Program::Exec { command };
     }

@@ -5,7 +5,8 @@
 //! container, who has no privileges on the host.
 //!
 //! `Mounts::plan` opens each source as a detached mount (open_tree(2)), and `Mounts::attach` puts it in
-//! place.
+//! place. A task's files are copied instead where nothing outlives the container, because a mount point can be
+//! neither renamed nor replaced.
 //!
 //! On the host, the container's initial user is `task_user`. Its other users get IDs from a range that starts
 //! at `first_lent`, and is lent to it only while it runs. Directories that outlive the container are
@@ -14,7 +15,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{chown, symlink};
+use std::os::unix::fs::{chown, fchown, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
@@ -28,7 +29,7 @@ use crate::layout::{PROGRESS_SOCKET, PROJECT_IN_SANDBOX, SOCKET_IN_SANDBOX, TASK
 use crate::record::{ContainerSpec, LaunchSpec, SandboxSpec};
 use crate::sandbox::idmap::{DetachedMount, OwnerMounts, UserNamespace};
 use crate::sandbox::rootfs::{is_host_dir, look_up};
-use crate::sys::MountAttributes;
+use crate::sys::{self, MountAttributes};
 
 /// The directories that the kernel provides. Berth's helpers use them as the host's root, so nothing of the
 /// tenant's may cover them.
@@ -49,11 +50,15 @@ pub(super) struct Mounts {
 struct Mount {
     target: PathBuf,
     source: Source,
+    /// True if what the container writes there ends with the attempt.
+    is_private: bool,
 }
 
 #[derive(Debug)]
 enum Source {
     File(DetachedMount),
+    /// A file of the task, as a mount and open for reading.
+    TaskFile(DetachedMount, File),
     Dir(DetachedMount),
     /// A directory that starts with the image's files at its target.
     Volume(DetachedMount),
@@ -104,8 +109,14 @@ impl Mounts {
         }
 
         for file in &container.files {
-            let attributes = if file.read_only { MountAttributes::READ_ONLY } else { MountAttributes::NONE };
-            mounts.bind(&file.source, &file.target, attributes)?;
+            if file.read_only {
+                mounts.bind(&file.source, &file.target, MountAttributes::READ_ONLY)?;
+            } else if is_host_dir(&file.source)? {
+                mounts.bind(&file.source, &file.target, MountAttributes::NONE)?;
+            } else {
+                let detached = DetachedMount::unmapped(&file.source, MountAttributes::NONE)?;
+                mounts.add(&file.target, Source::TaskFile(detached, File::open(&file.source)?));
+            }
         }
 
         mounts.list.sort_by_key(|mount| mount.target.components().count());
@@ -121,6 +132,8 @@ impl Mounts {
         if spec.project.is_some() {
             self.bind(&dir.join(WORK_DIR), Path::new(PROJECT_IN_SANDBOX), MountAttributes::NONE)?;
         }
+        self.list.iter_mut().for_each(|mount| mount.is_private = !matches!(mount.source, Source::File(_)));
+
         if let Some(secrets) = &spec.secrets {
             self.bind(&secrets.files(), &secrets.files(), MountAttributes::READ_ONLY)?;
         }
@@ -202,7 +215,8 @@ impl Mounts {
     }
 
     fn add(&mut self, target: &Path, source: Source) {
-        self.list.push(Mount { target: target.to_owned(), source });
+        let is_private = matches!(source, Source::Tmpfs { .. });
+        self.list.push(Mount { target: target.to_owned(), source, is_private });
     }
 
     /// Attaches all mounts. The image must be this process's root directory.
@@ -214,8 +228,14 @@ impl Mounts {
                 open_target(Path::new(dir)).and_then(|target| Ok(detached.attach_on(target.as_fd())?));
             attached.map_err(|source| Error::Mount { path: dir.into(), source })?;
         }
+
+        let mut shared = Vec::new();
         for mount in &self.list {
-            mount.attach(users).map_err(|source| Error::Mount { path: mount.target.clone(), source })?;
+            let attached = mount.attach(users, self.user, &shared);
+            let path = attached.map_err(|source| Error::Mount { path: mount.target.clone(), source })?;
+            if !mount.is_private {
+                shared.push(path);
+            }
         }
         Ok(())
     }
@@ -244,7 +264,7 @@ impl Mounts {
                 fs::remove_file(&mount.target)?;
             }
             // `Mount::attach` tries again, and names the path in its error.
-            if_available(mount.create_target())?;
+            if_available(mount.create_target(self.user))?;
         }
 
         // Create what Docker also provides. If the image's own files prevent that, it runs without.
@@ -262,14 +282,17 @@ impl Mounts {
 }
 
 impl Mount {
-    fn attach(&self, users: &UserNamespace) -> io::Result<()> {
+    /// Returns the resolved target. `shared` has those of the earlier mounts that are not private.
+    fn attach(&self, users: &UserNamespace, user: Owner, shared: &[PathBuf]) -> io::Result<PathBuf> {
         // The mount point is missing if it is inside an earlier mount.
         if if_available(self.target.canonicalize())?.is_none() {
-            users.run_without_descriptors(|| self.create_target()).map_err(|error| match error.kind() {
-                io::ErrorKind::AlreadyExists => {
-                    io::Error::other("a file or a dangling symlink is in the way")
+            users.run_without_descriptors(|| self.create_target(user)).map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::AlreadyExists => {
+                        io::Error::other("a file or a dangling symlink is in the way")
+                    }
+                    _ => error,
                 }
-                _ => error,
             })?;
         }
 
@@ -282,10 +305,20 @@ impl Mount {
 
         let target = open_target(&path)?;
         match &self.source {
-            Source::File(_) if berth_durable::is_dir(&path)? => {
+            Source::File(_) | Source::TaskFile(..) if berth_durable::is_dir(&path)? => {
                 return Err(io::ErrorKind::IsADirectory.into());
             }
-            Source::File(detached) | Source::Dir(detached) | Source::Volume(detached) => {
+            Source::TaskFile(_, file) if !shared.iter().any(|dir| path.starts_with(dir)) => {
+                users.run_as_root(|| {
+                    // Any other descriptor would lead to the host through `/proc/self/fd`.
+                    sys::close_others(3, Some(file.as_fd()));
+                    replace_with_copy(&path, file, user)
+                })?;
+            }
+            Source::File(detached)
+            | Source::TaskFile(detached, _)
+            | Source::Dir(detached)
+            | Source::Volume(detached) => {
                 detached.attach_on(target.as_fd())?;
             }
             Source::Tmpfs { options } => {
@@ -294,19 +327,44 @@ impl Mount {
                 mount(Some("tmpfs"), ".", Some("tmpfs"), flags, Some(options.as_str()))?;
             }
         }
-        Ok(())
+        Ok(path)
     }
 
-    fn create_target(&self) -> io::Result<()> {
-        let (Source::File(_), Some(parent)) = (&self.source, self.target.parent()) else {
-            return fault::create_dir_all(&self.target);
-        };
-        fault::create_dir_all(parent)?;
+    fn create_target(&self, user: Owner) -> io::Result<()> {
+        match (&self.source, self.target.parent()) {
+            (Source::File(_), Some(parent)) => fault::create_dir_all(parent)?,
+            (Source::TaskFile(..), Some(parent)) => create_dirs_for(user, parent)?,
+            _ => return fault::create_dir_all(&self.target),
+        }
+
         match File::create_new(&self.target) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => Ok(()),
         }
     }
+}
+
+/// Creates a directory and its missing ancestors, and gives those to `user`.
+fn create_dirs_for(user: Owner, dir: &Path) -> io::Result<()> {
+    let mut missing = Vec::new();
+    for ancestor in dir.ancestors() {
+        if resolves(ancestor)? {
+            break;
+        }
+        missing.push(ancestor);
+    }
+
+    fault::create_dir_all(dir)?;
+    missing.into_iter().try_for_each(|created| chown(created, Some(user.user), Some(user.group)))
+}
+
+fn replace_with_copy(path: &Path, mut source: &File, user: Owner) -> io::Result<()> {
+    fs::remove_file(path)?;
+    let mut copy = File::create_new(path)?;
+    io::copy(&mut source, &mut copy)?;
+
+    fchown(&copy, Some(user.user), Some(user.group))?;
+    copy.set_permissions(source.metadata()?.permissions())
 }
 
 /// Returns true if a path leads to something in the image, whose symlinks may be broken in any way.
