@@ -1,19 +1,11 @@
-"""The runtime recognizes the same forms of a secret as the servers and the shim."""
+"""The runtime recognizes the common forms of a secret in a function's result."""
 
 import json
 import shlex
 import subprocess
-from pathlib import Path
 from urllib.parse import quote, urlencode
 
 from berth._runtime.secrets import forms_of
-
-EXAMPLES = Path(__file__).parents[3] / "lib/types/src/secret_forms.json"
-
-
-def test_matches_the_shared_examples() -> None:
-    for secret, forms in json.loads(EXAMPLES.read_text()).items():
-        assert forms_of(secret) == set(forms)
 
 
 def test_covers_what_python_prints() -> None:

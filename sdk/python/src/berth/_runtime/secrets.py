@@ -1,7 +1,7 @@
 """Keeps a task's secrets out of its result, which anyone who may view the run can read.
 
 `CheckingEncoder` fails the task if its result contains a secret, either verbatim or in a common escaped form,
-such as `p%40ss` for `p@ss`. The servers search outputs too, but cannot see through compression or Base64, so
+such as `p%40ss` for `p@ss`. Nodes and servers search outputs too, but cannot see through compression or Base64, so
 binary data is checked here before it is encoded.
 """
 
@@ -24,7 +24,7 @@ _SECRET_FIELD = r"((access|account|api|private|secret)key|bearer|passphrase|pass
 
 
 def forms_of(secret: str) -> set[str]:
-    """Returns the strings that reveal a secret. This is a port of `lib/types/src/secret_forms.rs`."""
+    """Returns the strings that reveal a secret."""
     values = [secret]
     # If the secret contains a JSON object, fields such as `private_key` are secrets by themselves.
     with contextlib.suppress(ValueError, RecursionError):
