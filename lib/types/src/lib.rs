@@ -18,7 +18,6 @@ pub mod kv;
 pub mod name;
 pub mod reason;
 pub mod resources;
-pub mod secret_forms;
 pub mod time;
 
 pub mod job_spec;

@@ -78,13 +78,6 @@ fn decode_pem(encoded: &str) -> Option<String> {
     if pem.contains('\0') { None } else { Some(pem) }
 }
 
-/// Returns the connection's password as it appears in its `url`, so that this form can be masked too.
-pub fn encoded_password(text: &str) -> String {
-    let (settings, secret) = parse(text);
-    let (password, _) = split_secret(&settings, secret);
-    encode(password)
-}
-
 /// The parts of `[SCHEME://]HOST[:PORT][/DATABASE][?OPTIONS]`.
 struct Endpoint<'a> {
     scheme: Option<&'a str>,
@@ -189,7 +182,6 @@ mod tests {
             ["fd00::1", "5432", "crm", "ann@eu", "p@ss/word", "verify-full", url]
         );
         assert_eq!(OTHERS.map(|field| value(text, field).unwrap()), ["[fd00::1]/crm", "PEM", "", ""]);
-        assert!(url.contains(&encoded_password(text)));
     }
 
     #[test]
