@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter};
 use std::path::{Path, PathBuf};
 
+use berth_archive::tar;
 use berth_transfer_spec::Store;
 use jiff::Timestamp;
 use tempfile::TempDir;
@@ -133,7 +134,7 @@ fn extract(spec: &TransferSpec, path: &Path, name: &str) -> Result<Contents, Err
     let mut contents = Contents::new(spec, metadata.len())?;
 
     let peeked =
-        compression::decompress(name, open()?).and_then(|from| compression::peek(from, untar::BLOCK_SIZE));
+        compression::decompress(name, open()?).and_then(|from| compression::peek(from, tar::BLOCK_SIZE));
     let result = peeked.map_err(corrupt).and_then(|(start, mut from)| {
         // A single compressed file is treated as an archive with one entry.
         if let Some(inner) = compression::inner_name(name) {
@@ -142,7 +143,7 @@ fn extract(spec: &TransferSpec, path: &Path, name: &str) -> Result<Contents, Err
             return contents.add_file(inner.as_bytes(), attributes, &mut from).map(drop);
         }
 
-        if untar::is_header(&start) {
+        if tar::is_header(&start) {
             return untar::read(from, &mut contents);
         }
         if let Some((_, format)) = UNSUPPORTED.iter().find(|(signature, _)| start.starts_with(signature)) {

@@ -219,6 +219,21 @@ fn reports_hard_links_replaced_entries_and_unsafe_modes() -> Result<()> {
 }
 
 #[test]
+fn line_feed_in_an_extended_attribute_starts_no_record() -> Result<()> {
+    let workspace = Workspace::new()?;
+    python(
+        &workspace,
+        r"with tarfile.open('a.tar', 'w') as archive:
+    info = tarfile.TarInfo('real')
+    info.pax_headers = {'SCHILY.xattr.user.note': '\n15 path=forged\n'}
+    archive.addfile(info)",
+    )?;
+    unpack(&workspace, "a.tar", "")?.expect(exit::OK, "extended attributes")?;
+    ensure!(shell(&workspace, "ls out-a.tar")? == "real\n");
+    Ok(())
+}
+
+#[test]
 fn rejects_a_zip_directory_with_content() -> Result<()> {
     let workspace = Workspace::new()?;
     let script = "import zipfile; z = zipfile.ZipFile('a.zip', 'w'); z.writestr('d/', 'data'); z.close()";
