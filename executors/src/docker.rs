@@ -45,6 +45,8 @@ use crate::devices::Devices;
 use crate::discovery;
 use crate::executor::exit::UnreadableDirs;
 use crate::executor::{BoxError, Eraser, EventSink, Executor, Health, Kind, Launch, Recovered, Registration};
+use crate::images::TenantLimits;
+use crate::images::store::Store;
 use crate::inspect::Inspector;
 use crate::networks::{self, Firewall};
 use crate::policy::Policy;
@@ -110,6 +112,8 @@ pub struct Config {
     /// The node's name, which is added to containers as a label.
     pub node: String,
     pub images: ImageConfig,
+    /// The directory of the images that Berth pulls itself. It is on the file system of the attempts' directories.
+    pub layers: PathBuf,
     pub policy: Policy,
     pub devices: Devices,
     pub volumes: VolumeConfig,
@@ -133,6 +137,7 @@ struct Shared {
     config: Config,
     engine: Engine,
     pulls: Pulls,
+    store: Arc<Store>,
     image_files: image_files::Cache,
     /// The engine's socket, as configured.
     host: String,
@@ -192,7 +197,14 @@ impl DockerExecutor {
 
         let (engine, connection) =
             Engine::new(&host, Arc::clone(&config.firewall), config.policy.host_network.tenants.is_all());
+        let store = Store {
+            program: config.volumes.shim_program.clone(),
+            dir: config.layers.clone(),
+            bytes_max: config.images.bytes_max,
+            limits: TenantLimits::default(),
+        };
         let shared = Arc::new(Shared {
+            store: Arc::new(store),
             config,
             engine,
             pulls: Pulls::default(),

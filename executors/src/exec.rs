@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use berth_shim::cache::Lease;
 use berth_shim::cgroup::CgroupSet;
 use berth_shim::fault;
 use berth_shim::process::{Process, boot_id};
@@ -170,7 +171,7 @@ struct Host {
 struct LiveContainer {
     ports: Vec<PublishedPort>,
     /// Keeps the layers in the cache until the shim has locked them too.
-    _image: Option<UnpackedImage>,
+    _layers: Vec<Lease>,
 }
 
 impl Host {
@@ -186,7 +187,8 @@ impl Host {
     fn add_container(&self, spec: &LaunchSpec, image: Option<UnpackedImage>) {
         if let Some(container) = spec.container() {
             let ports = container::ports::published(&container.ports);
-            self.containers().insert(AttemptHandle(spec.attempt), LiveContainer { ports, _image: image });
+            let layers = image.map(|image| image.layers).unwrap_or_default();
+            self.containers().insert(AttemptHandle(spec.attempt), LiveContainer { ports, _layers: layers });
         }
     }
 

@@ -1,8 +1,8 @@
 //! Gets images onto a node (`docs/adr/0167`).
 //!
-//! `access` decides whether and how a tenant may contact a registry, with `credentials`. Both runtimes use them.
-//! The sandbox's images are then fetched by the `store`, which runs unprivileged `helper` processes, and keeps their
-//! results in the `cache`. `local` finds the images in the operator's directory.
+//! `access` decides whether and how a tenant may contact a registry, with `credentials`. The `store` then fetches the
+//! image, for the sandbox or for the restricted engine. It runs unprivileged `helper` processes, and keeps their results
+//! in the `cache`. `local` finds the images in the operator's directory.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -33,9 +33,10 @@ pub(crate) enum Error {
     #[error("cannot use image `{0}`: this node's policy offers it only to other tenants")]
     Reserved(String),
     #[error(
-        "cannot pull from registry {registry}: {cause}; an operator can add it to `registries` in the node's policy"
+        "cannot pull from registry {0}: this node allows only the registries in its policy; an operator can add it to \
+         `registries` there"
     )]
-    Registry { registry: Registry, cause: access::Denial },
+    NotListed(Registry),
     #[error(transparent)]
     Secret(#[from] SecretError),
     #[error(transparent)]
@@ -77,7 +78,7 @@ impl Error {
             Error::Credentials(error) => error.suspect(),
             Error::NotPulled { failure, .. } if failure.kind == FailureKind::Node => FailureSource::Node,
             Error::Invalid(_) => FailureSource::Task,
-            Error::Reserved(_) | Error::Registry { .. } | Error::NotPulled { .. } | Error::Changed { .. } => {
+            Error::Reserved(_) | Error::NotListed(_) | Error::NotPulled { .. } | Error::Changed { .. } => {
                 FailureSource::MissingProgram
             }
             Error::Cache(_) | Error::Host { .. } => FailureSource::Node,

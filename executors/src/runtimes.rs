@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,8 +42,6 @@ pub struct Config {
     pub kinds: BTreeSet<Kind>,
     pub sandbox: exec::Config,
     pub engine: docker::Config,
-    /// The directory of the sandbox's images. It is on the file system of the attempts' directories.
-    pub layers: PathBuf,
 }
 
 /// Runs `exec` and `container` attempts.

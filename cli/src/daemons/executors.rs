@@ -69,7 +69,6 @@ impl ExecutorFactory {
             kinds: [ExecutorKind::Exec, ExecutorKind::Container].into_iter().filter(is_enabled).collect(),
             sandbox: exec_config(node, end_with)?,
             engine: docker_config(node, journal)?,
-            layers: std::path::absolute(node.config.data_dir.join(journal::LAYERS))?,
         };
         Ok(ExecutorFactory { runtimes, has_fake: is_enabled(&ExecutorKind::Fake), sink })
     }
@@ -125,6 +124,7 @@ fn docker_config(node: &Node<'_>, journal: JournalId) -> Result<docker::Config, 
             // This cannot fail, because the configuration has been validated.
             bytes_max: config.image_bytes().unwrap_or(u64::MAX),
         },
+        layers: std::path::absolute(config.data_dir.join(journal::LAYERS))?,
         policy: policy.clone(),
         devices: devices(config),
         volumes: VolumeConfig {

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ::ring::digest::{Context, SHA256};
+use berth_archive::compression;
 use ureq::Agent;
 
 use crate::fault;
-use crate::fetch::{decompress, hex_digest, tls_config};
+use crate::fetch::{hex_digest, tls_config};
 use crate::launch::Failure;
 use crate::record::{FailureSource, FileSource, FileSpec};
 
@@ -107,10 +108,15 @@ fn finish(path: &Path, partial: &Path, executable: bool) -> io::Result<()> {
     fs::rename(partial, path)
 }
 
-/// Unpacks a plain, gzip or zstd tar archive into `path`. Entries cannot escape the directory, and their
+/// Unpacks a plain or compressed tar archive into `path`. Entries cannot escape the directory, and their
 /// owners are ignored.
 fn unpack_to(path: &Path, archive: &Path) -> io::Result<()> {
-    let decompressed = decompress(File::open(archive)?)?;
+    let (start, file) = compression::peek(io::BufReader::new(File::open(archive)?), 4)?;
+    if matches!(start[..], [b'P', b'K', ..=8, _]) {
+        return Err(io::Error::other("zip archives are not supported; use a tar archive"));
+    }
+
+    let decompressed = compression::decompress(file)?.contents;
     fault::create_dir_all(path)?;
     let mut archive = tar::Archive::new(decompressed.take(UNPACKED_MAX));
     archive.set_preserve_permissions(false);

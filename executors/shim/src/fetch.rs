@@ -1,10 +1,8 @@
-//! What the processes that fetch a task's files and images share: TLS settings, digests and decompression.
+//! What the processes that fetch a task's files and images share: TLS settings and digests.
 
-use std::io::{self, Read};
 use std::sync::Arc;
 
 use ::ring::digest::Context;
-use flate2::read::MultiGzDecoder;
 use rustls::crypto::ring;
 use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
 
@@ -35,18 +33,4 @@ pub(crate) fn tls_config(mut roots: Vec<Certificate<'static>>) -> TlsConfig {
 
 pub(crate) fn hex_digest(hasher: Context) -> String {
     hasher.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Returns the tar archive in a plain, gzip or zstd stream.
-pub(crate) fn decompress<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut magic = Vec::new();
-    input.by_ref().take(4).read_to_end(&mut magic)?;
-    let whole = io::Cursor::new(magic.clone()).chain(input);
-
-    match magic[..] {
-        [0x1f, 0x8b, ..] => Ok(Box::new(MultiGzDecoder::new(whole))),
-        [0x28, 0xb5, 0x2f, 0xfd] => Ok(Box::new(zstd::Decoder::new(whole)?)),
-        [b'P', b'K', ..=8, _] => Err(io::Error::other("zip archives are not supported; use a tar archive")),
-        _ => Ok(Box::new(whole)),
-    }
 }

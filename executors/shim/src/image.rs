@@ -1,5 +1,5 @@
-//! The helper processes that fetch and unpack images for the sandbox (`docs/adr/0167`). See the OCI Image Format
-//! Specification.
+//! The helper processes that fetch images, and unpack them for the sandbox (`docs/adr/0167`) or decompress them for
+//! the Docker engine (`docs/adr/0214`). See the OCI Image Format Specification.
 //!
 //! ```text
 //! agent --Describe--> helper --> Image
@@ -23,12 +23,16 @@ use crate::ids::LargeIds;
 pub use crate::layout::LAYER_DIR;
 use crate::{launch, sandbox};
 pub use http::AddressRules;
+pub use local::layout_has_tag;
+pub use manifest::own_architecture;
 pub use registry::{Credentials, Repository};
 
+mod decompress;
 mod http;
 mod local;
 mod manifest;
 mod registry;
+mod root_file_system;
 mod unpack;
 
 /// Runs the shim as a helper for images. Passed instead of the usual attempt directory argument.
@@ -52,6 +56,8 @@ pub enum Request {
     Download { source: Source, layer: Layer },
     /// Unpacks the layer on stdin. The reply is an [`UnpackedLayer`].
     Unpack(Unpack),
+    /// Decompresses the layer on stdin to stdout. The reply is a [`DecompressedLayer`].
+    Decompress { bytes_max: u64 },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -78,7 +84,11 @@ pub enum Message<T> {
 pub enum Source {
     Registry(Box<Repository>),
     /// The operator's root file system, OCI image layout, or archive from `docker save`.
-    Local(PathBuf),
+    Local {
+        path: PathBuf,
+        /// Selects among the images of a layout.
+        tag: String,
+    },
 }
 
 /// An image for this host's platform.
@@ -110,10 +120,19 @@ pub struct ImageConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layer {
     pub digest: String,
+    /// The digest that the image's configuration claims for the decompressed layer.
+    pub diff_id: Option<String>,
     /// The size of the download.
     pub bytes: u64,
     /// The layer's name in an archive from `docker save`.
     pub path: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DecompressedLayer {
+    pub diff_id: String,
+    /// The approximate size on disk, as an archive or unpacked.
+    pub bytes: u64,
 }
 
 /// What the agent needs to know about an unpacked layer, so that it never opens the layer's files.
@@ -155,7 +174,7 @@ pub enum FailureKind {
     Unreachable,
     /// The registry has no such image for these credentials.
     Denied,
-    /// The layer exceeds [`Unpack::bytes_max`].
+    /// The layer exceeds the request's `bytes_max`.
     TooLarge,
     /// The helper that unpacks the layer stopped reading it.
     Abandoned,
@@ -173,6 +192,12 @@ impl Failure {
 
     pub fn other(message: impl ToString) -> Failure {
         Failure::new(FailureKind::Other, message)
+    }
+
+    fn too_large(bytes_max: u64) -> Failure {
+        let message =
+            format!("a layer unpacks to more than the {} MiB that are left for it", bytes_max >> 20);
+        Failure::new(FailureKind::TooLarge, message)
     }
 }
 
@@ -209,6 +234,9 @@ pub(crate) fn serve() -> ExitCode {
         Request::Describe { source, known_digest } => reply(describe(source, known_digest.as_deref())),
         Request::Download { source, layer } => reply(download(source, &layer)),
         Request::Unpack(request) => reply(unpack::unpack(request).map_err(Failure::from)),
+        Request::Decompress { bytes_max } => {
+            reply(drop_privileges().and_then(|()| decompress::decompress(bytes_max)).map_err(Failure::from))
+        }
     };
     if sent.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -227,23 +255,27 @@ fn send<T: Serialize>(message: &Message<T>) -> io::Result<()> {
 fn describe(source: Source, known_digest: Option<&str>) -> Result<Option<Image>, Failure> {
     match source {
         Source::Registry(repository) => connect(*repository)?.describe(known_digest),
-        Source::Local(path) => local::describe(&path).map(Some),
+        Source::Local { path, tag } => local::describe(&path, &tag).map(Some),
     }
 }
 
 fn download(source: Source, layer: &Layer) -> Result<(), Failure> {
     match source {
         Source::Registry(repository) => copy_verified(connect(*repository)?.open_blob(&layer.digest)?, layer),
-        Source::Local(path) => local::write_layer(&path, layer),
+        Source::Local { path, .. } => local::write_layer(&path, layer),
     }
 }
 
 /// Loads the host's certificates, and then gives up all privileges.
 fn connect(repository: Repository) -> Result<registry::Client, Failure> {
     let client = registry::Client::new(repository)?;
-    let user = nix::unistd::geteuid().is_root().then_some(DOWNLOAD_USER);
-    sandbox::confine_helper(user).map_err(io::Error::from)?;
+    drop_privileges()?;
     Ok(client)
+}
+
+fn drop_privileges() -> io::Result<()> {
+    let user = nix::unistd::geteuid().is_root().then_some(DOWNLOAD_USER);
+    Ok(sandbox::confine_helper(user)?)
 }
 
 /// Copies a layer to stdout, and checks its digest.

@@ -35,6 +35,7 @@
 //! | `port_relay` | forwards a container's published ports | the task's user and cgroups with seccomp, in the host's network | packets, which it does not parse |
 //! | [`exec`] | one helper per `berth exec` | root, in the task's namespaces; the command has the task's privileges | the client's frames and the command's output, which it only relays; without an image, the task's `PATH` |
 //! | [`image`] | describes or downloads an image | a user that owns no file, with seccomp; root for the operator's local images | a registry's responses |
+//! | [`image`] | decompresses a layer for the engine, or measures it | a user that owns no file, with seccomp | the layer |
 //! | [`image`] | unpacks a layer | root in a user namespace, inside the layers, with seccomp | the layer |
 //! | [`monitor`] | enforces the disconnect timeouts of Docker's containers | root | none |
 //! | [`fence`] | one watchdog per lock holder | root | none |

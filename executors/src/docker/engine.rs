@@ -1,16 +1,21 @@
 //! Docker Engine API client. It negotiates the API version on each connection and applies a timeout to each
 //! call.
 //!
-//! It has two halves. `Connection` reconnects on each periodic health check, sets up the containers' parent
+//! It has two halves. `Connection` pings the engine on each periodic health check, sets up the containers' parent
 //! cgroup and firewall, and publishes the client on a watch channel. `Engine` is the cloneable handle that
 //! makes calls with the latest client. If the last check could not connect, its calls fail at once with
 //! `Error::Unreachable`.
+//!
+//! The calls that lead up to a start outlast their timeouts while the engine passes its health checks, so that a slow
+//! engine only delays a task (`docs/adr/0217`).
 
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_shim::record::FailureSource;
@@ -24,11 +29,12 @@ use bollard::models::{
 };
 use bollard::query_parameters::{
     ContainerArchiveInfoOptions, CreateContainerOptions, CreateImageOptions, DownloadFromContainerOptions,
-    InspectContainerOptions, InspectNetworkOptions, KillContainerOptions, ListContainersOptions,
-    RemoveContainerOptions, RemoveImageOptions, StartContainerOptions, StatsOptions, WaitContainerOptions,
+    ImportImageOptions, InspectContainerOptions, InspectNetworkOptions, KillContainerOptions,
+    ListContainersOptions, RemoveContainerOptions, RemoveImageOptions, StartContainerOptions, StatsOptions,
+    WaitContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use nix::unistd::Uid;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -48,6 +54,10 @@ mod responses;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for mutating calls. A busy engine takes seconds per container.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time after which a call that leads up to a start fails, although the engine passes its health checks.
+const SLOW_CALL_MAX: Duration = Duration::from_mins(15);
+/// The same for loading an image, which can have many gigabytes.
+const SLOW_LOAD_MAX: Duration = Duration::from_mins(120);
 /// Timeout for a request that waits for a container to exit. The request is then sent again, in case the
 /// engine has dropped it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -135,9 +145,9 @@ enum ConnectError {
     Handshake { socket: PathBuf, source: ClientError },
     #[error(
         "the Docker engine at {socket} is not responding (timed out after {} s); {UNRESPONSIVE_REMEDY}",
-        PROBE_TIMEOUT.as_secs()
+        limit.as_secs()
     )]
-    TimedOut { socket: PathBuf },
+    TimedOut { socket: PathBuf, limit: Duration },
 }
 
 const UNRESPONSIVE_REMEDY: &str =
@@ -160,10 +170,24 @@ struct CgroupParent {
     name: Option<String>,
 }
 
+/// What an engine has said about itself.
+#[derive(Debug, Clone)]
+struct Handshake {
+    /// A client for the negotiated API version.
+    client: Docker,
+    /// A description of the engine for the health report.
+    detail: String,
+    driver: Option<CgroupDriver>,
+    /// When the socket was created, in seconds and nanoseconds. Most engines create it anew when they start.
+    socket_created: Option<(i64, i64)>,
+}
+
 /// The connection to the Docker engine. The monitor thread owns it and uses it for periodic health checks.
 #[derive(Debug)]
 pub(super) struct Connection {
     socket: Result<PathBuf, String>,
+    /// `None` unless the last health check has succeeded.
+    handshake: Mutex<Option<Handshake>>,
     client: watch::Sender<Option<Docker>>,
     parent: watch::Sender<CgroupParent>,
     has_responded: Arc<AtomicBool>,
@@ -175,16 +199,15 @@ pub(super) struct Connection {
 impl Connection {
     /// Removes the container network. The engine refuses while a container is attached to it.
     pub(super) async fn remove_network(&self) {
-        let Ok((client, ..)) = self.connect().await else { return };
+        let Ok(Handshake { client, .. }) = self.connect().await else { return };
         if let Err(error) = client.remove_network(NETWORK).await {
             tracing::debug!(%error, "cannot remove the task network");
         }
     }
 
-    /// Checks the engine's health. Reconnects and renegotiates the API version each time, because the engine
-    /// may have been started, stopped or replaced.
+    /// Checks the engine's health.
     pub(super) async fn probe(&self) -> Health {
-        let (client, detail, driver) = match self.connect().await {
+        let Handshake { client, detail, driver, .. } = match self.connect().await {
             Ok(connected) => connected,
             Err(error) => {
                 self.client.send_replace(None);
@@ -256,38 +279,60 @@ impl Connection {
         }
     }
 
-    /// Returns a client, a description of the engine for the health report, and the engine's cgroup driver.
-    async fn connect(&self) -> Result<(Docker, String, Option<CgroupDriver>), ConnectError> {
+    /// Pings the engine. A busy engine answers that at once, but takes seconds for the requests of a handshake. So
+    /// those are repeated only if it may have been restarted or replaced.
+    async fn connect(&self) -> Result<Handshake, ConnectError> {
+        let earlier = self.handshake.lock().unwrap_or_else(PoisonError::into_inner).take();
         let socket = self.socket.clone().map_err(ConnectError::InvalidHost)?;
-        if matches!(berth_durable::exists(&socket), Ok(false)) {
-            return Err(ConnectError::NotFound { socket });
-        }
-        let path = socket.to_str().ok_or_else(|| ConnectError::NotUtf8 { socket: socket.clone() })?;
-
-        // Start with the default API version, then negotiate, because older engines reject newer client
-        // versions.
-        let client = Docker::connect_with_unix(path, WRITE_TIMEOUT.as_secs(), API_DEFAULT_VERSION)
-            .map_err(|source| ConnectError::Client { socket: socket.clone(), source })?;
-        let handshake = async {
-            let client = client.negotiate_version().await?;
-            let version = client.version().await?;
-            let info = client.info().await?;
-
-            let api = client.client_version();
-            let name = version.version.unwrap_or_default();
-            let restart_note = match info.live_restore_enabled {
-                Some(true) => "",
-                Some(false) | None => ", containers stop if the engine restarts",
-            };
-            let detail = format!("engine {name}, API {api}{restart_note}");
-            Ok::<_, ClientError>((client, detail, info.cgroup_driver))
+        let socket_created = match berth_durable::if_exists(socket.metadata()) {
+            Ok(Some(metadata)) => Some((metadata.ctime(), metadata.ctime_nsec())),
+            Ok(None) => return Err(ConnectError::NotFound { socket }),
+            // The ping will tell what is wrong.
+            Err(_) => None,
         };
 
-        match timeout(PROBE_TIMEOUT, handshake).await {
-            Ok(Ok(ready)) => Ok(ready),
-            Ok(Err(source)) => Err(ConnectError::Handshake { socket, source }),
-            Err(_) => Err(ConnectError::TimedOut { socket }),
-        }
+        let path = socket.to_str().ok_or_else(|| ConnectError::NotUtf8 { socket: socket.clone() })?;
+        let client = Docker::connect_with_unix(path, WRITE_TIMEOUT.as_secs(), API_DEFAULT_VERSION)
+            .map_err(|source| ConnectError::Client { socket: socket.clone(), source })?;
+        expect_answer(&socket, PROBE_TIMEOUT, client.ping()).await?;
+
+        let handshake = match earlier {
+            Some(earlier) if earlier.socket_created == socket_created => earlier,
+            Some(_) | None => {
+                expect_answer(&socket, WRITE_TIMEOUT, shake_hands(client, socket_created)).await?
+            }
+        };
+        *self.handshake.lock().unwrap_or_else(PoisonError::into_inner) = Some(handshake.clone());
+        Ok(handshake)
+    }
+}
+
+async fn shake_hands(client: Docker, socket_created: Option<(i64, i64)>) -> Result<Handshake, ClientError> {
+    // Older engines reject the client's default API version.
+    let client = client.negotiate_version().await?;
+    let version = client.version().await?;
+    let info = client.info().await?;
+
+    let api = client.client_version();
+    let name = version.version.unwrap_or_default();
+    let restart_note = match info.live_restore_enabled {
+        Some(true) => "",
+        Some(false) | None => ", containers stop if the engine restarts",
+    };
+    let detail = format!("engine {name}, API {api}{restart_note}");
+    Ok(Handshake { client, detail, driver: info.cgroup_driver, socket_created })
+}
+
+/// Waits for a request of a health check.
+async fn expect_answer<T>(
+    socket: &Path,
+    limit: Duration,
+    request: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ConnectError> {
+    match timeout(limit, request).await {
+        Ok(Ok(answer)) => Ok(answer),
+        Ok(Err(source)) => Err(ConnectError::Handshake { socket: socket.to_owned(), source }),
+        Err(_) => Err(ConnectError::TimedOut { socket: socket.to_owned(), limit }),
     }
 }
 
@@ -331,6 +376,7 @@ impl Engine {
         let engine = Engine { client, parent, has_responded: Arc::clone(&has_responded) };
         let connection = Connection {
             socket: socket_path(host),
+            handshake: Mutex::default(),
             client: sender,
             parent: parent_sender,
             has_responded,
@@ -375,10 +421,36 @@ impl Engine {
         response.map_err(|source| Error::new(what, source))
     }
 
+    /// Like [`Engine::call`], but waits for up to `limit` as long as the engine passes its health checks.
+    async fn call_patiently<T, F>(
+        &self,
+        what: &'static str,
+        limit: Duration,
+        send: impl FnOnce(Docker) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let started = Instant::now();
+        // The client's own timeout must not come first.
+        let mut response = pin!(send(self.client()?.with_timeout(limit + WRITE_TIMEOUT)));
+        loop {
+            if let Ok(response) = timeout(READ_TIMEOUT, &mut response).await {
+                return response.map_err(|source| Error::new(what, source));
+            }
+
+            // One failed check does not yet end a call that could still succeed.
+            let waited = started.elapsed();
+            if waited >= limit || (waited >= WRITE_TIMEOUT && self.client().is_err()) {
+                return Err(Error::Late { what, limit: waited });
+            }
+        }
+    }
+
     /// Inspects an image, given its canonical name or its ID. Returns `None` if the engine does not have it.
     pub(super) async fn image(&self, name: &str) -> Result<Option<ImageInspect>, Error> {
         let send = async |client: Docker| client.inspect_image(name).await;
-        match self.call("inspect the image", READ_TIMEOUT, send).await {
+        match self.call_patiently("inspect the image", SLOW_CALL_MAX, send).await {
             Ok(found) => Ok(Some(found)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
@@ -418,6 +490,21 @@ impl Engine {
         Ok(digest)
     }
 
+    /// Loads an archive like that of `docker save`.
+    pub(super) async fn load(
+        &self,
+        archive: impl Stream<Item = std::io::Result<Vec<u8>>> + Send + 'static,
+    ) -> Result<(), Error> {
+        let body = bollard::body_try_stream(archive.map_ok(Into::into));
+        let options = ImportImageOptions { quiet: true, ..Default::default() };
+        let send = async |client: Docker| {
+            let mut updates = pin!(client.import_image(options, body, None));
+            while updates.try_next().await?.is_some() {}
+            Ok(())
+        };
+        self.call_patiently("load the image", SLOW_LOAD_MAX, send).await
+    }
+
     /// Creates an image from a tar archive of its files, like `docker import`.
     pub(super) async fn import(&self, name: &str, archive: Vec<u8>) -> Result<(), Error> {
         let options = CreateImageOptions {
@@ -450,7 +537,7 @@ impl Engine {
         };
 
         let send = async |client: Docker| client.create_network(request).await;
-        let conflict = match self.call("create the task network", WRITE_TIMEOUT, send).await {
+        let conflict = match self.call_patiently("create the task network", SLOW_CALL_MAX, send).await {
             // Before version 25, the engine notices only that the bridge's name is taken, and answers with 403.
             Err(conflict @ Error::Refused { status: 403 | 409, .. }) => conflict,
             Err(rejected @ Error::Refused { .. }) => return Ok(Err(rejected)),
@@ -472,7 +559,7 @@ impl Engine {
     async fn has_network(&self) -> Result<bool, Error> {
         let options = None::<InspectNetworkOptions>;
         let inspect = async |client: Docker| client.inspect_network(NETWORK, options).await;
-        match self.call("inspect the task network", READ_TIMEOUT, inspect).await {
+        match self.call_patiently("inspect the task network", SLOW_CALL_MAX, inspect).await {
             Err(error) if error.is_not_found() => Ok(false),
             Err(error) => Err(error),
             Ok(_) => Ok(true),
@@ -482,13 +569,13 @@ impl Engine {
     pub(super) async fn create(&self, name: &str, body: ContainerCreateBody) -> Result<(), Error> {
         let options = CreateContainerOptions { name: Some(name.to_owned()), ..Default::default() };
         let send = async |client: Docker| client.create_container(Some(options), body).await;
-        self.call("create the container", WRITE_TIMEOUT, send).await.map(|_| ())
+        self.call_patiently("create the container", SLOW_CALL_MAX, send).await.map(|_| ())
     }
 
     pub(super) async fn start(&self, name: &str) -> Result<(), Error> {
         let options = None::<StartContainerOptions>;
         let send = async |client: Docker| client.start_container(name, options).await;
-        self.call("start the container", WRITE_TIMEOUT, send).await
+        self.call_patiently("start the container", SLOW_CALL_MAX, send).await
     }
 
     pub(super) async fn inspect(&self, name: &str) -> Result<ContainerInspectResponse, Error> {
@@ -538,7 +625,7 @@ impl Engine {
         let filters = HashMap::from([("label".to_owned(), labels.to_vec())]);
         let options = ListContainersOptions { all: true, filters: Some(filters), ..Default::default() };
         let send = async |client: Docker| client.list_containers(Some(options)).await;
-        self.call("list containers", READ_TIMEOUT, send).await
+        self.call_patiently("list containers", SLOW_CALL_MAX, send).await
     }
 
     /// Sends a signal to a container.
@@ -552,7 +639,7 @@ impl Engine {
     pub(super) async fn remove(&self, name: &str) -> Result<(), Error> {
         let options = RemoveContainerOptions { v: true, force: true, link: false };
         let send = async |client: Docker| client.remove_container(name, Some(options)).await;
-        match self.call("remove the container", WRITE_TIMEOUT, send).await {
+        match self.call_patiently("remove the container", SLOW_CALL_MAX, send).await {
             Err(error) if error.is_not_found() => Ok(()),
             other => other,
         }
@@ -562,7 +649,7 @@ impl Engine {
     pub(super) async fn stat(&self, name: &str, path: &str) -> Result<Option<FileStat>, Error> {
         let options = ContainerArchiveInfoOptions { path: path.to_owned() };
         let send = async |client: Docker| client.get_container_archive_info(name, Some(options)).await;
-        match self.call("stat a file in the container", READ_TIMEOUT, send).await {
+        match self.call_patiently("stat a file in the container", SLOW_CALL_MAX, send).await {
             Ok(stat) => {
                 // Podman reports a regular file as its own link target.
                 let link = if stat.link_target == path { String::new() } else { stat.link_target };
@@ -603,7 +690,7 @@ impl Engine {
             }
             Ok(archive)
         };
-        self.call("read a file in the container", READ_TIMEOUT, send).await
+        self.call_patiently("read a file in the container", SLOW_CALL_MAX, send).await
     }
 
     /// Waits, up to a timeout, until the container is not running. Call [`Engine::inspect`] afterward to get

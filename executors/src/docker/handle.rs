@@ -12,6 +12,7 @@ use super::images::{self, Error, Lookup};
 use super::{Shared, engine};
 use crate::executor::{Health, Launch};
 use crate::images::Resolution;
+use crate::images::store::Store;
 
 /// How long an attempt waits for an engine that is restarting, or for its first health check.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
@@ -25,6 +26,11 @@ pub(crate) struct EngineHandle {
 impl EngineHandle {
     pub(crate) fn health(&self) -> Health {
         self.health.borrow().clone()
+    }
+
+    /// Returns the node's client for registries, which both runtimes share.
+    pub(crate) fn store(&self) -> Arc<Store> {
+        Arc::clone(&self.shared.store)
     }
 
     /// Returns why the engine cannot run containers, or `None` if it can.

@@ -1,16 +1,14 @@
-//! Resolves the images that the engine runs, and decides who may run them (`docs/adr/0087`).
+//! Finds the images that the engine runs, and decides who may run them (`docs/adr/0087`, `docs/adr/0214`).
 //!
-//! All tenants share the engine's images, so having one is not enough to run it. One of these must hold:
+//! All tenants share the engine's images, so having one is not enough to run it. An image comes from one of these:
 //!
-//! - The image was built or loaded on the node, and the policy offers it or the engine to the tenant.
-//! - The image is public: it was pulled without credentials, from a registry that all tenants may use.
-//! - The tenant has pulled it.
+//! - It was built or loaded on the node, and the policy offers it or the engine to the tenant.
+//! - The engine pulls it, for a tenant that the policy's `docker_engine` trusts with root on the node.
+//! - For any other tenant, Berth pulls and verifies it, and the engine only `load`s it.
 //!
-//! A run's first attempt always pulls, which downloads no layer that the engine already has.
-//!
-//! That pull (`Lookup::resolve`) turns the tag into a digest, which is then pinned for the whole run, so that
-//! all its tasks use the same image even if the tag moves. `Lookup::find` fetches the image by that digest.
-//! Docker does not know who pulled what, so the agent keeps a `PulledImage` record for each name.
+//! `Lookup::resolve` turns a tag into a digest, which is then pinned for the whole run, so that all its tasks use the
+//! same image even if the tag moves. `Lookup::find` fetches the image by that digest. Docker does not know who pulled
+//! what, so the agent keeps a `PulledImage` record for each name.
 
 use std::io;
 use std::path::Path;
@@ -28,13 +26,14 @@ use tokio::time::sleep;
 use super::Shared;
 use super::engine::{self, PullProgress};
 use crate::executor::Launch;
-use crate::images::access::{Access, Denial, login_address};
+use crate::images::access::{Access, login_address};
 use crate::images::store::RETRY_DELAYS;
 use crate::images::{self, Resolution, TenantLimits, helper};
 use crate::policy::ImageAccess;
 use gc::PulledImage;
 
 pub(super) mod gc;
+mod load;
 
 /// Reasons that an image is unavailable. The messages are shown to users.
 #[derive(Debug, thiserror::Error)]
@@ -83,6 +82,10 @@ impl Lookup<'_> {
             return Ok(Resolution::from_engine(id, reference));
         }
 
+        if !self.is_trusted() {
+            return self.resolve_with_own_client(reference).await;
+        }
+
         let error = match self.pull(reference).await {
             Ok((digest, _)) => return Ok(Resolution::confirmed(digest)),
             Err(error) => error,
@@ -95,12 +98,9 @@ impl Lookup<'_> {
             {
                 failure.clone()
             }
-            Error::Image(images::Error::Registry { cause: cause @ Denial::Unresolved(_), .. }) => {
-                Failure::other(cause)
-            }
             _ => return Err(error),
         };
-        let (digest, _) = self.cached(reference).await?.ok_or(error)?;
+        let (digest, _) = self.cached(&reference.to_string()).await?.ok_or(error)?;
         Ok(Resolution::from_cache(digest, &outage))
     }
 
@@ -118,7 +118,11 @@ impl Lookup<'_> {
         let name = reference.with_digest(&digest).map_err(images::Error::from)?;
 
         let _same_name = self.shared.pulls.limits.acquire(self.tenant(), &name.to_string(), 1).await;
-        let (_, image) = match self.cached(&name).await? {
+        if !self.is_trusted() {
+            return self.load(&name).await;
+        }
+
+        let (_, image) = match self.cached(&name.to_string()).await? {
             Some(found) => found,
             None => self.pull(&name).await?,
         };
@@ -130,6 +134,11 @@ impl Lookup<'_> {
     /// If the run has pinned an image ID, and the name has since moved to another build, returns the pinned
     /// image.
     pub(super) async fn local(&self, reference: &Reference) -> Result<Option<ImageInspect>, Error> {
+        // Not even a policy that offers all of the engine's images offers those of other tenants.
+        if load::is_loaded_name(reference) {
+            return Ok(None);
+        }
+
         let Shared { config, engine, .. } = self.shared;
         let Some(image) = self.inspect(reference).await? else { return Ok(None) };
         let pulled = config.images.pulled(&reference.to_string()).map_err(Error::Record)?;
@@ -141,10 +150,7 @@ impl Lookup<'_> {
             ImageAccess::Offered => true,
             // A pull would replace the image that the operator has provided.
             ImageAccess::Reserved => return Err(images::Error::Reserved(reference.to_string()).into()),
-            ImageAccess::Unlisted => {
-                config.policy.docker_engine.tenants.includes(self.tenant())
-                    && !is_in_registry(&image, reference)
-            }
+            ImageAccess::Unlisted => self.is_trusted() && !is_in_registry(&image, reference),
         };
         if !may_run {
             return Ok(None);
@@ -159,29 +165,37 @@ impl Lookup<'_> {
         }
     }
 
-    /// Returns the digest and the image of an earlier pull that the tenant may use.
-    async fn cached(&self, reference: &Reference) -> Result<Option<(String, ImageInspect)>, Error> {
-        let Some(pulled) = self.claim(&reference.to_string())? else { return Ok(None) };
-        Ok(self.shared.engine.image(&pulled.id).await?.map(|image| (pulled.digest, image)))
-    }
-
-    /// Records that the tenant uses an earlier pull, if it may, so that erasing another tenant leaves the image.
-    fn claim(&self, name: &str) -> Result<Option<PulledImage>, Error> {
+    /// Returns the digest and the image that the tenant has pulled under this name before.
+    async fn cached(&self, name: &str) -> Result<Option<(String, ImageInspect)>, Error> {
         let images = &self.shared.config.images;
-        let _records = self.shared.pulls.records.lock();
-        let Some(mut pulled) = images.pulled(name).map_err(Error::Record)? else { return Ok(None) };
-        if !pulled.is_public && !pulled.tenants.contains(&self.tenant_key()) {
+        let Some(pulled) = images.pulled(name).map_err(Error::Record)? else { return Ok(None) };
+        if !pulled.tenants.contains(&self.tenant_key()) {
             return Ok(None);
         }
 
-        if pulled.tenants.insert(self.tenant_key()) {
-            images.record_pull(name, &pulled);
-        }
         images.touch(name);
-        Ok(Some(pulled))
+        Ok(self.shared.engine.image(&pulled.id).await?.map(|image| (pulled.digest, image)))
     }
 
-    /// Pulls an image, and returns it with its digest.
+    /// Updates the record of a name, and adds the tenant to it.
+    fn record(
+        &self,
+        name: &str,
+        is_public: bool,
+        update: impl FnOnce(&mut PulledImage),
+    ) -> Result<(), Error> {
+        let images = &self.shared.config.images;
+        let _records = self.shared.pulls.records.lock();
+        let mut pulled = images.pulled(name).map_err(Error::Record)?.unwrap_or_default();
+
+        update(&mut pulled);
+        pulled.is_public |= is_public;
+        pulled.tenants.insert(self.tenant_key());
+        images.record_pull(name, &pulled);
+        Ok(())
+    }
+
+    /// Has the engine pull an image, and returns it with its digest.
     async fn pull(&self, reference: &Reference) -> Result<(String, ImageInspect), Error> {
         let access = &self.access(reference).await?;
         let previous = self.inspect(reference).await?;
@@ -206,24 +220,22 @@ impl Lookup<'_> {
         let image = self.inspect(&by_digest).await?.ok_or_else(gone)?;
 
         // Record the pull under both names. An image that the engine had before Berth pulled it must stay.
-        let images = &self.shared.config.images;
-        let _records = self.shared.pulls.records.lock();
-        let record_of = |name: &Reference| images.pulled(&name.to_string()).map_err(Error::Record);
-        let is_removable = previous.is_none() || record_of(reference)?.is_some_and(|old| old.is_removable);
+        let earlier = self.shared.config.images.pulled(&reference.to_string()).map_err(Error::Record)?;
+        let is_removable = previous.is_none() || earlier.is_some_and(|earlier| earlier.is_removable);
         for name in [&by_digest, reference] {
-            let recorded = record_of(name)?.filter(|old| old.digest == digest);
-            let mut pulled = recorded.unwrap_or_else(|| PulledImage {
-                id: image.id.clone().unwrap_or_default(),
-                digest: digest.clone(),
-                // An image has two names, but takes its space once.
-                bytes: if *name == by_digest { image.size.unwrap_or(0).unsigned_abs() } else { 0 },
-                is_removable,
-                ..PulledImage::default()
-            });
-
-            pulled.is_public |= access.is_public;
-            pulled.tenants.insert(self.tenant_key());
-            images.record_pull(&name.to_string(), &pulled);
+            self.record(&name.to_string(), access.is_public, |pulled| {
+                if pulled.digest == digest {
+                    return;
+                }
+                *pulled = PulledImage {
+                    id: image.id.clone().unwrap_or_default(),
+                    digest: digest.clone(),
+                    // An image has two names, but takes its space once.
+                    bytes: if *name == by_digest { image.size.unwrap_or(0).unsigned_abs() } else { 0 },
+                    is_removable,
+                    ..PulledImage::default()
+                };
+            })?;
         }
         Ok((digest, image))
     }
@@ -248,7 +260,7 @@ impl Lookup<'_> {
 
             let failure = self.explain(&error, reference, access).await;
             if failure.kind == FailureKind::Denied {
-                self.forget(reference, access)?;
+                self.forget(reference)?;
             }
 
             let is_transient = failure.kind != FailureKind::Denied && !error.is_permanent();
@@ -261,30 +273,20 @@ impl Lookup<'_> {
 
     /// Finds out why a pull failed. The engine reports most causes only as text, so Berth asks the registry too.
     async fn explain(&self, error: &engine::Error, reference: &Reference, access: &Access) -> Failure {
-        let mut failure = Failure::other(error);
-        tracing::warn!(image = %reference, tenant = self.tenant(), %failure, "cannot pull image");
-
-        let program = &self.shared.config.volumes.shim_program;
-        if error.is_not_found() || is_denial(&failure.message) {
-            failure.kind = FailureKind::Denied;
-        } else if let Err(own) = helper::describe(program, access.source(reference), None).await
-            && own.kind != FailureKind::Other
-        {
-            return own;
+        tracing::warn!(image = %reference, tenant = self.tenant(), %error, "cannot pull image");
+        if error.is_not_found() {
+            return Failure::new(FailureKind::Denied, error);
         }
 
-        // The engine's message quotes the response. A registry that the tenant chose could redirect the
-        // engine to an internal address, and the tenant would read that response in the error. So hide the
-        // message.
-        if !access.is_listed && !reference.registry.is_docker_hub() {
-            failure.message = "the registry did not provide it (the agent's log has the details)".to_owned();
+        match helper::describe(&self.shared.store.program, access.source(reference), None).await {
+            Err(own) if own.kind != FailureKind::Other => own,
+            Ok(_) | Err(_) => Failure::other(error),
         }
-        failure
     }
 
     /// Revokes the tenant's right to an earlier pull, after the registry has denied access. Otherwise,
     /// `resolve` would fall back to that pull during the registry's next outage.
-    fn forget(&self, reference: &Reference, access: &Access) -> Result<(), Error> {
+    fn forget(&self, reference: &Reference) -> Result<(), Error> {
         let images = &self.shared.config.images;
         let _records = self.shared.pulls.records.lock();
         let Some(mut pulled) = images.pulled(&reference.to_string()).map_err(Error::Record)? else {
@@ -292,7 +294,6 @@ impl Lookup<'_> {
         };
 
         pulled.tenants.remove(&self.tenant_key());
-        pulled.is_public &= !access.is_public;
         images.record_pull(&reference.to_string(), &pulled);
         Ok(())
     }
@@ -309,9 +310,12 @@ impl Lookup<'_> {
 
     async fn access(&self, reference: &Reference) -> Result<Access, images::Error> {
         let config = &self.shared.config;
-        let access = Access::check(&config.policy, &config.secrets, self.launch, reference).await?;
-        access.check_addresses(&reference.registry).await?;
-        Ok(access)
+        Access::check(&config.policy, &config.secrets, self.launch, reference).await
+    }
+
+    /// Returns true if the policy trusts the tenant with the engine, and thus with root on the node.
+    fn is_trusted(&self) -> bool {
+        self.shared.config.policy.docker_engine.tenants.includes(self.tenant())
     }
 
     fn tenant_key(&self) -> String {
@@ -367,12 +371,4 @@ fn login(credentials: &Credentials, registry: &Registry) -> DockerCredentials {
         }
         Credentials::IdentityToken(token) => DockerCredentials { identitytoken: Some(token), ..empty },
     }
-}
-
-/// Returns true if the engine's error reports an authentication or authorization failure.
-fn is_denial(message: &str) -> bool {
-    let message = message.to_lowercase();
-    ["unauthorized", "no basic auth credentials", "denied", "forbidden"]
-        .iter()
-        .any(|words| message.contains(words))
 }

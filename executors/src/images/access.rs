@@ -1,19 +1,13 @@
-//! Decides whether and how a tenant may make this node contact a registry (`docs/adr/0087`).
+//! Decides whether and how a tenant may make this node contact a registry (`docs/adr/0214`).
 //!
 //! Images are pulled from the host's network, outside the firewall rules for tasks. Without these checks, a
 //! tenant could use an image name such as `169.254.169.254/x` to send requests to addresses that its tasks
 //! cannot reach (server-side request forgery). Such addresses are therefore denied, except for the registries
 //! that the node's policy *lists* for the tenant.
 
-use std::io;
-use std::net::SocketAddr;
-use std::time::Duration;
-
 use berth_shim::image::{AddressRules, Credentials, Repository, Source};
-use berth_types::image_reference::{Host, Reference, Registry};
-use tokio::net::lookup_host;
+use berth_types::image_reference::Reference;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 
 pub(crate) use super::credentials::login_address;
 use super::{Error, credentials};
@@ -23,25 +17,11 @@ use crate::policy::Policy;
 use crate::secrets::Secrets;
 
 const DOCKER_HUB_API: &str = "registry-1.docker.io";
-const HTTPS_PORT: u16 = 443;
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Denial {
-    #[error("this node allows only the registries in its policy")]
-    NotListed,
-    #[error("tasks on this node may not connect to its address")]
-    Address,
-    #[error("its name does not resolve: {0}")]
-    Unresolved(#[source] io::Error),
-}
 
 /// The credentials and the address rules for a tenant's requests to a registry.
 #[derive(Debug)]
 pub(crate) struct Access {
     pub(crate) credentials: Option<Credentials>,
-    /// True if the policy lists the registry for the tenant.
-    pub(crate) is_listed: bool,
     /// True if every tenant could make the same requests, so that what they return may be shared in the
     /// cache.
     pub(crate) is_public: bool,
@@ -61,7 +41,7 @@ impl Access {
         let registry = &image.registry;
         let grant = policy.registry_grant(registry, tenant);
         if grant.is_none() && policy.listed_registries_only {
-            return Err(Error::Registry { registry: registry.clone(), cause: Denial::NotListed });
+            return Err(Error::NotListed(registry.clone()));
         }
 
         let credentials = if let Some(name) = &launch.params.container.pull_secret {
@@ -83,7 +63,6 @@ impl Access {
         Ok(Access {
             is_public: credentials.is_none() && listed().all(|grant| grant.tenants.is_all()),
             credentials,
-            is_listed: grant.is_some(),
             plain_http: grant.is_some_and(|grant| grant.plain_http),
             rules: AddressRules {
                 denied_networks: networks::unreachable_networks()
@@ -106,33 +85,6 @@ impl Access {
             rules: self.rules.clone(),
         }))
     }
-
-    /// Checks a registry's addresses in advance, for the Docker engine, which makes its own connections.
-    pub(crate) async fn check_addresses(&self, registry: &Registry) -> Result<(), Error> {
-        // No tenant controls Docker Hub's name, and the engine may use a mirror where it does not resolve.
-        if self.is_listed || registry.is_docker_hub() {
-            return Ok(());
-        }
-
-        let deny = |cause| Error::Registry { registry: registry.clone(), cause };
-        let port = registry.port.unwrap_or(HTTPS_PORT);
-        let addresses = match &registry.host {
-            Host::Address(address) => vec![SocketAddr::new(*address, port)],
-            // Resolvers disagree about these names, which RFC 6761 reserves for loopback.
-            Host::Name(name) if name.rsplit('.').next() == Some("localhost") => {
-                return Err(deny(Denial::Address));
-            }
-            Host::Name(name) => resolve(name, port).await.map_err(|error| deny(Denial::Unresolved(error)))?,
-        };
-        if addresses.into_iter().any(|address| self.rules.denies(address)) {
-            return Err(deny(Denial::Address));
-        }
-        Ok(())
-    }
-}
-
-async fn resolve(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    Ok(timeout(RESOLVE_TIMEOUT, lookup_host((name, port))).await??.collect())
 }
 
 #[cfg(test)]
@@ -143,34 +95,37 @@ mod tests {
     use super::*;
     use crate::executor::Program;
 
-    async fn check(host: &str, policy: &Policy) -> Result<(), Error> {
+    async fn check(host: &str, policy: &Policy) -> Result<Access, Error> {
         let image: Reference = format!("{host}/app").parse().unwrap();
         let (name, boot_id, dir, contact) = Default::default();
         let params = test_launch(Program::Transfer);
         let launch = Launch { attempt: AttemptHandle(1), name, boot_id, dir, contact, restarts: 0, params };
-        let access = Access::check(policy, &Secrets::new("/nowhere".into(), None), &launch, &image).await?;
-        access.check_addresses(&image.registry).await
+        Access::check(policy, &Secrets::new("/nowhere".into(), None), &launch, &image).await
     }
 
     #[tokio::test]
     async fn denies_addresses_that_tasks_cannot_reach() {
-        let loopback =
-            "127.0.0.1:8500 127.9.9.9 0.0.0.0:80 localhost a.localhost:1 [::1] [::] [::ffff:7f00:1]";
-        let others =
-            "169.254.169.254 [fe80::1] 168.63.129.16 [fd00:ec2::254] 198.18.0.7 198.19.0.1 203.0.113.7:7070";
+        let rules = check("docker.io", &Policy::default()).await.unwrap().rules;
+        let denies = |host: &str| rules.denies(format!("{host}:443").parse().unwrap());
+
+        let loopback = "127.0.0.1 127.9.9.9 0.0.0.0 [::1] [::] [::ffff:7f00:1]";
+        let others = "169.254.169.254 [fe80::1] 168.63.129.16 [fd00:ec2::254] 198.18.0.7 198.19.0.1";
         for host in loopback.split(' ').chain(others.split(' ')) {
-            let checked = check(host, &Policy::default()).await;
-            assert!(matches!(checked, Err(Error::Registry { cause: Denial::Address, .. })), "{host}");
+            assert!(denies(host), "{host}");
+        }
+        assert!(rules.denies("203.0.113.7:7070".parse().unwrap()));
+
+        for host in ["203.0.113.7", "10.1.2.3", "[2001:db8::1]"] {
+            assert!(!denies(host), "{host}");
         }
     }
 
     #[tokio::test]
-    async fn allows_other_addresses_unless_registries_must_be_listed() {
+    async fn allows_any_registry_unless_registries_must_be_listed() {
         let strict = Policy { listed_registries_only: true, ..Policy::default() };
         for host in ["docker.io", "203.0.113.7", "10.1.2.3:5000", "[2001:db8::1]:443"] {
             assert!(check(host, &Policy::default()).await.is_ok(), "{host}");
-            let checked = check(host, &strict).await;
-            assert!(matches!(checked, Err(Error::Registry { cause: Denial::NotListed, .. })), "{host}");
+            assert!(matches!(check(host, &strict).await, Err(Error::NotListed(_))), "{host}");
         }
     }
 }

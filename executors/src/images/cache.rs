@@ -1,4 +1,4 @@
-//! The sandbox's images on disk. See [`berth_shim::cache`] for how entries are locked.
+//! The descriptions of images, and the sandbox's layers, on disk. See [`berth_shim::cache`] for how entries are locked.
 //!
 //! ```text
 //! TENANT.HASH/layer/       a complete layer, with `info.json` and `users.json`; HASH covers all digests up to it
@@ -314,19 +314,21 @@ pub fn release_cache_entry(entry: &Path, erased: &BTreeSet<TenantKey>) -> io::Re
     Ok(false)
 }
 
-/// Deletes the layers of all tenants that no task uses, by way of the unused path `trash`. Returns true if there
-/// were any.
-pub(super) fn evict_unused_layers(dir: &Path, trash: &Path) -> io::Result<bool> {
-    let mut has_evicted = false;
-    for entry in cache_entries(dir)?.into_iter().filter(|entry| entry.files > 0) {
-        let Some(lock) = lock_unused(&entry.path) else { continue };
-        fs::rename(&entry.path, trash)?;
-        drop(lock);
+/// Lists the layers that no task uses, in the order in which they make room for a layer of `tenant`: its own first, and
+/// then the least recently used.
+pub(super) fn unused_layers(dir: &Path, tenant: &str) -> io::Result<Vec<CacheEntry>> {
+    let mut layers = cache_entries(dir)?;
+    layers.retain(|entry| entry.files > 0 && lock_unused(&entry.path).is_some());
+    layers.sort_by_key(|entry| entry.tenant != tenant);
+    Ok(layers)
+}
 
-        fs::remove_dir_all(trash)?;
-        has_evicted = true;
-    }
-    Ok(has_evicted)
+/// Deletes an entry by way of the unused path `trash`, unless a task has started to use it.
+pub(super) fn evict(entry: &CacheEntry, trash: &Path) -> io::Result<()> {
+    let Some(lock) = lock_unused(&entry.path) else { return Ok(()) };
+    fs::rename(&entry.path, trash)?;
+    drop(lock);
+    fs::remove_dir_all(trash)
 }
 
 #[cfg(test)]

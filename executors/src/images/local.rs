@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use berth_shim::fault::if_visible;
+use berth_shim::image::layout_has_tag;
 use berth_types::image_reference::Reference;
 
 use super::Error;
@@ -12,12 +13,11 @@ use crate::policy::{ImageAccess, Policy};
 /// A directory with a Dockerfile holds the sources of an image, as `images/` in many projects does.
 const BUILD_FILES: [&str; 2] = ["Dockerfile", "Containerfile"];
 
-/// Returns the entry for an image, which is named like it, as in `etl`, `etl:3` or `etl:3.tar`. Every tenant may
-/// use it, unless the policy's `images` offer it only to others. Blocks.
+/// Returns the entry for an image. Every tenant may use it, unless the policy's `images` offer it only to others. Blocks.
 pub(crate) fn find(policy: &Policy, reference: &Reference, tenant: &str) -> Result<Option<PathBuf>, Error> {
-    let entries =
-        entries(policy).map_err(|source| Error::Host { what: "read the node's `image_dir`", source })?;
-    let Some((_, path)) = entries.iter().find(|(name, _)| name == reference) else { return Ok(None) };
+    let unreadable = |source| Error::Host { what: "read the node's `image_dir`", source };
+    let entries = entries(policy).map_err(unreadable)?;
+    let Some(path) = select(&entries, reference).map_err(unreadable)? else { return Ok(None) };
 
     let access = |name: &Reference| policy.image_access(&name.spellings(), tenant);
     let is_reserved = match access(reference) {
@@ -32,6 +32,20 @@ pub(crate) fn find(policy: &Policy, reference: &Reference, tenant: &str) -> Resu
         return Err(Error::Reserved(reference.to_string()));
     }
     Ok(Some(path.clone()))
+}
+
+/// Selects the entry that is named like the image, as in `etl`, `etl:3` or `etl:3.tar`, or else a layout `etl` that has
+/// the tag `3`.
+fn select<'a>(entries: &'a [(Reference, PathBuf)], reference: &Reference) -> io::Result<Option<&'a PathBuf>> {
+    if let Some((_, path)) = entries.iter().find(|(name, _)| name == reference) {
+        return Ok(Some(path));
+    }
+
+    let untagged = format!("{}/{}", reference.registry, reference.repository()).parse::<Reference>();
+    match entries.iter().find(|(name, _)| untagged.as_ref() == Ok(name)) {
+        Some((_, path)) if layout_has_tag(path, reference.version())? => Ok(Some(path)),
+        Some(_) | None => Ok(None),
+    }
 }
 
 /// Returns the name and the canonical path of each image.

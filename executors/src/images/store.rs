@@ -1,13 +1,14 @@
-//! Resolves and pulls the sandbox's images.
+//! Resolves and pulls images, for every tenant that does not have the Docker engine do so.
 //!
 //! *Resolving* turns a name into a digest, and caches the image's *description*: its configuration and list
 //! of layers. *Pulling* then fetches the missing layers, from the lowest up. Helper processes do the actual
-//! work: for each layer, one downloads it into a pipe, and another unpacks from that pipe.
+//! work: for each layer, one downloads it into a pipe, and another unpacks from that pipe. For the engine, the
+//! second one only decompresses the layer.
 //!
 //! A layer is unpacked in the directory of the attempt that needs it, where it counts toward the tenant's disk
 //! quota, and enters the cache by a rename once it is verified and durable. So a pull can be killed at any time.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -15,17 +16,18 @@ use std::time::Duration;
 
 use berth_shim::cache::Lease;
 use berth_shim::image::{
-    Failure, FailureKind, ImageConfig, LAYER_DIR, Layer, LayerInfo, Request, Source, Unpack, UnpackedLayer,
-    UserDatabases,
+    DecompressedLayer, Failure, FailureKind, Image, ImageConfig, LAYER_DIR, Layer, LayerInfo, Request,
+    Source, Unpack, UnpackedLayer, UserDatabases,
 };
 use berth_shim::progress::{PROGRESS_FILE, Tracker, Update};
 use berth_types::image_reference::Reference;
 use nix::sys::statvfs::statvfs;
+use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::access::Access;
-use super::cache::{Cache, Description, evict_unused_layers, read_users};
+use super::cache::{Cache, Description, evict, read_users, unused_layers};
 use super::{Error, Resolution, TenantLimits, helper};
 use crate::cleanup;
 use crate::executor::Launch;
@@ -36,6 +38,10 @@ const LOOKUPS_PER_TENANT: usize = 4;
 const DOWNLOADS_PER_TENANT: usize = 2;
 /// The part of the disk's free space that one layer may take, in percent.
 const FREE_SPACE_PERCENT: u64 = 80;
+/// What unpacking a layer may take beyond its measured size, in percent. Headers and implied directories count too.
+const UNPACKING_MARGIN_PERCENT: u64 = 15;
+/// The name of a decompressed layer in its directory.
+const ARCHIVE_FILE: &str = "layer.tar";
 
 #[derive(Debug)]
 pub(crate) struct Store {
@@ -79,6 +85,48 @@ impl UnpackedImage {
     }
 }
 
+/// The result of asking a registry about a name.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    Image(Box<Image>),
+    /// `known_digest` is the one that the name had when the tenant last could have asked.
+    Unreachable {
+        failure: Failure,
+        known_digest: Option<String>,
+    },
+}
+
+/// The decompressed layers of an image, which match its diff IDs.
+#[derive(Debug, Default)]
+pub(crate) struct LayerArchives {
+    /// From the lowest to the highest.
+    pub(crate) files: Vec<PathBuf>,
+    /// The approximate size of all layers once they are unpacked.
+    pub(crate) bytes: u64,
+}
+
+/// The pull of one layer.
+struct LayerPull<'a> {
+    tenant: &'a str,
+    source: &'a Source,
+    layer: &'a Layer,
+    /// The new directory for the result.
+    dir: &'a Path,
+    /// What the layers below have left of the limit on an image's size.
+    bytes_max: u64,
+}
+
+/// What becomes of a downloaded layer.
+#[derive(Clone, Copy)]
+enum Target<'a> {
+    /// It is unpacked on top of these layers.
+    Unpacked(&'a UnpackedImage),
+    /// It is decompressed into [`ARCHIVE_FILE`].
+    Archive,
+    /// It is only measured.
+    Nowhere,
+}
+
 /// Where the layers of a pull come from.
 struct LayerSource {
     source: Source,
@@ -105,6 +153,26 @@ impl Store {
         reference: &Reference,
         access: &Access,
     ) -> Result<Resolution, Error> {
+        let (failure, known_digest) = match self.look_up(launch, reference, access).await? {
+            Answer::Image(image) => return Ok(Resolution::confirmed(image.digest)),
+            Answer::Unreachable { failure, known_digest } => (failure, known_digest),
+        };
+
+        if let Some(digest) = known_digest
+            && self.cached(launch, reference, &digest).await.is_some()
+        {
+            return Ok(Resolution::from_cache(digest, &failure));
+        }
+        Err(Error::not_pulled(reference, failure))
+    }
+
+    /// Asks the registry which image a name stands for, and caches its description.
+    pub(crate) async fn look_up(
+        &self,
+        launch: &Launch,
+        reference: &Reference,
+        access: &Access,
+    ) -> Result<Answer, Error> {
         let cache = self.cache(launch);
         let known = self.description(launch, reference).await.filter(|known| !known.is_local);
         let known_digest = known.as_ref().map(|known| known.image.digest.clone());
@@ -126,34 +194,27 @@ impl Store {
             if failure.kind != FailureKind::Unreachable {
                 return Err(Error::not_pulled(reference, failure));
             }
-            if let Some(delay) = delays.next() {
-                sleep(delay).await;
-                continue;
+            match delays.next() {
+                Some(delay) => sleep(delay).await,
+                None => return Ok(Answer::Unreachable { failure, known_digest }),
             }
-
-            if let Some(digest) = &known_digest
-                && self.cached(launch, reference, digest).await.is_some()
-            {
-                return Ok(Resolution::from_cache(digest.clone(), &failure));
-            }
-            return Err(Error::not_pulled(reference, failure));
         };
 
         // The helper returns no image if the digest is still the known one.
         let description = image.map(|image| Description { image, is_local: false }).or(known);
         let description = description.ok_or_else(|| io::Error::other("the image has no description"))?;
-        let digest = description.image.digest.clone();
+        let image = Box::new(description.image.clone());
 
         // Save the description under its digest, where the pull looks for it, and under the requested name,
         // for the next lookup.
-        let names = [reference.with_digest(&digest)?, reference.clone()];
+        let names = [reference.with_digest(&image.digest)?, reference.clone()];
         let is_public = access.is_public;
         let _one_writer = self.limits.acquire(&cache.tenant, "describe", 1).await;
         blocking(move || {
             names.iter().try_for_each(|name| cache.add_description(name, &description, is_public))
         })
         .await?;
-        Ok(Resolution::confirmed(digest))
+        Ok(Answer::Image(image))
     }
 
     /// Caches the description of the local image at `path`, and returns the image's ID. That is its digest,
@@ -167,7 +228,7 @@ impl Store {
     ) -> Result<String, Error> {
         let cache = self.cache(launch);
         let _same_name = self.limits.acquire(&cache.tenant, &reference.to_string(), 1).await;
-        let described = helper::describe(&self.program, Source::Local(path.to_owned()), None).await;
+        let described = helper::describe(&self.program, local_source(path, reference), None).await;
         let image = described.map_err(|failure| Error::not_pulled(reference, failure))?;
         let image = image.ok_or_else(|| io::Error::other("the image has no description"))?;
 
@@ -219,7 +280,7 @@ impl Store {
     ) -> Result<UnpackedImage, Error> {
         // Tenants can share these layers. They are found only through the description of a local image, which a tenant
         // gets only if the node's policy offers it that image.
-        let origin = LayerSource { source: Source::Local(path.to_owned()), is_public: true };
+        let origin = LayerSource { source: local_source(path, name), is_public: true };
         self.pull_layers(launch, name, origin).await
     }
 
@@ -235,7 +296,7 @@ impl Store {
             .await
             .ok_or_else(|| io::Error::other("the image's description was evicted or is unreadable"))?;
         let mut image = UnpackedImage::without_layers(&description);
-        let mut progress = Progress::new(launch, name, &description);
+        let mut progress = Progress::new(launch, name, &description.image);
         let scratch = ScratchDir::create(launch, "pull")?;
 
         for (layer, key) in description.image.layers.iter().zip(description.layer_keys()) {
@@ -244,12 +305,16 @@ impl Store {
             let (lease, info) = match self.layer(launch, &key).await {
                 Some(found) => found,
                 None => {
-                    let _permit =
-                        self.limits.acquire_share(&cache.tenant, "download", DOWNLOADS_PER_TENANT).await;
-                    tracing::info!(image = %name, tenant = cache.tenant, bytes = layer.bytes, "pulling a layer");
                     let dir = scratch.0.join(&key);
-                    let unpacked =
-                        self.unpack_with_retries(&origin.source, layer, &image, &dir, &mut progress).await;
+                    let pull = LayerPull {
+                        tenant: &launch.params.labels.tenant,
+                        source: &origin.source,
+                        layer,
+                        dir: &dir,
+                        bytes_max: self.bytes_max.saturating_sub(image.info.bytes),
+                    };
+                    let unpacked: Result<UnpackedLayer, Failure> =
+                        self.pull_layer(&cache, &pull, Target::Unpacked(&image), &mut progress).await;
                     let unpacked = unpacked.map_err(|failure| Error::not_pulled(name, failure))?;
 
                     let cache = cache.clone();
@@ -268,63 +333,155 @@ impl Store {
         Ok(image)
     }
 
-    /// Retries [`Store::unpack`] if the registry is unreachable, or if evicting unused layers has freed disk space.
-    async fn unpack_with_retries(
+    /// Downloads and decompresses all layers of an image into `scratch`, and verifies their diff IDs.
+    pub(crate) async fn download(
         &self,
-        source: &Source,
-        layer: &Layer,
-        below: &UnpackedImage,
-        dir: &Path,
+        launch: &Launch,
+        name: &Reference,
+        image: &Image,
+        access: &Access,
+        scratch: &ScratchDir,
+    ) -> Result<LayerArchives, Error> {
+        let cache = self.cache(launch);
+        let source = access.source(name);
+        let mut progress = Progress::new(launch, name, image);
+
+        let mut archives = LayerArchives::default();
+        for (number, layer) in image.layers.iter().enumerate() {
+            let dir = scratch.0.join(number.to_string());
+            let pull = LayerPull {
+                tenant: &launch.params.labels.tenant,
+                source: &source,
+                layer,
+                dir: &dir,
+                bytes_max: self.bytes_max.saturating_sub(archives.bytes),
+            };
+            let pulled = self.pull_layer(&cache, &pull, Target::Archive, &mut progress).await;
+            let DecompressedLayer { diff_id, bytes } =
+                pulled.map_err(|failure| Error::not_pulled(name, failure))?;
+
+            if layer.diff_id != Some(diff_id) {
+                let mismatch =
+                    format!("layer {} does not match the diff ID in its configuration", layer.digest);
+                return Err(Error::not_pulled(name, Failure::other(mismatch)));
+            }
+
+            archives.files.push(dir.join(ARCHIVE_FILE));
+            archives.bytes = archives.bytes.saturating_add(bytes);
+            progress.done = progress.done.saturating_add(layer.bytes);
+        }
+        Ok(archives)
+    }
+
+    /// Downloads a layer to the `target`, and returns the reply of the helper that has put it there. If the disk is too
+    /// full, makes room for it.
+    async fn pull_layer<T: DeserializeOwned>(
+        &self,
+        cache: &Cache,
+        pull: &LayerPull<'_>,
+        target: Target<'_>,
         progress: &mut Progress,
-    ) -> Result<UnpackedLayer, Failure> {
+    ) -> Result<T, Failure> {
+        let _permit = self.limits.acquire_share(&cache.tenant, "download", DOWNLOADS_PER_TENANT).await;
+        let Layer { digest, bytes, .. } = pull.layer;
+        tracing::info!(digest, tenant = cache.tenant, bytes, "pulling a layer");
+
+        // A layer can be too large for the limit on images or for the disk. Eviction helps only in the second case.
+        let bytes_max = pull.bytes_max.min(usable_disk_bytes(&self.dir)?);
+        match self.fetch_with_retries(pull, target, bytes_max, progress).await {
+            Err(failure) if failure.kind == FailureKind::TooLarge && bytes_max < pull.bytes_max => {}
+            result => return result,
+        }
+
+        self.make_room(pull, progress).await?;
+        let bytes_max = pull.bytes_max.min(usable_disk_bytes(&self.dir)?);
+        self.fetch_with_retries(pull, target, bytes_max, progress).await
+    }
+
+    /// Evicts as many unused layers as the pull needs (`docs/adr/0216`).
+    ///
+    /// A header can claim any size, so the whole layer is measured first. That fails, and nothing is evicted, if the
+    /// layer is incomplete or could not fit anyway.
+    async fn make_room(&self, pull: &LayerPull<'_>, progress: &mut Progress) -> Result<(), Failure> {
+        remove_partial(pull.dir).await?;
+        let cache_dir = self.dir.clone();
+        let tenant = pull.tenant.to_owned();
+        let unused = blocking(move || unused_layers(&cache_dir, &tenant)).await?;
+
+        let evictable = unused.iter().map(|entry| entry.bytes).fold(0, u64::saturating_add);
+        let attainable = usable_disk_bytes(&self.dir)?.saturating_add(evictable / 100 * FREE_SPACE_PERCENT);
+        let bytes_max = pull.bytes_max.min(attainable);
+        let measured: DecompressedLayer =
+            self.fetch_with_retries(pull, Target::Nowhere, bytes_max, progress).await?;
+
+        let needed = (measured.bytes / 100).saturating_mul(100 + UNPACKING_MARGIN_PERCENT);
+        let cache_dir = self.dir.clone();
+        let trash = pull.dir.with_file_name("evicted");
+        blocking(move || {
+            for entry in unused {
+                if usable_disk_bytes(&cache_dir)? >= needed {
+                    break;
+                }
+                evict(&entry, &trash)?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Retries [`Store::fetch`] while the registry is unreachable.
+    async fn fetch_with_retries<T: DeserializeOwned>(
+        &self,
+        pull: &LayerPull<'_>,
+        target: Target<'_>,
+        bytes_max: u64,
+        progress: &mut Progress,
+    ) -> Result<T, Failure> {
         for delay in RETRY_DELAYS {
-            // A layer can be too large for the cache's size limit or for the free disk space. Evicting other
-            // layers helps only in the second case.
-            let allowed_bytes = self.bytes_max.saturating_sub(below.info.bytes);
-            let is_limited_by_disk = self.usable_disk_bytes()? < allowed_bytes;
-            match self.unpack(source, layer, below, dir, progress).await {
+            match self.fetch(pull, target, bytes_max, progress).await {
                 Err(failure) if failure.kind == FailureKind::Unreachable => {
                     tracing::warn!(%failure, "cannot download a layer; will retry");
-                }
-                Err(failure) if failure.kind == FailureKind::TooLarge && is_limited_by_disk => {
-                    let cache_dir = self.dir.clone();
-                    let trash = dir.with_file_name("evicted");
-                    if !blocking(move || evict_unused_layers(&cache_dir, &trash)).await? {
-                        return Err(failure);
-                    }
                 }
                 result => return result,
             }
 
-            tokio::fs::remove_dir_all(dir).await?;
+            remove_partial(pull.dir).await?;
             sleep(delay).await;
         }
-        self.unpack(source, layer, below, dir, progress).await
+        self.fetch(pull, target, bytes_max, progress).await
     }
 
-    /// Downloads a layer and unpacks it into the new directory `dir`.
-    async fn unpack(
+    /// Runs one helper that downloads the layer, and another that takes it to the `target`.
+    async fn fetch<T: DeserializeOwned>(
         &self,
-        source: &Source,
-        layer: &Layer,
-        below: &UnpackedImage,
-        dir: &Path,
+        pull: &LayerPull<'_>,
+        target: Target<'_>,
+        bytes_max: u64,
         progress: &mut Progress,
-    ) -> Result<UnpackedLayer, Failure> {
-        let download = Request::Download { source: source.clone(), layer: layer.clone() };
-        let unpack = Request::Unpack(Unpack {
-            parents: below.layers.iter().map(|lease| lease.entry.join(LAYER_DIR)).collect(),
-            large_ids: below.info.large_ids.clone(),
-            dir: dir.to_owned(),
-            bytes_max: self.bytes_max.saturating_sub(below.info.bytes).min(self.usable_disk_bytes()?),
-        });
+    ) -> Result<T, Failure> {
+        let download = Request::Download { source: pull.source.clone(), layer: pull.layer.clone() };
+        let (request, output) = match target {
+            Target::Unpacked(below) => {
+                let unpack = Unpack {
+                    parents: below.layers.iter().map(|lease| lease.entry.join(LAYER_DIR)).collect(),
+                    large_ids: below.info.large_ids.clone(),
+                    dir: pull.dir.to_owned(),
+                    bytes_max,
+                };
+                (Request::Unpack(unpack), Stdio::null())
+            }
+            Target::Archive => {
+                berth_durable::create_private_dir(pull.dir)?;
+                (Request::Decompress { bytes_max }, File::create_new(pull.dir.join(ARCHIVE_FILE))?.into())
+            }
+            Target::Nowhere => (Request::Decompress { bytes_max }, Stdio::null()),
+        };
 
         progress.report(0);
         let (reader, writer) = io::pipe()?;
         let results = tokio::join!(
             helper::call::<()>(&self.program, &download, Stdio::null(), writer.into(), |_| {}),
-            helper::call(&self.program, &unpack, reader.into(), Stdio::null(), |bytes| progress
-                .report(bytes)),
+            helper::call(&self.program, &request, reader.into(), output, |bytes| progress.report(bytes)),
         );
 
         // A failure of one helper breaks the pipe, and thus the other. The download's error is the root
@@ -335,12 +492,6 @@ impl Store {
                 Err(failure)
             }
         }
-    }
-
-    /// Returns how much of the disk one more layer may take.
-    fn usable_disk_bytes(&self) -> io::Result<u64> {
-        let disk = statvfs(&self.dir)?;
-        Ok(disk.blocks_available().saturating_mul(disk.fragment_size()) / 100 * FREE_SPACE_PERCENT)
     }
 
     async fn description(&self, launch: &Launch, reference: &Reference) -> Option<Description> {
@@ -360,6 +511,21 @@ impl Store {
     }
 }
 
+fn local_source(path: &Path, reference: &Reference) -> Source {
+    Source::Local { path: path.to_owned(), tag: reference.version().to_owned() }
+}
+
+/// Returns how much of the disk with `dir` one more layer may take.
+fn usable_disk_bytes(dir: &Path) -> io::Result<u64> {
+    let disk = statvfs(dir)?;
+    Ok(disk.blocks_available().saturating_mul(disk.fragment_size()) / 100 * FREE_SPACE_PERCENT)
+}
+
+/// Removes what a failed attempt to pull a layer has left.
+async fn remove_partial(dir: &Path) -> io::Result<()> {
+    berth_durable::if_exists(tokio::fs::remove_dir_all(dir).await).map(drop)
+}
+
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     spawn_blocking(work).await.expect("the blocking task does not panic")
 }
@@ -375,8 +541,8 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(launch: &Launch, name: &Reference, description: &Description) -> Progress {
-        let total = description.image.layers.iter().map(|layer| layer.bytes).fold(0, u64::saturating_add);
+    fn new(launch: &Launch, name: &Reference, image: &Image) -> Progress {
+        let total = image.layers.iter().map(|layer| layer.bytes).fold(0, u64::saturating_add);
         let note = format!("pulling {}/{}", name.registry, name.repository());
         Progress { dir: launch.dir.clone(), note, done: 0, total, tracker: Tracker::default() }
     }

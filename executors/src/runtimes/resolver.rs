@@ -32,7 +32,7 @@ use crate::executor::{
 };
 use crate::images::access::Access;
 use crate::images::store::{ScratchDir, Store, UnpackedImage};
-use crate::images::{self, InUse, Resolution, TenantLimits, local};
+use crate::images::{self, InUse, Resolution, local};
 use crate::policy::{ImageAccess, Policy};
 use crate::secrets::Secrets;
 
@@ -104,12 +104,7 @@ pub(super) struct Resolver {
 
 impl Resolver {
     pub(super) fn new(config: &Config, sandbox: &ExecExecutor, engine: EngineHandle) -> Resolver {
-        let store = Store {
-            program: config.sandbox.shim_program.clone(),
-            dir: config.layers.clone(),
-            bytes_max: config.engine.images.bytes_max,
-            limits: TenantLimits::default(),
-        };
+        let store = engine.store();
 
         // One failed call must not delay the node's first containers.
         let obstacle = match probe(&store, sandbox) {
@@ -120,7 +115,7 @@ impl Resolver {
         Resolver {
             policy: Arc::new(config.sandbox.policy.clone()),
             secrets: config.sandbox.secrets.clone(),
-            store: Arc::new(store),
+            store,
             engine,
             sandbox_obstacle: Arc::new(Mutex::new(obstacle)),
             prepared: Arc::default(),

@@ -743,6 +743,7 @@ fn rejects_non_local_engine_host() {
         sweep_interval: SWEEP_INTERVAL,
         disconnect_timeouts: None,
         images: ImageConfig { dir: None, retention: Duration::MAX, bytes_max: u64::MAX },
+        layers: "/nowhere".into(),
         policy: Policy::default(),
         devices: Devices::default(),
         volumes: VolumeConfig {

@@ -78,6 +78,7 @@ impl DockerFixture {
                 retention: Duration::from_secs(3600),
                 bytes_max: u64::MAX,
             },
+            layers: self.dir.path().join("layers"),
             policy: self.policy(),
             devices: Default::default(),
             volumes: VolumeConfig {

@@ -98,17 +98,51 @@ impl SecretSource for Logins {
     }
 }
 
+/// Returns a policy under which the engine pulls for these tenants if they are trusted, and Berth otherwise.
+fn policy(registry: RegistryGrant, is_trusted: bool) -> Policy {
+    let mut policy = Policy::default();
+    if is_trusted {
+        policy.docker_engine.tenants = registry.tenants.clone();
+    }
+    Policy { registries: vec![registry], ..policy }
+}
+
+/// Returns the engine's names for the images that the agent has pulled or loaded.
+fn recorded_names(fixture: &DockerFixture) -> Vec<String> {
+    let records = fs::read_dir(fixture.path().join("images")).unwrap();
+    records.map(|record| record.unwrap().file_name().to_str().unwrap().replace('+', "/")).collect()
+}
+
+fn has_any(fixture: &DockerFixture, names: &[String]) -> bool {
+    names.iter().any(|name| fixture.engine(async |docker| docker.inspect_image(name).await).is_ok())
+}
+
+fn remove_recorded(fixture: &DockerFixture) {
+    for name in recorded_names(fixture) {
+        let options = RemoveImageOptions { force: true, ..Default::default() };
+        let _ = fixture.engine(async |docker| docker.remove_image(&name, Some(options), None).await);
+    }
+}
+
 #[test]
-fn pulls_image_for_concurrent_attempts_and_later_removes_it() {
+fn engine_pulls_image_for_concurrent_attempts_and_later_removes_it() {
+    fetches_image_for_concurrent_attempts_and_later_removes_it(true);
+}
+
+#[test]
+fn engine_loads_image_for_concurrent_attempts_and_later_removes_it() {
+    fetches_image_for_concurrent_attempts_and_later_removes_it(false);
+}
+
+fn fetches_image_for_concurrent_attempts_and_later_removes_it(is_trusted: bool) {
     let Some(fixture) = DockerFixture::new() else { return };
     let (_registry, address) = Registry::start(fixture.path());
     let name = push(&fixture, &address);
     let file = fixture.path().join("logins.json");
     // Base64-encoded credentials: user `ann`, password `secret`.
     fs::write(&file, format!(r#"{{"auths": {{"{address}": {{"auth": "YW5uOnNlY3JldA=="}}}}}}"#)).unwrap();
-    let registries = vec![RegistryGrant { auth_file: Some(file), ..grant(&address, &["good"]) }];
-    let mut agent =
-        Agent::new(Config { policy: Policy { registries, ..Policy::default() }, ..fixture.config() });
+    let registry = RegistryGrant { auth_file: Some(file), ..grant(&address, &["good"]) };
+    let mut agent = Agent::new(Config { policy: policy(registry, is_trusted), ..fixture.config() });
 
     let launches = [(); 4].map(|()| launch(&fixture, "good", &name));
     launches.iter().for_each(|launch| agent.executor.start(launch.clone()));
@@ -126,7 +160,9 @@ fn pulls_image_for_concurrent_attempts_and_later_removes_it() {
 
     // Simulate an image that has been unused for two hours.
     let usage_records: Vec<_> = fs::read_dir(fixture.path().join("images")).unwrap().flatten().collect();
-    assert_eq!(usage_records.len(), 2, "the tag and the digest");
+    assert_eq!(usage_records.len(), if is_trusted { 2 } else { 1 }, "a pull has a tag and a digest");
+    let names = recorded_names(&fixture);
+    assert!(has_any(&fixture, &names));
     for record in usage_records {
         fs::File::open(record.path())
             .unwrap()
@@ -135,8 +171,9 @@ fn pulls_image_for_concurrent_attempts_and_later_removes_it() {
     }
     let mut restarted = Agent::new(Config { sweep_interval: Duration::from_millis(200), ..fixture.config() });
     restarted.executor.recover(Vec::new()).unwrap();
-    let exists = || fixture.engine(async |docker| docker.inspect_image(&name).await).is_ok();
-    wait_for("the image's removal", || !exists());
+    // An image that the engine has pulled keeps its digest as long as it has the name of the test image.
+    let tags = Vec::from_iter(names.into_iter().filter(|name| !name.contains('@')));
+    wait_for("the image's removal", || !has_any(&fixture, &tags));
 }
 
 #[test]
@@ -156,9 +193,9 @@ fn cached_private_image_runs_only_for_tenants_that_can_pull_it() {
 
     assert_eq!(agent.run_to_completion(&with_secret("good", Some("right"))).reason, EndReason::Succeeded);
     for (tenant, secret, expected) in [
-        ("evil", None, "no basic auth credentials"),
-        ("evil", Some("wrong"), "unauthorized"),
-        ("good", None, "no basic auth credentials"),
+        ("evil", None, "401"),
+        ("evil", Some("wrong"), "401"),
+        ("good", None, "401"),
         ("other", Some("right"), "may not connect"),
     ] {
         let cause = agent.rejection(&with_secret(tenant, secret));
@@ -173,7 +210,7 @@ fn cached_private_image_runs_only_for_tenants_that_can_pull_it() {
     let mut namesake = with_secret("good", None);
     namesake.params.labels.tenant_id = TenantId(9);
     assert!(agent.rejection(&namesake).contains("cannot reach"));
-    let _ = fixture.engine(async |docker| docker.remove_image(&name, None::<RemoveImageOptions>, None).await);
+    remove_recorded(&fixture);
 }
 
 #[test]
@@ -195,13 +232,11 @@ fn erasure_removes_containers_and_then_the_image_that_nobody_else_has_pulled() {
     });
 
     let eraser = agent.executor.eraser().unwrap();
-    fixture.engine(async |docker| {
-        eraser.erase([first].into()).await.unwrap();
-        assert!(docker.inspect_image(&name).await.is_ok());
-
-        eraser.erase([second].into()).await.unwrap();
-        assert!(docker.inspect_image(&name).await.is_err());
-    });
+    let names = recorded_names(&fixture);
+    for (tenant, is_kept) in [(first, true), (second, false)] {
+        fixture.engine(async |_| eraser.erase([tenant].into()).await.unwrap());
+        assert_eq!(has_any(&fixture, &names), is_kept);
+    }
     assert!(fixture.containers().is_empty());
 }
 
@@ -222,11 +257,9 @@ fn verified_image_starts_while_another_tenant_pulls_it() {
     });
     assert_eq!(agent.run_to_completion(&first).reason, EndReason::Succeeded);
 
-    let digests =
-        fixture.engine(async |docker| docker.inspect_image(&name).await).unwrap().repo_digests.unwrap();
-    let digest =
-        digests.iter().find(|digest| digest.starts_with(&address)).and_then(|name| name.split('@').nth(1));
-    second.params.image_digest = digest.map(str::to_owned);
+    let record = fs::read_dir(fixture.path().join("images")).unwrap().next().unwrap().unwrap().path();
+    let record: serde_json::Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
+    second.params.image_digest = record["digest"].as_str().map(str::to_owned);
 
     // From here on, the registry never answers.
     drop(registry);
@@ -234,7 +267,7 @@ fn verified_image_starts_while_another_tenant_pulls_it() {
     agent.executor.start(launch(&fixture, "evil", &name));
     let _pull = silent.accept().unwrap();
     assert_eq!(agent.run_to_completion(&second).reason, EndReason::Succeeded);
-    let _ = fixture.engine(async |docker| docker.remove_image(&name, None::<RemoveImageOptions>, None).await);
+    remove_recorded(&fixture);
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod hung_engine;
 
 mod attacks;
 mod contract;
+mod engine_proxy;
 mod faults;
 mod fixture;
 mod images;

@@ -28,8 +28,10 @@ use crate::fixture::{DockerFixture, TIMEOUT, wait_for};
 use crate::images::Logins;
 use registry::{Layer, Registry};
 
+mod costs;
 mod escapes;
 mod layers;
+mod loads;
 mod output;
 mod ports;
 mod pulls;
@@ -109,7 +111,7 @@ impl Host {
             launchers: 2,
         };
         let kinds = [Kind::Exec, Kind::Container].into();
-        let config = runtimes::Config { kinds, sandbox, engine, layers: self.path("layers") };
+        let config = runtimes::Config { kinds, sandbox, engine };
         Staged { inner: Runtimes::new(config, sink), runtime: Runtime::new().unwrap() }
     }
 

@@ -35,6 +35,7 @@ fn executor(engine: &HungEngine) -> (DockerExecutor, Receiver<Event>) {
         sweep_interval: SWEEP_INTERVAL,
         disconnect_timeouts: None,
         images: ImageConfig { dir: None, retention: Duration::MAX, bytes_max: u64::MAX },
+        layers: "/nowhere".into(),
         policy: Policy { images: vec!["berth-any".to_owned().into()], ..Policy::default() },
         devices: Devices::default(),
         volumes: VolumeConfig {

@@ -29,7 +29,7 @@ impl HungEngine {
         engine
     }
 
-    /// Sets whether the engine responds to version and image queries, which makes it appear ready. It never
+    /// Sets whether the engine responds to pings, and to version and image queries, which makes it appear ready. It never
     /// responds to anything else.
     pub(crate) fn set_appears_ready(&self, appears_ready: bool) {
         self.appears_ready.store(appears_ready, Ordering::SeqCst);
@@ -43,6 +43,7 @@ fn serve(stream: UnixStream, appears_ready: &AtomicBool) {
         let _ = lines.by_ref().take_while(|line| !line.is_empty()).count();
         let path = request.split(' ').nth(1).unwrap_or_default();
         let body = match path.rsplit('/').next() {
+            Some("_ping") => "OK",
             Some("version" | "info") => r#"{"Version":"0","ApiVersion":"1.41","MinAPIVersion":"1.24"}"#,
             Some("json") if path.contains("/images/") => {
                 r#"{"Id":"sha256:0000000000000000000000000000000000000000000000000000000000000000","RepoTags":["berth-any:1"]}"#

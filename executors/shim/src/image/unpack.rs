@@ -9,7 +9,6 @@
 //!
 //! Every entry is also charged against limits on disk space and memory, which stop decompression bombs.
 
-use std::cell::Cell;
 use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
@@ -19,20 +18,19 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use berth_archive::compression;
+use berth_archive::tar::{Entry, Kind, Reader};
 use nix::fcntl::AT_FDCWD;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 use rustix::fs::{XattrFlags, lsetxattr};
 use rustix::io::Errno;
-use tar::{Entry, EntryType};
 
 use super::{
-    Failure, FailureKind, LayerInfo, Message, USER_DATABASE_BYTES_MAX, Unpack, UnpackedLayer, UserDatabases,
-    send,
+    Failure, LayerInfo, Message, USER_DATABASE_BYTES_MAX, Unpack, UnpackedLayer, UserDatabases, send,
 };
 use crate::fault;
-use crate::fetch;
 use crate::ids::{IdMap, LAYER_OWNER, LargeIds, Owner, RANGE_LEN};
 use crate::sandbox::idmap::UserNamespace;
 use crate::sandbox::overlay::{FILES_DIR, Overlay};
@@ -42,11 +40,8 @@ use crate::sandbox::{namespace_error, seccomp};
 const WHITEOUT: &[u8] = b".wh.";
 /// Deletes everything that the lower layers have in its directory.
 const OPAQUE_WHITEOUT: &str = ".wh..wh..opq";
-const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 /// What each file and directory counts in addition to its contents.
-const BYTES_PER_ENTRY: u64 = 4_096;
-/// The limit on the headers of one entry, which the `tar` crate keeps in memory.
-const HEADER_BYTES_MAX: u64 = 2 << 20;
+pub(super) const BYTES_PER_ENTRY: u64 = 4_096;
 /// The limit on the memory for the paths of a layer. It allows about a million ordinary files.
 const PATH_BYTES_MAX: usize = 160 << 20;
 /// The memory that a remembered path takes in addition to its text.
@@ -72,7 +67,7 @@ pub(super) fn probe(dir: &Path) -> io::Result<()> {
 pub(super) fn unpack(request: Unpack) -> io::Result<UnpackedLayer> {
     confine(&request)?;
 
-    let mut input = Input { bytes: 0, reported_at: Instant::now() };
+    let mut input = Input::new();
     let mut layer = NewLayer {
         large_ids: request.large_ids,
         bytes: 0,
@@ -81,7 +76,7 @@ pub(super) fn unpack(request: Unpack) -> io::Result<UnpackedLayer> {
         path_bytes: 0,
         dir_times: Vec::new(),
     };
-    layer.apply_archive(fetch::decompress(BufReader::new(&mut input))?)?;
+    layer.apply_archive(compression::decompress(BufReader::new(&mut input))?.contents)?;
 
     // The digest also covers what follows the archive's end marker.
     io::copy(&mut input, &mut io::sink())?;
@@ -109,9 +104,15 @@ fn confine(request: &Unpack) -> io::Result<()> {
 }
 
 /// Reads stdin, and reports the progress.
-struct Input {
+pub(super) struct Input {
     bytes: u64,
     reported_at: Instant,
+}
+
+impl Input {
+    pub(super) fn new() -> Input {
+        Input { bytes: 0, reported_at: Instant::now() }
+    }
 }
 
 impl Read for Input {
@@ -122,21 +123,6 @@ impl Read for Input {
             self.reported_at = Instant::now();
             send(&Message::<()>::Progress(self.bytes))?;
         }
-        Ok(count)
-    }
-}
-
-/// A reader that fails once it has used up an allowance, which its owner renews for each entry.
-struct Metered<'a, R> {
-    inner: R,
-    allowance: &'a Cell<u64>,
-}
-
-impl<R: Read> Read for Metered<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.inner.read(buffer)?;
-        let left = self.allowance.get().checked_sub(count as u64);
-        self.allowance.set(left.ok_or_else(|| io::Error::other("a layer has an oversized header"))?);
         Ok(count)
     }
 }
@@ -155,23 +141,20 @@ struct NewLayer {
 
 impl NewLayer {
     fn apply_archive(&mut self, reader: impl Read) -> io::Result<()> {
-        let allowance = Cell::new(HEADER_BYTES_MAX);
-        let mut archive = tar::Archive::new(Metered { inner: reader, allowance: &allowance });
-        for entry in archive.entries()? {
-            let mut entry = entry?;
-            // The part of the allowance that is used up is what the `tar` crate has read to get to this
-            // entry's contents. Charge that as well, and then allow exactly the contents.
-            self.charge(entry.size().saturating_add(HEADER_BYTES_MAX - allowance.get()))?;
+        let mut archive = Reader::new(reader);
+        let mut position = 0;
+        while let Some(entry) = archive.next_entry()? {
+            // The headers count too, because they can be large.
+            self.charge(entry.size.saturating_add(archive.position() - position))?;
 
-            allowance.set(entry.size());
-            let path = normalize(&entry.path()?);
-            self.apply(&path, &mut entry).map_err(|error| match error.downcast::<Failure>() {
+            let path = normalize(&entry.path);
+            self.apply(&path, &entry, &mut archive).map_err(|error| match error.downcast::<Failure>() {
                 Ok(failure) => io::Error::other(failure),
                 Err(error) => {
                     fault::with_context(format!("cannot unpack {:.200}", path.to_string_lossy()), error)
                 }
             })?;
-            allowance.set(HEADER_BYTES_MAX);
+            position = archive.position();
         }
 
         for (dir, time) in &self.dir_times {
@@ -181,13 +164,12 @@ impl NewLayer {
         Ok(())
     }
 
-    fn apply(&mut self, path: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
+    fn apply(&mut self, path: &Path, entry: &Entry, contents: &mut impl Read) -> io::Result<()> {
         // Like Docker, keep the attributes of the root directory.
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
-        let kind = entry.header().entry_type();
 
         // A container has its own `/dev`, and could open no device elsewhere.
-        if matches!(kind, EntryType::Char | EntryType::Block | EntryType::XGlobalHeader) {
+        if entry.kind == Kind::Device {
             return Ok(());
         }
 
@@ -211,72 +193,62 @@ impl NewLayer {
         }
 
         self.remember(path)?;
-        self.create(path, entry)?;
-        if kind != EntryType::Link {
+        self.create(path, entry, contents)?;
+        if entry.kind != Kind::HardLink {
             self.set_attributes(path, entry)?;
         }
         Ok(())
     }
 
-    fn create(&mut self, path: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
-        let kind = entry.header().entry_type();
-        // The oldest tar format marks a directory only by its name.
-        let is_dir = kind.is_dir() || (kind.is_file() && entry.path_bytes().ends_with(b"/"));
-        if is_dir && is_real_dir(path)? {
+    fn create(&mut self, path: &Path, entry: &Entry, contents: &mut impl Read) -> io::Result<()> {
+        if entry.kind == Kind::Directory && is_real_dir(path)? {
             return Ok(());
         }
         remove(path)?;
 
-        let link_target = entry.link_name()?.unwrap_or_default().into_owned();
-        match kind {
-            _ if is_dir => fs::create_dir(path),
-            EntryType::Symlink => symlink(link_target, path),
-            EntryType::Fifo => Ok(nix::unistd::mkfifo(path, Mode::empty())?),
-            EntryType::Link => {
+        match entry.kind {
+            Kind::Directory => fs::create_dir(path),
+            Kind::Symlink => symlink(OsStr::from_bytes(&entry.link_target), path),
+            Kind::Fifo => Ok(nix::unistd::mkfifo(path, Mode::empty())?),
+            Kind::HardLink => {
                 // A hard link to a file of a lower layer makes overlayfs copy that file into this layer, so
                 // charge its size.
-                let target = resolve_parent(&normalize(&link_target))?;
+                let target = resolve_parent(&normalize(&entry.link_target))?;
                 if !self.paths.contains(&target) {
                     self.charge(target.symlink_metadata()?.len())?;
                 }
                 fs::hard_link(target, path)
             }
-            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                if io::copy(entry, &mut File::create_new(path)?)? < entry.size() {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
-                Ok(())
+            Kind::File => io::copy(contents, &mut File::create_new(path)?).map(drop),
+            Kind::Device | Kind::Other(_) => {
+                Err(io::Error::other("entries of its tar type are not supported"))
             }
-            _ => Err(io::Error::other(format!("entries of type {kind:?} are not supported"))),
         }
     }
 
     /// The owner comes first, because changing it clears the set-user-ID bit and the file's capabilities.
-    fn set_attributes(&mut self, path: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
-        // Some tools leave numeric fields empty, which Docker reads as 0.
-        let header = entry.header().clone();
-        let user = self.large_ids.insert(header.uid().unwrap_or(0)).map_err(io::Error::other)?;
-        let group = self.large_ids.insert(header.gid().unwrap_or(0)).map_err(io::Error::other)?;
+    fn set_attributes(&mut self, path: &Path, entry: &Entry) -> io::Result<()> {
+        let user = self.large_ids.insert(entry.user).map_err(io::Error::other)?;
+        let group = self.large_ids.insert(entry.group).map_err(io::Error::other)?;
         lchown(path, Some(user), Some(group))?;
-        if !header.entry_type().is_symlink() {
-            fs::set_permissions(path, Permissions::from_mode(header.mode()?))?;
+        if entry.kind != Kind::Symlink {
+            fs::set_permissions(path, Permissions::from_mode(entry.mode.unwrap_or(0)))?;
         }
 
-        for extension in entry.pax_extensions()?.into_iter().flatten() {
-            let extension = extension?;
-            if extension.key_bytes().starts_with(b"GNU.sparse.") {
-                return Err(io::Error::other("sparse files in the PAX format are not supported"));
-            }
-            let Some(name) = extension.key_bytes().strip_prefix(XATTR_PREFIX) else { continue };
-            match lsetxattr(path, OsStr::from_bytes(name), extension.value_bytes(), XattrFlags::empty()) {
+        for (name, value) in &entry.xattrs {
+            match lsetxattr(path, OsStr::from_bytes(name), value, XattrFlags::empty()) {
                 // These attributes describe the machine that built the image, such as its SELinux labels.
                 Err(Errno::PERM | Errno::NOTSUP | Errno::ACCESS) if name != b"security.capability" => {}
                 result => result?,
             }
         }
 
-        let time = TimeSpec::new(header.mtime().unwrap_or(0).try_into().unwrap_or(0), 0);
-        if header.entry_type().is_dir() {
+        // Like Docker, replace a time before 1970 with the start of that year.
+        let time = match entry.modified {
+            Some(time) if time.seconds >= 0 => TimeSpec::new(time.seconds, time.nanoseconds.into()),
+            Some(_) | None => TimeSpec::new(0, 0),
+        };
+        if entry.kind == Kind::Directory {
             self.charge_memory(path)?;
             self.dir_times.push((path.to_owned(), time));
         }
@@ -319,9 +291,7 @@ impl NewLayer {
     fn charge(&mut self, bytes: u64) -> io::Result<()> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes > self.bytes_max {
-            let message =
-                format!("a layer unpacks to more than the {} MiB that are left for it", self.bytes_max >> 20);
-            return Err(io::Error::other(Failure::new(FailureKind::TooLarge, message)));
+            return Err(io::Error::other(Failure::too_large(self.bytes_max)));
         }
         Ok(())
     }
@@ -336,9 +306,9 @@ impl NewLayer {
 }
 
 /// Returns the absolute form of a path in an archive.
-fn normalize(path: &Path) -> PathBuf {
+fn normalize(path: &[u8]) -> PathBuf {
     let mut normal = PathBuf::from("/");
-    for component in path.components() {
+    for component in Path::new(OsStr::from_bytes(path)).components() {
         match component {
             Component::Normal(name) => normal.push(name),
             Component::ParentDir => _ = normal.pop(),

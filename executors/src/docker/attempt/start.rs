@@ -159,16 +159,18 @@ impl Attempt {
                 Ok("host")
             }
             Some(Network::Host) => Err(Error::HostNetwork),
-            wanted @ (Some(Network::Outbound) | None) => match self.shared.engine.ensure_network().await? {
-                Ok(()) => self.check_firewall().await.map(|()| engine::NETWORK),
-                // If the task has no `network` setting, run it without a network instead of failing. This
-                // applies only if the agent is unprivileged or the node's policy allows the host network.
-                Err(error) if wanted.is_none() && (self.launch.user().is_none() || may_use_host) => {
-                    tracing::warn!(%error, "cannot create the task network; starting the container without a network");
-                    Ok("none")
+            wanted @ (Some(Network::Outbound) | None) => {
+                match self.unless_stopped(self.shared.engine.ensure_network()).await?? {
+                    Ok(()) => self.check_firewall().await.map(|()| engine::NETWORK),
+                    // If the task has no `network` setting, run it without a network instead of failing. This
+                    // applies only if the agent is unprivileged or the node's policy allows the host network.
+                    Err(error) if wanted.is_none() && (self.launch.user().is_none() || may_use_host) => {
+                        tracing::warn!(%error, "cannot create the task network; starting the container without a network");
+                        Ok("none")
+                    }
+                    Err(error) => Err(Error::Network(error)),
                 }
-                Err(error) => Err(Error::Network(error)),
-            },
+            }
         }
     }
 
@@ -202,7 +204,8 @@ impl Attempt {
 
         // Check for an existing container too, because the attempt's directory may have been wiped while the
         // engine kept the container.
-        if !engine.list(&container::attempt_labels(config, &self.launch)).await?.is_empty() {
+        let labels = container::attempt_labels(config, &self.launch);
+        if !self.unless_stopped(engine.list(&labels)).await??.is_empty() {
             return Err(Error::StartedBefore);
         }
 
@@ -261,7 +264,7 @@ impl Attempt {
             body.labels.get_or_insert_default().extend(orphans::labels(home));
         }
 
-        let fitting = Box::pin(self.fit_to_image(&mut body, &command, &image_config, &writable));
+        let fitting = Box::pin(self.fit_to_image(&mut body, &command, &image_config, user, &writable));
         self.unless_stopped(fitting).await??;
         if let Some(summary) = summary {
             Box::pin(self.fill_empty_volumes(&body, &summary, user)).await?;
@@ -279,7 +282,8 @@ impl Attempt {
         }
         let mounts = body.host_config.iter().flat_map(|config| config.mounts.iter().flatten());
         let sources = mounts.filter_map(|mount| mount.source.clone()).collect();
-        engine.create(&self.container, body).await.map_err(|error| Error::of_creation(error, sources))?;
+        let created = self.unless_stopped(Box::pin(engine.create(&self.container, body))).await?;
+        created.map_err(|error| Error::of_creation(error, sources))?;
         self.start_created(endpoint).await
     }
 
@@ -419,12 +423,19 @@ impl Attempt {
         body: &mut ContainerCreateBody,
         command: &Command,
         image: &ImageConfig,
+        user: User,
         dirs: &Writable,
     ) -> Result<(), Error> {
         let points = mount_points::list(body.host_config.get_or_insert_default(), image, &self.launch, dirs)?;
 
         let mut files = Probe::new(&self.shared.image_files, &self.shared.engine, &self.container, body);
-        let mut mounts = mount_points::check(&mut files, points).await?;
+        // A tenant that is trusted with the engine needs no checks that only protect the host from it.
+        let mut mounts = if user.is_restricted {
+            files.protect_engine();
+            mount_points::check(&mut files, points).await?
+        } else {
+            mount_points::locate(&mut files, points).await?
+        };
         let missing = command.missing_work_dir(&mut files, &mounts).await?;
         mounts.extend(missing.clone());
         command.check_executable(&mut files, &mounts).await?;

@@ -137,10 +137,17 @@ pub(crate) struct Summary {
     pub(crate) has_files_in_tmp: bool,
 }
 
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct EntryKey {
+    image_id: String,
+    path: PathBuf,
+    /// True if the image's user databases were checked, which a cached entry would otherwise skip.
+    is_checked: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
-    /// By image ID and path.
-    entries: Mutex<HashMap<(String, PathBuf), Entry>>,
+    entries: Mutex<HashMap<EntryKey, Entry>>,
     /// By image ID.
     summaries: Mutex<HashMap<String, Arc<Summary>>>,
 }
@@ -150,7 +157,7 @@ impl Cache {
         self.summaries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn entries(&self) -> MutexGuard<'_, HashMap<(String, PathBuf), Entry>> {
+    fn entries(&self) -> MutexGuard<'_, HashMap<EntryKey, Entry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -165,6 +172,8 @@ pub(crate) struct Probe<'a> {
     /// The request for the attempt's own container.
     body: &'a ContainerCreateBody,
     lookups: usize,
+    /// True if the image could be meant to hang the engine.
+    protects_engine: bool,
 }
 
 impl<'a> Probe<'a> {
@@ -176,7 +185,12 @@ impl<'a> Probe<'a> {
         container: &'a str,
         body: &'a ContainerCreateBody,
     ) -> Probe<'a> {
-        Probe { cache, engine, container, body, lookups: 0 }
+        Probe { cache, engine, container, body, lookups: 0, protects_engine: false }
+    }
+
+    /// Has the image's user databases checked before anything else is looked up.
+    pub(crate) fn protect_engine(&mut self) {
+        self.protects_engine = true;
     }
 
     /// Summarizes the image, and removes the temporary container.
@@ -244,7 +258,9 @@ impl<'a> Probe<'a> {
             self.engine
                 .create(self.container, ContainerCreateBody { host_config, ..self.body.clone() })
                 .await?;
-            self.check_user_databases().await?;
+            if self.protects_engine {
+                self.check_user_databases().await?;
+            }
         }
 
         Ok(match self.engine.stat(self.container, path).await? {
@@ -262,7 +278,8 @@ impl<'a> Probe<'a> {
 
 impl ImageFiles for Probe<'_> {
     async fn entry(&mut self, path: &Path) -> Result<Entry, Error> {
-        let key = (self.body.image.clone().unwrap_or_default(), path.to_owned());
+        let image_id = self.body.image.clone().unwrap_or_default();
+        let key = EntryKey { image_id, path: path.to_owned(), is_checked: self.protects_engine };
         if let Some(entry) = self.cache.entries().get(&key) {
             return Ok(entry.clone());
         }

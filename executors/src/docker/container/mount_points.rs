@@ -117,6 +117,18 @@ pub(crate) async fn check(
     Ok(mounts.into_iter().map(|mount| mount.resolved.path).collect())
 }
 
+/// Like [`check`], but only returns where the mounts will be.
+pub(crate) async fn locate(
+    image: &mut impl ImageFiles,
+    points: BTreeSet<MountPoint>,
+) -> Result<Vec<PathBuf>, Error> {
+    let mut mounts = Vec::from(ENGINE_MOUNTS.map(PathBuf::from));
+    for point in points {
+        mounts.push(image.resolve(&point.path).await?.path);
+    }
+    Ok(mounts)
+}
+
 /// A mount point and its location in the image.
 struct Placed {
     point: MountPoint,

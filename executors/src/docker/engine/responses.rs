@@ -1,8 +1,12 @@
 //! The engine's responses about pulls and files. A registry or an image controls their contents.
 
 use std::collections::HashMap;
+use std::ffi::OsString;
 use std::io::Read;
+use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
+
+use berth_archive::tar::{Kind, Reader};
 
 /// Maximum number of layers that count toward the progress of a pull.
 const LAYERS_MAX: usize = 256;
@@ -54,23 +58,24 @@ impl FileStat {
 }
 
 pub(super) fn has_several_entries(archive: &[u8]) -> bool {
-    tar::Archive::new(archive).entries().is_ok_and(|mut entries| entries.nth(1).is_some())
+    let mut archive = Reader::new(archive);
+    (0..2).all(|_| matches!(archive.next_entry(), Ok(Some(_))))
 }
 
 /// Returns the contents of the first entry of a tar archive.
 pub(super) fn first_text(archive: &[u8]) -> Option<String> {
+    let mut reader = Reader::new(archive);
+    reader.next_entry().ok()??;
+
     let mut bytes = Vec::new();
-    let mut entries = tar::Archive::new(archive);
-    entries.entries().ok()?.next()?.ok()?.take(archive.len() as u64).read_to_end(&mut bytes).ok()?;
+    reader.take(archive.len() as u64).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the target of the first entry of a tar archive, if that entry is a symlink.
 pub(super) fn link_target(archive: &[u8]) -> Option<PathBuf> {
-    let mut archive = tar::Archive::new(archive);
-    let entry = archive.entries().ok()?.next()?.ok()?;
-    let target = entry.link_name().ok()??;
-    entry.header().entry_type().is_symlink().then(|| target.into_owned())
+    let entry = Reader::new(archive).next_entry().ok()??;
+    (entry.kind == Kind::Symlink).then(|| OsString::from_vec(entry.link_target).into())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Image garbage collection. It removes only unused images that this agent pulled.
 //!
-//! The agent keeps a JSON file for each name that it has had the Docker engine pull. The file's modification
+//! The agent keeps a JSON file for each name that it has had the Docker engine pull or load. The file's modification
 //! time is the image's last use. A periodic collection removes images in least recently used order, until the
 //! rest are within both the retention time and the size limit. The same files record which tenants may run an
 //! image.
@@ -40,9 +40,10 @@ pub(in crate::docker) struct PulledImage {
     pub(in crate::docker) id: String,
     pub(super) digest: String,
     pub(super) bytes: u64,
-    /// True if the image was pulled without credentials, from a registry that all tenants may use.
+    /// True if the image was pulled without credentials, from a registry that all tenants may use. An erasure
+    /// may then leave it to an operator who uses it.
     pub(in crate::docker) is_public: bool,
-    /// The tenants that have pulled or used the image, each by its name and ID.
+    /// The tenants that have pulled the image, each by its name and ID.
     pub(in crate::docker) tenants: BTreeSet<String>,
     /// False if the name was on the node before the agent first pulled it.
     pub(in crate::docker) is_removable: bool,

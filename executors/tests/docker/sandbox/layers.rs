@@ -12,7 +12,7 @@ use std::fs;
 use std::process::Command;
 
 use berth_fuzz::archive::Outside;
-use tar::EntryType::{Block, Directory, Fifo, GNULongName, Regular};
+use tar::EntryType::{Block, Directory, Fifo, GNULongName, Regular, XHeader};
 
 use super::{CACHE_BYTES, Host, Layer};
 
@@ -38,6 +38,25 @@ fn whiteouts_apply_only_to_lower_layers_in_any_order() {
     let mut files = |image| agent.output(&host.script(image, "cd /d; find * -type f | sort | xargs"));
     assert_eq!(files("two"), "kept link opaque/sub/new own\n");
     assert_eq!(files("one"), "gone kept opaque/old opaque/sub/old\n");
+}
+
+#[test]
+fn layers_of_other_tools_run_unless_their_contents_are_truncated() {
+    let Some(host) = Host::new() else { return };
+    let plain = Layer::default().file("note", "text");
+    let cut = |bytes: usize| Layer(plain.0[..512 + bytes].to_vec());
+    let record = b"40 SCHILY.xattr.user.a=\n15 path=forged\n\n";
+    let with_line_feeds = Layer::default().entry(XHeader, "pax", 0, 0, record).file("note", "text");
+
+    let mut agent = host.start();
+    for layer in [cut(4), with_line_feeds, plain.clone().compressed("xz"), plain.clone().compressed("bzip2")]
+    {
+        host.registry.push("tool", "{}", &[Layer::base(), layer]);
+        assert_eq!(agent.output(&host.script("tool", "cat /note")), "text");
+    }
+
+    host.registry.push("tool", "{}", &[cut(3)]);
+    assert!(agent.pull(&host.script("tool", "")).unwrap_err().contains("ends in the middle"));
 }
 
 #[test]
@@ -128,7 +147,7 @@ fn bombs_are_refused_and_leave_nothing() {
         (many_files, "unpacks to more than"),
         (
             Layer::default().entry(GNULongName, "name", 0, 0, &zeros[..8 << 20]).file("a", ""),
-            "oversized header",
+            "header is too large",
         ),
         (Layer::default().entry(GNULongName, "name", 0, 0, &deep).file("a", ""), "directories deep"),
         (Layer::default().entry(Fifo, "etc/passwd", 0o644, 0, b""), "not a regular file"),

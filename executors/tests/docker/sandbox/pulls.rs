@@ -18,20 +18,20 @@ use super::registry::Fault;
 use super::{Host, Layer, Registry, listed, wait_for};
 
 /// The `Authorization` for the secret `right`.
-const PASSWORD: &str = "Basic YW5uOnNlY3JldA==";
+pub(super) const PASSWORD: &str = "Basic YW5uOnNlY3JldA==";
 
-fn as_tenant(tenant: &str, secret: Option<&str>, mut launch: Launch) -> Launch {
+pub(super) fn as_tenant(tenant: &str, secret: Option<&str>, mut launch: Launch) -> Launch {
     launch.params.labels.tenant = tenant.to_owned();
     launch.params.container.pull_secret = secret.map(str::to_owned);
     launch
 }
 
-fn status(code: u16) -> Option<Fault> {
+pub(super) fn status(code: u16) -> Option<Fault> {
     Some(Fault::Status(code, String::new()))
 }
 
 /// Returns a response that sends the client to the token service at `realm`.
-fn challenge(realm: &str) -> Option<Fault> {
+pub(super) fn challenge(realm: &str) -> Option<Fault> {
     Some(Fault::Status(
         401,
         format!("WWW-Authenticate: Bearer realm=\"http://{realm}/token\",service=\"test\"\r\n"),
@@ -204,4 +204,20 @@ fn operator_offers_images_without_a_registry() {
     fs::write(dir.join("tools/version"), "2").unwrap();
     assert_eq!(agent.output(&version("good", "tools")), "2");
     assert_eq!(agent.output(&earlier_run), "1");
+}
+
+#[test]
+fn root_file_system_keeps_its_hard_links_and_capabilities() {
+    let Some(mut host) = Host::new() else { return };
+    let root = host.path("offered/tools");
+    tar::Archive::new(Layer::base().0.as_slice()).unpack(&root).unwrap();
+    let script = "echo secret > private; chmod 600 private; ln private second
+        cp bin/busybox cat; PATH=$PATH:/usr/sbin setcap cap_dac_override,cap_fowner=ep cat";
+    assert!(Command::new("sh").args(["-ec", script]).current_dir(&root).status().unwrap().success());
+    host.policy.image_dir = Some(host.path("offered"));
+
+    let mut launch = host.script("", "");
+    let command = ["sh", "-ec", "stat -c %h /second; su app -c '/cat /private'"].map(str::to_owned).into();
+    launch.params.program = Program::Container { image: "tools".to_owned(), command };
+    assert_eq!(host.start().output(&launch), "2\nsecret\n");
 }

@@ -19,6 +19,8 @@ impl Layer {
     /// Returns a layer with BusyBox, and the users `root` and `app`.
     pub(super) fn base() -> Layer {
         let mut layer = Layer::default()
+            .entry(EntryType::Directory, "bin", 0o755, 0, b"")
+            .entry(EntryType::Directory, "etc", 0o755, 0, b"")
             .entry(EntryType::Regular, "bin/busybox", 0o755, 0, &fs::read("/bin/busybox").unwrap())
             .file("etc/passwd", "root::0:0::/root:/bin/sh\napp::1000:1000::/home/app:/bin/sh\n")
             .file("etc/group", "root:x:0:\napp:x:1000:\n");
@@ -71,9 +73,13 @@ impl Layer {
     }
 
     pub(super) fn gzipped(self) -> Layer {
+        self.compressed("gzip")
+    }
+
+    pub(super) fn compressed(self, program: &str) -> Layer {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, self.0).unwrap();
-        Layer(Command::new("gzip").args(["-1", "-c"]).arg(file.path()).output().unwrap().stdout)
+        Layer(Command::new(program).args(["-1", "-c"]).arg(file.path()).output().unwrap().stdout)
     }
 
     pub(super) fn digest(&self) -> String {
@@ -125,21 +131,26 @@ impl Registry {
 
     /// Adds an image, and returns its digest. `config` is JSON, such as `{"User": "app"}`.
     pub(super) fn push(&self, tag: &str, config: &str, layers: &[Layer]) -> String {
+        // The diff IDs are right only for layers that are not compressed. The sandbox does not use them.
+        let configuration = json!({
+            "os": "linux",
+            "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
+            "config": config.parse::<Value>().unwrap(),
+            "rootfs": { "type": "layers", "diff_ids": Vec::from_iter(layers.iter().map(Layer::digest)) },
+        });
+        self.push_with_configuration(tag, &configuration.to_string(), layers)
+    }
+
+    /// Like [`Registry::push`], with the text of the whole configuration.
+    pub(super) fn push_with_configuration(&self, tag: &str, config: &str, layers: &[Layer]) -> String {
         let contents = &mut self.state.lock().unwrap().contents;
         let mut add = |bytes: &[u8]| {
             contents.insert(digest_of(bytes), bytes.to_vec());
             json!({ "mediaType": "application/octet-stream", "digest": digest_of(bytes), "size": bytes.len() })
         };
 
-        let config = json!({
-            "os": "linux",
-            "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
-            "config": config.parse::<Value>().unwrap(),
-            "rootfs": { "type": "layers", "diff_ids": [] },
-        });
         let layers: Vec<Value> = layers.iter().map(|layer| add(&layer.0)).collect();
-        let manifest =
-            json!({ "schemaVersion": 2, "config": add(config.to_string().as_bytes()), "layers": layers });
+        let manifest = json!({ "schemaVersion": 2, "config": add(config.as_bytes()), "layers": layers });
 
         let manifest = manifest.to_string().into_bytes();
         add(&manifest);

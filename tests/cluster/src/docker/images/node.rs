@@ -146,6 +146,40 @@ tasks:
     });
 }
 
+#[test]
+fn rootless_agent_pulls_for_the_restricted_engine() {
+    with_fixture(async |fixture| {
+        let image = fixture.registry.push("rootless", &kinds::shell(&[], json!({}), "id -u"))?;
+        let dir = fixture.cluster.directory("user")?;
+        let socket = dir.join("docker.sock");
+        fs::write(&socket, "")?;
+
+        // The wrapper runs once the former agent has stopped. The engine's own socket may be in a private directory.
+        let wrapper = dir.join("rootless");
+        let script = format!(
+            r#"#!/bin/sh -e
+            chown -R {NOBODY} {data_dir:?}
+            exec unshare --mount sh -ec 'mount --bind {engine:?} {socket:?}
+                exec setpriv --reuid {NOBODY} --regid {NOBODY} --groups $(stat -c %g {socket:?}) "$0" "$@"' {berth:?} "$@""#,
+            data_dir = fixture.cluster.agents[0].data_dir,
+            engine = fixture.engine_socket,
+            berth = programs::install("berth", &dir)?,
+        );
+        fs::write(&wrapper, script)?;
+        fs::set_permissions(&wrapper, Permissions::from_mode(0o755))?;
+        fixture.cluster.agents[0].program = wrapper;
+
+        let env = [("BERTH_AGENT_DOCKER_SOCKET", socket.display().to_string())];
+        fixture.restart_agent(ContainerRuntime::RestrictedEngine, &env).await?;
+        wait_for_engine(fixture.cluster, true).await?;
+
+        let run = fixture.start(&[json!({ "name": "id", "container": { "image": image } })])?;
+        fixture.wait(&run)?;
+        assert_eq!(fixture.output(&run, "id")?, format!("{NOBODY}\n"));
+        Ok(())
+    });
+}
+
 /// This is the pattern of CVE-2024-21626.
 #[test]
 fn exec_does_not_follow_the_working_directory_through_an_inherited_descriptor() {
