@@ -79,6 +79,8 @@ pub(crate) enum Prerequisite {
     Nginx,
     /// Builds a Debian image on a host that cannot reach a registry.
     Mmdebstrap,
+    /// Buildah, skopeo, umoci and crane.
+    ImageTools,
     Qemu,
     Strace,
     /// Cachegrind, and the tools for a release build.
@@ -179,6 +181,16 @@ impl Environment {
                 ("BERTH_TEST_SERVICE_TOOLS", "1".into())
             }
             Mmdebstrap => return host.require(&[("mmdebstrap", "mmdebstrap")]),
+            ImageTools => {
+                host.require(&[
+                    ("buildah", "buildah"),
+                    ("skopeo", "skopeo"),
+                    ("umoci", "umoci"),
+                    ("getfattr", "attr"),
+                    ("jq", "jq"),
+                ])?;
+                ("BERTH_TEST_CRANE", packages::conda(host, &["crane=0.21"])?.join("bin/crane"))
+            }
             Nginx => ("BERTH_TEST_NGINX", nginx::require(host)?),
             Wrk => return host.require(&[("wrk", "wrk")]),
             Haproxy => return host.require(&[("haproxy", "haproxy")]),

@@ -2,4 +2,5 @@
 
 pub(crate) mod containers;
 mod example_images;
+mod image_tools;
 mod images;

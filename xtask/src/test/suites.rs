@@ -495,8 +495,11 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "images",
-        about: "builds the example images and runs the jobs that use them",
-        steps: &[tests("images", 6, &[Docker, Mmdebstrap], "cluster", &["docker::example_images::"])],
+        about: "the example images with their jobs, and generated images from standard tools",
+        steps: &[
+            tests("images", 6, &[Docker, Mmdebstrap], "cluster", &["docker::example_images::"]),
+            tests("image tools", 5, &[Docker, ImageTools], "cluster", &["docker::image_tools::"]).exclusive(),
+        ],
     },
     Suite {
         name: "client",

@@ -5,7 +5,7 @@ mod erasure;
 mod kinds;
 mod node;
 mod parity;
-mod registry;
+pub(super) mod registry;
 
 use std::fs;
 use std::path::Path;
@@ -22,13 +22,13 @@ use crate::harness::cluster::{Cluster, with_cluster};
 const RUNTIMES: [ContainerRuntime; 2] = [ContainerRuntime::Sandbox, ContainerRuntime::Engine];
 
 /// A cluster with one agent, and a registry that it may pull from.
-struct Fixture<'a> {
-    cluster: &'a mut Cluster,
-    registry: Registry,
+pub(super) struct Fixture<'a> {
+    pub(super) cluster: &'a mut Cluster,
+    pub(super) registry: Registry,
     engine_socket: &'a Path,
 }
 
-fn with_fixture(test: impl AsyncFnOnce(&mut Fixture<'_>) -> Result<()>) {
+pub(super) fn with_fixture(test: impl AsyncFnOnce(&mut Fixture<'_>) -> Result<()>) {
     let Some(host) = require_variable("DOCKER_HOST") else { return };
     if !Capability::Sandboxes.require() {
         return;
@@ -51,7 +51,7 @@ impl Fixture<'_> {
     }
 
     /// Like [`Fixture::use_runtime`], with environment variables that take precedence.
-    async fn restart_agent(
+    pub(super) async fn restart_agent(
         &mut self,
         runtime: ContainerRuntime,
         env: &[(&'static str, String)],
@@ -76,7 +76,7 @@ impl Fixture<'_> {
     }
 
     /// Starts a run of these tasks, and returns its ID.
-    fn start(&self, tasks: &[Value]) -> Result<String> {
+    pub(super) fn start(&self, tasks: &[Value]) -> Result<String> {
         let defaults = json!({ "resources": { "cpu": "1", "memory": "256Mi" } });
         let spec = json!({ "apiVersion": "berth/v1", "kind": "Job", "name": "images", "defaults": defaults, "tasks": tasks });
         fs::write(self.cluster.path().join("job.json"), spec.to_string())?;
@@ -84,22 +84,22 @@ impl Fixture<'_> {
     }
 
     /// Waits for a run to succeed, and returns what `berth` prints about it.
-    fn wait(&self, run: &str) -> Result<String> {
+    pub(super) fn wait(&self, run: &str) -> Result<String> {
         self.berth(&["run", "wait", run, "--timeout", "5m"])
     }
 
     /// Returns the stdout of one task.
-    fn output(&self, run: &str, task: &str) -> Result<String> {
+    pub(super) fn output(&self, run: &str, task: &str) -> Result<String> {
         self.berth(&["logs", run, "--task", task, "--stream", "stdout"])
     }
 }
 
-fn docker(arguments: &[&str]) -> Result<String> {
+pub(super) fn docker(arguments: &[&str]) -> Result<String> {
     stdout(Command::new("docker").args(arguments))
 }
 
 /// Runs a command that must succeed, and returns its stdout.
-fn stdout(command: &mut Command) -> Result<String> {
+pub(super) fn stdout(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
     let [stdout, stderr] = [&*output.stdout, &*output.stderr].map(String::from_utf8_lossy);
     ensure!(output.status.success(), "{:?}: {}\n{stdout}{stderr}", command.get_args(), output.status);

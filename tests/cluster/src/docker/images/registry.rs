@@ -25,7 +25,7 @@ const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
 /// Precedes the script of each layer. `copy_program FILE PATH` adds one of the host's programs with its libraries.
-const PRELUDE: &str = r#"
+pub(in crate::docker) const PRELUDE: &str = r#"
 umask 022
 PATH=$PATH:/usr/sbin:/sbin
 copy_program() {
@@ -50,7 +50,7 @@ struct Layer {
     diff_id: String,
 }
 
-pub(super) struct Registry {
+pub(in crate::docker) struct Registry {
     pub(super) address: SocketAddr,
     pub(super) daemon: Daemon,
     dir: TempDir,
@@ -79,7 +79,7 @@ impl Registry {
     }
 
     /// Returns the full name of a tag.
-    pub(super) fn name(&self, tag: &str) -> String {
+    pub(in crate::docker) fn name(&self, tag: &str) -> String {
         format!("{}/{REPOSITORY}:{tag}", self.address)
     }
 
@@ -172,11 +172,19 @@ impl Registry {
 }
 
 impl Drop for Registry {
-    /// Removes the images that the engine has pulled.
+    /// Removes the images that the engine has pulled or loaded.
     fn drop(&mut self) {
-        let ids =
-            docker(&["images", "--quiet", &format!("{}/{REPOSITORY}", self.address)]).unwrap_or_default();
-        let _ = Command::new("docker").args(["rmi", "--force"]).args(ids.lines()).output();
+        let repository = format!("{}/{REPOSITORY}", self.address);
+        let pulled = docker(&["images", "--quiet", &repository]).unwrap_or_default();
+
+        // The comment of a loaded image names its source.
+        let loaded = docker(&["images", "--quiet", "berth.invalid/loaded"]).unwrap_or_default();
+        let is_own = |id: &&str| {
+            docker(&["inspect", "--format={{.Comment}}", id])
+                .is_ok_and(|source| source.starts_with(&repository))
+        };
+        let ids = pulled.lines().chain(loaded.lines().filter(is_own));
+        let _ = Command::new("docker").args(["rmi", "--force"]).args(ids).output();
     }
 }
 
