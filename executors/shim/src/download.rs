@@ -1,14 +1,17 @@
 //! Downloads a task's files over HTTP. This code runs in the task's sandbox as the task's user, so it has the
 //! same access rights and resource limits as the task.
 
+use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use ::ring::digest::{Context, SHA256};
 use berth_archive::compression;
+use berth_archive::tar::{Entry, Kind, Reader};
 use ureq::Agent;
 
 use crate::fault;
@@ -118,16 +121,76 @@ fn unpack_to(path: &Path, archive: &Path) -> io::Result<()> {
 
     let decompressed = compression::decompress(file)?.contents;
     fault::create_dir_all(path)?;
-    let mut archive = tar::Archive::new(decompressed.take(UNPACKED_MAX));
-    archive.set_preserve_permissions(false);
-    archive.unpack(path)
+    let root = path.canonicalize()?;
+
+    let mut archive = Reader::new(decompressed);
+    let mut bytes = 0_u64;
+    while let Some(entry) = archive.next_entry()? {
+        bytes = bytes.saturating_add(entry.size);
+        if bytes.max(archive.position()) > UNPACKED_MAX {
+            return Err(io::Error::other(format!("it is larger than {} GiB", UNPACKED_MAX >> 30)));
+        }
+
+        let name = String::from_utf8_lossy(&entry.path);
+        let context = |error| fault::with_context(format!("cannot unpack {name:.200}"), error);
+        unpack_entry(&root, &entry, &mut archive).map_err(context)?;
+    }
+    Ok(())
 }
 
-/// Builds a failure whose message includes the error's source, because a `tar` error alone names only the
-/// archive entry.
+/// Creates one entry below `root`. Directories stay writable, so that later entries and the task can add to them.
+fn unpack_entry(root: &Path, entry: &Entry, contents: &mut impl Read) -> io::Result<()> {
+    let path = prepare_path(root, &entry.path)?;
+    let mode = entry.mode.unwrap_or(0o644) & 0o777;
+    if entry.kind == Kind::Directory {
+        return prepare_dir(root, &path);
+    }
+
+    berth_durable::if_exists(fs::remove_file(&path))?;
+    match entry.kind {
+        Kind::Symlink => symlink(OsStr::from_bytes(&entry.link_target), &path),
+        Kind::HardLink => fs::hard_link(prepare_path(root, &entry.link_target)?, &path),
+        Kind::File => {
+            let mut file = File::create_new(&path)?;
+            io::copy(contents, &mut file)?;
+            file.set_permissions(Permissions::from_mode(mode))?;
+
+            let seconds = entry.modified.map_or(0, |time| time.seconds.clamp(0, u32::MAX.into()));
+            file.set_modified(UNIX_EPOCH + Duration::from_secs(seconds.unsigned_abs()))
+        }
+        Kind::Directory | Kind::Fifo | Kind::Device | Kind::Other(_) => {
+            Err(io::Error::other("it is not a file, a directory or a link"))
+        }
+    }
+}
+
+/// Returns where an entry belongs below `root`, and creates the directories above it.
+fn prepare_path(root: &Path, name: &[u8]) -> io::Result<PathBuf> {
+    let mut path = root.to_owned();
+    for component in Path::new(OsStr::from_bytes(name)).components() {
+        match component {
+            Component::Normal(name) => {
+                prepare_dir(root, &path)?;
+                path.push(name);
+            }
+            Component::ParentDir => return Err(io::Error::other("its path contains `..`")),
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
+        }
+    }
+    Ok(path)
+}
+
+/// Creates a directory whose parent is inside `root`, unless a symlink of that name leads elsewhere.
+fn prepare_dir(root: &Path, dir: &Path) -> io::Result<()> {
+    fault::create_dir_all(dir)?;
+    if dir.symlink_metadata()?.is_symlink() && !dir.canonicalize()?.starts_with(root) {
+        return Err(io::Error::other("a symlink leads it out of the directory"));
+    }
+    Ok(())
+}
+
 fn failed(what: &str, error: &io::Error, suspect: FailureSource) -> Failure {
-    let cause = std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
-    Failure { text: format!("{what}: {error}{cause}"), source: fault::blame(error, suspect) }
+    Failure { text: format!("{what}: {error}"), source: fault::blame(error, suspect) }
 }
 
 #[cfg(test)]
@@ -212,7 +275,10 @@ mod tests {
         assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o7000, 0, "the setuid bit is cleared");
 
         let bad = archive("../beside");
-        let _ = download(&to, serve_once("200 OK", bad.clone()), sha256(&bad), true);
+        download(&to, serve_once("200 OK", bad.clone()), sha256(&bad), true).unwrap_err();
+        symlink(home.path(), to.join("link")).unwrap();
+        let bad = archive("link/beside");
+        download(&to, serve_once("200 OK", bad.clone()), sha256(&bad), true).unwrap_err();
         assert!(!home.path().join("beside").exists());
     }
 }

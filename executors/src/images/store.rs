@@ -40,6 +40,8 @@ const DOWNLOADS_PER_TENANT: usize = 2;
 const FREE_SPACE_PERCENT: u64 = 80;
 /// What unpacking a layer may take beyond its measured size, in percent. Headers and implied directories count too.
 const UNPACKING_MARGIN_PERCENT: u64 = 15;
+/// The engine copies the archives to its temporary directory, and unpacks them from there. That is often the same disk.
+const COPIES_DURING_LOAD: u64 = 3;
 /// The name of a decompressed layer in its directory.
 const ARCHIVE_FILE: &str = "layer.tar";
 
@@ -114,6 +116,21 @@ struct LayerPull<'a> {
     dir: &'a Path,
     /// What the layers below have left of the limit on an image's size.
     bytes_max: u64,
+    /// How many times the layer will be on the disk at once.
+    copies: u64,
+    /// The space that the further copies of the layers below will take.
+    reserved_bytes: u64,
+}
+
+impl LayerPull<'_> {
+    /// Returns how large the layer may be if `disk_bytes` are available.
+    fn bytes_within(&self, disk_bytes: u64) -> u64 {
+        self.bytes_max.min(disk_bytes.saturating_sub(self.reserved_bytes) / self.copies)
+    }
+
+    fn disk_bytes_for(&self, layer_bytes: u64) -> u64 {
+        layer_bytes.saturating_mul(self.copies).saturating_add(self.reserved_bytes)
+    }
 }
 
 /// What becomes of a downloaded layer.
@@ -312,6 +329,8 @@ impl Store {
                         layer,
                         dir: &dir,
                         bytes_max: self.bytes_max.saturating_sub(image.info.bytes),
+                        copies: 1,
+                        reserved_bytes: 0,
                     };
                     let unpacked: Result<UnpackedLayer, Failure> =
                         self.pull_layer(&cache, &pull, Target::Unpacked(&image), &mut progress).await;
@@ -355,6 +374,8 @@ impl Store {
                 layer,
                 dir: &dir,
                 bytes_max: self.bytes_max.saturating_sub(archives.bytes),
+                copies: COPIES_DURING_LOAD,
+                reserved_bytes: archives.bytes.saturating_mul(COPIES_DURING_LOAD - 1),
             };
             let pulled = self.pull_layer(&cache, &pull, Target::Archive, &mut progress).await;
             let DecompressedLayer { diff_id, bytes } =
@@ -387,14 +408,16 @@ impl Store {
         tracing::info!(digest, tenant = cache.tenant, bytes, "pulling a layer");
 
         // A layer can be too large for the limit on images or for the disk. Eviction helps only in the second case.
-        let bytes_max = pull.bytes_max.min(usable_disk_bytes(&self.dir)?);
-        match self.fetch_with_retries(pull, target, bytes_max, progress).await {
-            Err(failure) if failure.kind == FailureKind::TooLarge && bytes_max < pull.bytes_max => {}
-            result => return result,
+        let bytes_max = pull.bytes_within(usable_disk_bytes(&self.dir)?);
+        let result = self.fetch_with_retries(pull, target, bytes_max, progress).await;
+        let is_too_large = result.as_ref().is_err_and(|failure| failure.kind == FailureKind::TooLarge);
+        if !is_too_large || bytes_max == pull.bytes_max {
+            return result;
         }
+        drop(result);
 
         self.make_room(pull, progress).await?;
-        let bytes_max = pull.bytes_max.min(usable_disk_bytes(&self.dir)?);
+        let bytes_max = pull.bytes_within(usable_disk_bytes(&self.dir)?);
         self.fetch_with_retries(pull, target, bytes_max, progress).await
     }
 
@@ -410,11 +433,12 @@ impl Store {
 
         let evictable = unused.iter().map(|entry| entry.bytes).fold(0, u64::saturating_add);
         let attainable = usable_disk_bytes(&self.dir)?.saturating_add(evictable / 100 * FREE_SPACE_PERCENT);
-        let bytes_max = pull.bytes_max.min(attainable);
+        let bytes_max = pull.bytes_within(attainable);
         let measured: DecompressedLayer =
             self.fetch_with_retries(pull, Target::Nowhere, bytes_max, progress).await?;
 
-        let needed = (measured.bytes / 100).saturating_mul(100 + UNPACKING_MARGIN_PERCENT);
+        let needed =
+            pull.disk_bytes_for((measured.bytes / 100).saturating_mul(100 + UNPACKING_MARGIN_PERCENT));
         let cache_dir = self.dir.clone();
         let trash = pull.dir.with_file_name("evicted");
         blocking(move || {

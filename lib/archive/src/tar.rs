@@ -4,7 +4,8 @@
 //! Extension entries before it can override fields of that header. Two blocks of zeros mark the end.
 //!
 //! The `tar` crate decodes the fields of a header block. Where tools disagree about a malformed archive, this reader
-//! follows Go's `archive/tar`, which container engines use.
+//! follows Go's `archive/tar`, which container engines use. Extensions that contradict each other are an error, because
+//! an engine could then unpack something other than what this reader has measured.
 
 use std::io::{self, Read, Seek, SeekFrom};
 
@@ -135,6 +136,7 @@ impl<R: Read> Reader<R> {
                     extensions.long_link = Some(until_nul(self.read_extension(&header, limit)?));
                 }
                 // Its records are mostly comments, such as the commit that `git archive` has packed.
+                EntryType::XGlobalHeader if is_extended => return Err(ambiguous()),
                 EntryType::XGlobalHeader => {
                     self.read_extension(&header, limit)?;
                     continue;
@@ -189,6 +191,10 @@ impl<R: Read> Reader<R> {
     }
 
     fn begin_entry(&mut self, header: &Header, mut extensions: Extensions, limit: u64) -> io::Result<Entry> {
+        if extensions.has_conflicting_names() {
+            return Err(ambiguous());
+        }
+
         let path = extensions.sparse_name.take().or(extensions.path.take()).or(extensions.long_name.take());
         let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
         let link_target = extensions.link_path.take().or(extensions.long_link.take());
@@ -416,6 +422,10 @@ fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
 
 fn truncated() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the tar archive ends in the middle of an entry")
+}
+
+fn ambiguous() -> io::Error {
+    malformed("the extended tar headers of an entry contradict each other")
 }
 
 fn malformed(message: impl Into<String>) -> io::Error {

@@ -2,12 +2,13 @@
 //! of that form, its *diff ID*. Reading a layer to its end also shows how much space it really needs.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
 
 use berth_archive::compression;
 use berth_archive::tar::Reader;
 use ring::digest::{Context, SHA256};
 
-use super::unpack::{BYTES_PER_ENTRY, Input};
+use super::unpack::{BYTES_PER_ENTRY, Input, normalize};
 use super::{DecompressedLayer, Failure, format_digest, raw_stdout};
 
 /// Copies the layer on stdin to stdout.
@@ -37,11 +38,16 @@ fn copy_archive(input: &mut Input, bytes_max: u64) -> io::Result<DecompressedLay
         bytes_max,
     };
 
-    // The holes of sparse files take space once they are unpacked, and so does each entry.
+    // The holes of sparse files take space once they are unpacked, and so do each entry and the directories above it.
     let mut unpacked_bytes = 0_u64;
+    let mut previous = PathBuf::from("/");
     let mut archive = Reader::new(&mut tee);
     while let Some(entry) = archive.next_entry()? {
-        unpacked_bytes = unpacked_bytes.saturating_add(entry.size).saturating_add(BYTES_PER_ENTRY);
+        let path = normalize(&entry.path);
+        let overhead = count_new_entries(&previous, &path) * BYTES_PER_ENTRY;
+        previous = path;
+
+        unpacked_bytes = unpacked_bytes.saturating_add(entry.size).saturating_add(overhead);
         if unpacked_bytes > bytes_max {
             return Err(too_large(bytes_max));
         }
@@ -51,6 +57,13 @@ fn copy_archive(input: &mut Input, bytes_max: u64) -> io::Result<DecompressedLay
     io::copy(&mut tee, &mut io::sink())?;
     tee.to.flush()?;
     Ok(DecompressedLayer { diff_id: format_digest(tee.hasher), bytes: unpacked_bytes.max(tee.bytes) })
+}
+
+/// Returns how many files and directories an entry may create. Only those on the way to the previous entry are known to
+/// exist, which gives the exact number for an archive that lists one directory after the other.
+fn count_new_entries(previous: &Path, path: &Path) -> u64 {
+    let shared = previous.iter().zip(path).take_while(|(one, other)| one == other).count();
+    (path.iter().count() - shared).max(1) as u64
 }
 
 fn too_large(bytes_max: u64) -> io::Error {
@@ -77,5 +90,18 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
         self.hasher.update(&buffer[..count]);
         self.to.write_all(&buffer[..count])?;
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_that_an_entry_implies_are_counted() {
+        for (previous, path, count) in [("/a/b", "/a/c", 1), ("/a/b", "/a/b", 1), ("/1/a/a/f", "/2/a/a/f", 4)]
+        {
+            assert_eq!(count_new_entries(Path::new(previous), Path::new(path)), count, "{path}");
+        }
     }
 }

@@ -80,21 +80,21 @@ fn write_archive(root: &Path) -> io::Result<()> {
             return archive.append_link(&mut header, path, first);
         }
 
-        archive.append_pax_extensions(xattrs.iter().map(|(key, value)| (key.as_str(), value.as_slice())))?;
+        let mut records = xattrs;
         if metadata.mtime_nsec() > 0 {
             let time = format!("{}.{:09}", metadata.mtime(), metadata.mtime_nsec());
-            archive.append_pax_extensions([("mtime", time.as_bytes())])?;
+            records.push(("mtime".to_owned(), time.into_bytes()));
         }
+        // The library would normalize a target in the header, but keeps that of a record as it is.
+        if metadata.is_symlink() {
+            let target = fs::read_link(root.join(&path))?;
+            records.push(("linkpath".to_owned(), target.into_os_string().into_encoded_bytes()));
+        }
+        archive.append_pax_extensions(records.iter().map(|(key, value)| (key.as_str(), value.as_slice())))?;
 
         if metadata.is_file() {
             let contents = File::open(root.join(&path))?.take(metadata.len());
             return archive.append_data(&mut header, path, contents);
-        }
-
-        // The library would normalize a target in the header, but keeps that of a record as it is.
-        if metadata.is_symlink() {
-            let target = fs::read_link(root.join(&path))?;
-            archive.append_pax_extensions([("linkpath", target.as_os_str().as_encoded_bytes())])?;
         }
         archive.append_data(&mut header, path, io::empty())
     })?;

@@ -73,6 +73,7 @@ pub(super) fn unpack(request: Unpack) -> io::Result<UnpackedLayer> {
         bytes: 0,
         bytes_max: request.bytes_max,
         paths: HashSet::new(),
+        cleared: HashSet::new(),
         path_bytes: 0,
         dir_times: Vec::new(),
     };
@@ -134,6 +135,8 @@ struct NewLayer {
     bytes_max: u64,
     /// The layer's own entries and their ancestors. Its whiteouts do not apply to them.
     paths: HashSet<PathBuf>,
+    /// The directories that have nothing left of the lower layers. Another whiteout need not search them again.
+    cleared: HashSet<PathBuf>,
     path_bytes: usize,
     /// Adding a file changes the time of its directory, so these are set last.
     dir_times: Vec<(PathBuf, TimeSpec)>,
@@ -259,7 +262,7 @@ impl NewLayer {
     ///
     /// A whiteout may come after this layer's own entries in the archive, and must not delete them. So a
     /// directory that this layer uses is kept, and only cleared of inherited entries.
-    fn remove_lower(&self, path: &Path) -> io::Result<()> {
+    fn remove_lower(&mut self, path: &Path) -> io::Result<()> {
         if !self.paths.contains(path) {
             return remove(path);
         }
@@ -269,7 +272,12 @@ impl NewLayer {
         Ok(())
     }
 
-    fn remove_lower_entries(&self, dir: &Path) -> io::Result<()> {
+    fn remove_lower_entries(&mut self, dir: &Path) -> io::Result<()> {
+        if !self.cleared.insert(dir.to_owned()) {
+            return Ok(());
+        }
+
+        self.charge_memory(dir)?;
         fs::read_dir(dir)?.try_for_each(|entry| self.remove_lower(&entry?.path()))
     }
 
@@ -306,7 +314,7 @@ impl NewLayer {
 }
 
 /// Returns the absolute form of a path in an archive.
-fn normalize(path: &[u8]) -> PathBuf {
+pub(super) fn normalize(path: &[u8]) -> PathBuf {
     let mut normal = PathBuf::from("/");
     for component in Path::new(OsStr::from_bytes(path)).components() {
         match component {
@@ -351,8 +359,15 @@ fn read_user_database(path: &str) -> io::Result<String> {
         Err(error) => return Err(fault::with_context(format!("cannot read its {path}"), error)),
     };
 
+    let invalid = || io::Error::other(format!("its {path} is not a text file of at most 4 MiB"));
     if !metadata.is_file() || metadata.size() > USER_DATABASE_BYTES_MAX {
-        return Err(io::Error::other(format!("its {path} is not a regular file of at most 4 MiB")));
+        return Err(invalid());
     }
-    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
+
+    // Binary data grows up to sixfold in the reply, which the agent would take for a crash of this process.
+    let text = String::from_utf8_lossy(&fs::read(path)?).into_owned();
+    if serde_json::to_string(&text)?.len() as u64 > USER_DATABASE_BYTES_MAX * 3 / 2 {
+        return Err(invalid());
+    }
+    Ok(text)
 }

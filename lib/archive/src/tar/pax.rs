@@ -1,17 +1,21 @@
 //! The records of an extended header. See "pax Extended Header" in POSIX's description of `pax`, and "Storing Sparse
 //! Files" in the manual of GNU tar.
 
+use std::collections::HashMap;
 use std::io;
 
-use super::{Time, malformed};
+use super::{Time, ambiguous, malformed};
 
 const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
+/// The records that decide where an entry goes and how much space it takes.
+const UNIQUE_KEYS: [&[u8]; 5] = [b"path", b"size", b"GNU.sparse.name", b"GNU.sparse.major", SPARSE_SIZE_KEY];
+const SPARSE_SIZE_KEY: &[u8] = b"GNU.sparse.size";
 const NANOSECONDS_PER_SECOND: u32 = 1_000_000_000;
 
 /// What the extension entries before a header say about its entry.
 #[derive(Debug, Default)]
 pub(super) struct Extensions {
-    /// The names from GNU's own extension entries, which records override.
+    /// The names from GNU's own extension entries.
     pub(super) long_name: Option<Vec<u8>>,
     pub(super) long_link: Option<Vec<u8>>,
     pub(super) path: Option<Vec<u8>>,
@@ -28,17 +32,34 @@ pub(super) struct Extensions {
     pub(super) sparse_size: Option<u64>,
     /// The offset and the length of each region that has data.
     pub(super) sparse_map: Vec<u64>,
+    has_records: bool,
 }
 
 impl Extensions {
     pub(super) fn add_records(&mut self, mut records: &[u8]) -> io::Result<()> {
+        // Some readers merge two extended headers, and others forget the first.
+        if std::mem::replace(&mut self.has_records, true) {
+            return Err(ambiguous());
+        }
+
         // A malformed record is never skipped, because the rest of its value could pass for further records.
         let invalid = || malformed("an extended tar header cannot be parsed");
+        let mut unique = HashMap::new();
         while !records.is_empty() {
             let (key, value) = take_record(&mut records).ok_or_else(invalid)?;
+            let key = if key == b"GNU.sparse.realsize" { SPARSE_SIZE_KEY } else { key };
+            if UNIQUE_KEYS.contains(&key) && unique.insert(key, value).is_some_and(|earlier| earlier != value)
+            {
+                return Err(ambiguous());
+            }
             self.add(key, value).ok_or_else(invalid)?;
         }
         Ok(())
+    }
+
+    /// Returns true if a record and one of GNU's entries give different names. Readers disagree on which one counts.
+    pub(super) fn has_conflicting_names(&self) -> bool {
+        self.path.is_some() && self.long_name.is_some() && self.path != self.long_name
     }
 
     /// Returns `None` if the value is invalid.
@@ -66,7 +87,7 @@ impl Extensions {
             "mtime" => self.modified = Some(parse_time(value)?),
             "GNU.sparse.name" => self.sparse_name = Some(value.to_vec()),
             "GNU.sparse.major" => self.sparse_major = parse_number(value)?,
-            "GNU.sparse.size" | "GNU.sparse.realsize" => self.sparse_size = Some(parse_number(value)?),
+            "GNU.sparse.size" => self.sparse_size = Some(parse_number(value)?),
             "GNU.sparse.offset" | "GNU.sparse.numbytes" | "GNU.sparse.map" => {
                 for number in value.split(|byte| *byte == b',') {
                     self.sparse_map.push(parse_number(number)?);

@@ -52,6 +52,26 @@ fn malformed_record_is_never_skipped() {
 }
 
 #[test]
+fn entry_that_readers_could_understand_differently_is_rejected() {
+    let file = file_with_records("10 path=a\n");
+    let archives = [
+        [entry(EntryType::XHeader, "pax", b"13 size=9999\n"), file.clone()].concat(),
+        [entry(EntryType::XHeader, "pax", b"13 size=9999\n"), entry(EntryType::XGlobalHeader, "g", b"")]
+            .concat(),
+        [entry(EntryType::GNULongName, "long", b"other"), file.clone()].concat(),
+        file_with_records("13 size=9999\n8 size=\n"),
+        file_with_records("24 GNU.sparse.size=9999\n25 GNU.sparse.realsize=4\n"),
+    ];
+    for archive in archives {
+        let error = read_all(&archive).unwrap_err();
+        assert!(error.to_string().contains("contradict each other"), "{error}");
+    }
+
+    // `git archive` writes a global header first.
+    read_all(&[entry(EntryType::XGlobalHeader, "g", b"6 a=b\n"), file].concat()).unwrap();
+}
+
+#[test]
 fn times_keep_their_sign_and_fraction() {
     for (records, seconds, nanoseconds) in
         [("15 mtime=-1.25\n", -2, 750_000_000), ("22 mtime=7.0000000019\n", 7, 1), ("11 mtime=7\n", 7, 0)]
