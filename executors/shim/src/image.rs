@@ -23,7 +23,7 @@ use crate::ids::LargeIds;
 pub use crate::layout::LAYER_DIR;
 use crate::{launch, sandbox};
 pub use http::AddressRules;
-pub use local::layout_has_tag;
+pub use local::layout_tags;
 pub use manifest::own_architecture;
 pub use registry::{Credentials, Repository};
 

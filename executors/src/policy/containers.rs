@@ -26,7 +26,7 @@ pub struct RegistryGrant {
     pub tenants: Tenants,
     /// Credentials for these tenants, in the format that `docker login` writes.
     pub auth_file: Option<PathBuf>,
-    /// If true, the sandbox pulls without TLS, like the engine from one of its `insecure-registries`.
+    /// If true, Berth pulls without TLS, like the engine from one of its `insecure-registries`.
     #[serde(default)]
     pub plain_http: bool,
 }

@@ -49,17 +49,17 @@ pub(super) fn describe(image: &Path, tag: &str) -> Result<Image, Failure> {
     }
 }
 
-/// Returns true if `dir` is an OCI image layout that has an image with this tag.
+/// Returns the tags of the images in `dir`, or none if it is not an OCI image layout.
 ///
 /// # Errors
 /// Returns an error if the layout's index cannot be read.
-pub fn layout_has_tag(dir: &Path, tag: &str) -> io::Result<bool> {
+pub fn layout_tags(dir: &Path) -> io::Result<Vec<String>> {
     if !berth_durable::is_dir(dir)? || !berth_durable::exists(dir.join(LAYOUT_MARKER))? {
-        return Ok(false);
+        return Ok(Vec::new());
     }
 
     let index: ImageIndex = serde_json::from_slice(&std::fs::read(dir.join(LAYOUT_INDEX))?)?;
-    Ok(index.manifests().iter().any(|entry| manifest::tag_of(entry) == Some(tag)))
+    Ok(index.manifests().iter().filter_map(manifest::tag_of).map(str::to_owned).collect())
 }
 
 /// Writes a layer of the image to stdout.

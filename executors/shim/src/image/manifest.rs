@@ -129,11 +129,7 @@ pub(super) fn select_tag<'a>(index: &'a ImageIndex, tag: &str) -> Result<&'a Des
     }
 
     let selected = select_platform(&entries)?;
-    let is_rival = |other: &Descriptor| {
-        let is_variant = tag_of(other) == tag_of(selected) && variant_of(other) != variant_of(selected);
-        other.digest() != selected.digest() && can_run(other) && !is_variant
-    };
-    if entries.into_iter().any(is_rival) {
+    if entries.into_iter().any(|other| is_ambiguous(selected, other)) {
         let tags = Vec::from_iter(all.iter().map(|entry| tag_of(entry).unwrap_or("no tag")));
         return Err(Failure::other(format!(
             "the tag `{tag}` does not select one of the images in its layout ({})",
@@ -141,6 +137,14 @@ pub(super) fn select_tag<'a>(index: &'a ImageIndex, tag: &str) -> Result<&'a Des
         )));
     }
     Ok(selected)
+}
+
+/// Returns true if the user could have meant `other` as well. A build of the same tag for a newer processor does not count.
+fn is_ambiguous(selected: &Descriptor, other: &Descriptor) -> bool {
+    if other.digest() == selected.digest() || !can_run(other) {
+        return false;
+    }
+    tag_of(other) != tag_of(selected) || variant_of(other) == variant_of(selected)
 }
 
 /// Returns the tag of an entry in a layout's index. Some tools store a whole name there, such as `docker.io/a/b:tag`.
