@@ -11,9 +11,10 @@ mod tcp;
 mod udp;
 
 use std::collections::{BTreeSet, HashMap};
-use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -29,7 +30,7 @@ use crate::launch;
 use crate::record::{LaunchSpec, PortForward};
 use crate::sandbox;
 use crate::sys::{self, Namespaces};
-use tcp::{Connection, Next};
+use tcp::{Connection, State};
 
 /// Holds any UDP datagram.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -38,32 +39,54 @@ const EVENTS_MAX: usize = 256;
 const IDLE_INTERVAL_MS: u16 = 10_000;
 const RESET_INTERVAL_MS: u16 = 5;
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(10);
+/// How long the end of a task waits for its last replies to be passed on.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const READY: &str = "ready";
+/// The ID in the event by which the relay learns that the task has ended.
+const SHIM_ID: u64 = u64::MAX;
+
+/// The shim's connection to a running relay.
+#[derive(Debug)]
+pub(crate) struct RelayHandle(UnixStream);
+
+impl RelayHandle {
+    /// Waits briefly until the relay has passed on what the finished task had sent. Killing it would reset those clients.
+    pub(crate) fn drain(mut self) {
+        // After a failure or the timeout, the remaining clients see a reset.
+        if self
+            .0
+            .set_read_timeout(Some(DRAIN_TIMEOUT))
+            .and_then(|()| self.0.shutdown(Shutdown::Write))
+            .is_ok()
+        {
+            let _ = self.0.read_to_end(&mut Vec::new());
+        }
+    }
+}
 
 /// Starts the relay if the task needs one, and returns once it listens.
-pub(crate) fn forward(spec: &LaunchSpec) -> io::Result<()> {
-    let Some(container) = spec.container() else { return Ok(()) };
+pub(crate) fn forward(spec: &LaunchSpec) -> io::Result<Option<RelayHandle>> {
+    let Some(container) = spec.container() else { return Ok(None) };
     if container.ports.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
-    let Some(address) = container.address else { return Ok(()) };
-    let Some(user) = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user) else { return Ok(()) };
+    let Some(address) = container.address else { return Ok(None) };
+    let Some(user) = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user) else { return Ok(None) };
 
     let cgroup = spec.cgroups.unified.as_deref().map(launch::open_dir).transpose()?;
-    let (mut reader, mut writer) = io::pipe()?;
+    let (to_relay, mut to_shim) = UnixStream::pair()?;
     sys::clone_process(Namespaces::None, cgroup.as_ref().map(AsFd::as_fd), move || {
-        sys::close_others(0, Some(writer.as_fd()));
-        let relay =
-            Relay::bind(address, &container.ports).and_then(|relay| confine(spec, user).map(|()| relay));
+        sys::close_others(0, Some(to_shim.as_fd()));
+        let relay = Relay::bind(address, &container.ports, &to_shim);
+        let relay = relay.and_then(|relay| confine(spec, user).map(|()| relay));
         let message = match &relay {
-            Ok(_) => READY.to_owned(),
+            Ok(_) => format!("{READY}\n"),
             // The number tells the shim whose fault the failure is.
-            Err(error) => format!("{} {error}", launch::errno(error) as i32),
+            Err(error) => format!("{} {error}\n", launch::errno(error) as i32),
         };
 
         // The write fails if the shim has died, and then nothing would stop the relay.
-        let is_supervised = writer.write_all(message.as_bytes()).is_ok();
-        drop(writer);
+        let is_supervised = to_shim.write_all(message.as_bytes()).is_ok();
         match relay {
             Ok(relay) if is_supervised => relay.run(),
             _ => 1,
@@ -71,13 +94,13 @@ pub(crate) fn forward(spec: &LaunchSpec) -> io::Result<()> {
     })?;
 
     let mut message = String::new();
-    reader.read_to_string(&mut message)?;
-    if message == READY {
-        return Ok(());
+    BufReader::new(&to_relay).read_line(&mut message)?;
+    if message.trim_end() == READY {
+        return Ok(Some(RelayHandle(to_relay)));
     }
 
-    // A relay that says nothing could not write to its pipe.
-    let (number, text) = message.split_once(' ').unwrap_or_default();
+    // A relay that says nothing could not write to its socket.
+    let (number, text) = message.trim_end().split_once(' ').unwrap_or_default();
     let cause = io::Error::from_raw_os_error(number.parse().unwrap_or(libc::EIO));
     Err(if fault::is_node_error(&cause) { cause } else { io::Error::other(text) })
 }
@@ -110,8 +133,10 @@ enum Port {
 }
 
 impl Relay {
-    fn bind(address: Ipv4Addr, forwards: &[PortForward]) -> io::Result<Relay> {
+    fn bind(address: Ipv4Addr, forwards: &[PortForward], shim: &UnixStream) -> io::Result<Relay> {
         let epoll = Epoll::new(EpollCreateFlags::empty())?;
+        epoll.add(shim, EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLONESHOT, SHIM_ID))?;
+
         let mut ports = Vec::new();
         for forward in forwards {
             for any in [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()] {
@@ -142,7 +167,9 @@ impl Relay {
         })
     }
 
-    fn run(mut self) -> ! {
+    /// Returns the exit code, once the task has ended and all that it had sent has been passed on.
+    fn run(mut self) -> i32 {
+        let mut has_task_ended = false;
         let mut buffer = vec![0; BUFFER_BYTES];
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         loop {
@@ -156,6 +183,11 @@ impl Relay {
             }
             self.transfer(&mut buffer);
             self.udp_clients.remove_idle();
+
+            has_task_ended |= events[..count].iter().any(|event| event.data() == SHIM_ID);
+            if has_task_ended && !self.connections.values().any(Connection::is_replying) {
+                return 0;
+            }
         }
     }
 
@@ -205,10 +237,10 @@ impl Relay {
         self.busy.append(&mut self.resetting);
         for id in std::mem::take(&mut self.busy) {
             match self.connections.get_mut(&id).map(|connection| connection.transfer(buffer)) {
-                Some(Next::AtOnce) => _ = self.busy.insert(id),
-                Some(Next::Soon) => _ = self.resetting.insert(id),
-                Some(Next::Never) => _ = self.connections.remove(&id),
-                Some(Next::OnEvent) | None => {}
+                Some(State::Ready) => _ = self.busy.insert(id),
+                Some(State::Resetting) => _ = self.resetting.insert(id),
+                Some(State::Closed) => _ = self.connections.remove(&id),
+                Some(State::Blocked) | None => {}
             }
         }
     }

@@ -33,6 +33,7 @@ use crate::fault;
 use crate::init::Report;
 use crate::launch;
 use crate::log::{Stream, Writer};
+use crate::port_relay::RelayHandle;
 use crate::process::Pidfd;
 use crate::progress::socket::ProgressSocket;
 use crate::project::{Project, SPARE_COPIES_DIR, SpareCopy};
@@ -95,6 +96,7 @@ pub(crate) struct Supervisor<'a> {
     spec: &'a LaunchSpec,
     termination: Termination,
     _reservation: Option<Reservation>,
+    relay: Option<RelayHandle>,
     init: Option<Init>,
     /// True until the init has reported the end of the task, or has exited.
     awaits_report: bool,
@@ -173,6 +175,7 @@ impl<'a> Supervisor<'a> {
             spec,
             termination: Termination::new(processes_of(spec, &task)),
             _reservation: task.reservation,
+            relay: task.relay,
             awaits_report: task.init.is_some(),
             init: task.init,
             report: None,
@@ -360,6 +363,10 @@ impl<'a> Supervisor<'a> {
                 // The watchdog has thawed the task, which has finished before this thread's next check.
                 self.record_thaw();
             }
+        }
+
+        if let Some(relay) = self.relay.take() {
+            relay.drain();
         }
 
         // Kill leftover processes before draining the output, so that they cannot hold the pipes open.

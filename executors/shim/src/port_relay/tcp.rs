@@ -37,13 +37,14 @@ struct Failure {
     deadline: Instant,
 }
 
-/// When a connection needs another call of [`Connection::transfer`].
-pub(super) enum Next {
-    AtOnce,
-    OnEvent,
-    /// After a short time, because no event reports that data has been delivered.
-    Soon,
-    Never,
+/// The state of a connection, which says when it needs another call of [`Connection::transfer`].
+pub(super) enum State {
+    Ready,
+    /// It waits for an event on one of its sockets.
+    Blocked,
+    /// It must be polled, because no event reports that data has been delivered.
+    Resetting,
+    Closed,
 }
 
 impl Connection {
@@ -77,6 +78,11 @@ impl Connection {
         Ok(Connection { ends, is_open: [true; 2], is_connected: false, failure: None })
     }
 
+    /// Returns true if closing the connection could cost the client data that the container has sent.
+    pub(super) fn is_replying(&self) -> bool {
+        self.is_open[CONTAINER] || self.failure.is_some()
+    }
+
     /// Takes note of an error on a socket that `transfer` may be neither reading nor writing.
     pub(super) fn check_errors(&mut self) {
         for end in [CLIENT, CONTAINER] {
@@ -87,10 +93,10 @@ impl Connection {
     }
 
     /// Copies at most one buffer in each direction.
-    pub(super) fn transfer(&mut self, buffer: &mut [u8]) -> Next {
+    pub(super) fn transfer(&mut self, buffer: &mut [u8]) -> State {
         self.is_connected = self.is_connected || self.ends[CONTAINER].peer_addr().is_ok();
         if !self.is_connected && self.failure.is_none() {
-            return Next::OnEvent;
+            return State::Blocked;
         }
 
         let mut has_copied = false;
@@ -100,13 +106,13 @@ impl Connection {
 
         let is_drained = self.is_open == [false; 2];
         match &self.failure {
-            _ if has_copied => Next::AtOnce,
-            None if is_drained => Next::Never,
-            None => Next::OnEvent,
+            _ if has_copied => State::Ready,
+            None if is_drained => State::Closed,
+            None => State::Blocked,
             Some(failure) => {
                 let is_delivered = sys::unacknowledged_bytes(self.ends[1 - failure.end].as_fd()) == 0;
                 let is_late = Instant::now() >= failure.deadline;
-                if (is_drained && is_delivered) || is_late { Next::Never } else { Next::Soon }
+                if (is_drained && is_delivered) || is_late { State::Closed } else { State::Resetting }
             }
         }
     }

@@ -71,7 +71,7 @@ impl Init {
         if let Some(Report::Failed(failure)) = Report::receive(self.channel.as_fd()) {
             return Err(Error::from_init(failure, spec));
         }
-        Ok(Task { child: self.pid, stdout, stderr, init: Some(self), reservation: None })
+        Ok(Task { child: self.pid, stdout, stderr, init: Some(self), reservation: None, relay: None })
     }
 }
 

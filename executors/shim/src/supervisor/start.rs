@@ -61,6 +61,8 @@ pub(crate) struct Task {
     pub(crate) init: Option<Init>,
     /// Holds the host user IDs and the image layers of a container. `None` for other tasks.
     pub(crate) reservation: Option<Reservation>,
+    /// Forwards a container's published ports.
+    pub(crate) relay: Option<port_relay::RelayHandle>,
 }
 
 /// What the shim's child becomes.
@@ -98,7 +100,7 @@ pub(crate) fn launch(
     stdin: Option<&File>,
     control: &mut Server,
 ) -> Result<Task, Error> {
-    port_relay::forward(spec).map_err(Error::Ports)?;
+    let relay = port_relay::forward(spec).map_err(Error::Ports)?;
     let reservation = spec.container().map(Reservation::acquire).transpose();
     let reservation = reservation.map_err(Error::prepare("reserve the container's IDs and layers"))?;
     let is_container = reservation.is_some();
@@ -127,7 +129,7 @@ pub(crate) fn launch(
 
     let role = Role::Program { args, stdout: stdout_end, stderr: stderr_end };
     let child = start_child(role, sandbox, spec, dir, stdin, control)?;
-    Ok(Task { child, stdout, stderr, init: None, reservation })
+    Ok(Task { child, stdout, stderr, init: None, reservation, relay })
 }
 
 /// Starts a process in the task's cgroups and in new namespaces, and waits until it has taken on its role.
