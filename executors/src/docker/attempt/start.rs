@@ -335,8 +335,9 @@ impl Attempt {
 
         // Fill volumes for one of the tenant's tasks at a time. Another could otherwise find a half-filled
         // volume, skip it as not empty, and start with files missing.
-        let _only_filler =
-            self.shared.pulls.limits.acquire(&self.launch.params.labels.tenant, "fill", 1).await;
+        // For the same reason, a stop ends only the wait for the turn, and not the copy.
+        let turn = self.shared.pulls.limits.acquire(&self.launch.params.labels.tenant, "fill", 1);
+        let _only_filler = self.unless_stopped(turn).await?;
         let targets = populate::empty_targets(body, &targets).map_err(Error::host("read a volume"))?;
         Ok(populate::fill_empty(&self.shared.engine, &self.container, body, &targets, user.owner()).await?)
     }
