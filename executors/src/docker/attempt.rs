@@ -428,13 +428,16 @@ pub(super) fn record_removed(
             Outcome::NotStarted { cause, source: FailureSource::AgentRestart }
         }
     };
-    let record = ExitRecord {
+    let mut record = ExitRecord {
         started_ms: started.map(|started| started.0),
         ran_ms: started.map_or(0, |started| finished_ms.saturating_sub(started.0)),
         log_lost: log.lost(),
         log_ends: log.ends(),
         ..ExitRecord::new(outcome, finished_ms)
     };
+    if started.is_some() {
+        masking::screen_outputs(&launch.dir, log.matcher(), &mut record);
+    }
     exit::write(&launch.dir, &record);
 
     // This runs on the monitor's thread, and the attempt has not succeeded anyway.

@@ -21,8 +21,6 @@ pub const CONTAINS_SECRET: &str =
     "contains the value of a secret, which viewers could read; use the secret in the downstream task instead";
 /// The maximum total of [`charged_bytes`] in one matcher. Above that, it masks everything.
 pub const VALUES_BYTES_MAX: usize = 2 << 20;
-/// The most bytes that a [`Stream`] holds back.
-const HELD_BYTES_MAX: usize = 256 << 10;
 /// How many times longer than a secret its escaped form can be, and still be recognized across two reads.
 const EXPANSION_MAX: usize = 16;
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -77,7 +75,7 @@ impl Matcher {
 
     /// Returns the number of preceding bytes needed to tell whether a byte is part of a secret.
     pub fn lookbehind(&self) -> usize {
-        (self.in_text.longest() * EXPANSION_MAX).min(HELD_BYTES_MAX)
+        self.in_text.longest() * EXPANSION_MAX
     }
 
     /// Masks all secrets in `bytes`. Returns an offset at which a stream can safely be split, because it is not

@@ -53,8 +53,11 @@ pub(crate) fn of(secret: &str) -> BTreeSet<Part> {
                 add(line, true);
                 add(line.trim(), true);
             }
-            for credential in url_passwords(line).chain(secret_settings(line)) {
-                add(credential, credential.len() >= OUTPUT_CREDENTIAL_BYTES_MIN);
+
+            let passwords = url_passwords(line).chain(go_mysql_password(line)).map(|password| vec![password]);
+            for readings in passwords.chain(secret_settings(line)) {
+                let is_long = readings.iter().all(|reading| reading.len() >= OUTPUT_CREDENTIAL_BYTES_MIN);
+                readings.into_iter().for_each(|reading| add(reading, is_long));
             }
         }
     }
@@ -105,41 +108,55 @@ fn url_passwords(line: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Finds the values of the secret `NAME=VALUE` settings in a connection string or in the query of a URL.
-fn secret_settings(line: &str) -> Vec<&str> {
-    let is_in_name = |character: char| character.is_ascii_alphanumeric() || "_-.".contains(character);
-    let first_separator = [';', '&'].into_iter().find(|separator| line.contains(*separator)).unwrap_or(' ');
-
-    let mut values = Vec::new();
-    let mut rest = line;
-    while let Some((before, after)) = rest.split_once('=') {
-        rest = after;
-        let before = before.trim_end();
-        let (previous, name) = before.split_at(before.trim_end_matches(is_in_name).len());
-        if !has_secret_suffix(name) && !SECRET_SETTINGS.iter().any(|known| name.eq_ignore_ascii_case(known)) {
-            continue;
-        }
-
-        // A value ends at the kind of separator that precedes its name.
-        let separator = match previous.trim_end().chars().next_back() {
-            Some('?' | '&') => '&',
-            Some(separator @ (';' | ',')) => separator,
-            Some(_) if previous.ends_with(' ') => ' ',
-            Some(_) | None => first_separator,
-        };
-        let (value, remainder) = split_value(after.trim_start(), separator);
-        values.push(value.trim_end());
-        rest = remainder;
-    }
-    values
+/// Finds the password in `USER:PASSWORD@tcp(HOST)/DATABASE`, which Go's driver for MySQL reads.
+fn go_mysql_password(line: &str) -> Option<&str> {
+    let (user_info, _) = line.rsplit_once("@tcp(").or_else(|| line.rsplit_once("@unix("))?;
+    Some(user_info.split_once(':')?.1)
 }
 
-/// Splits off a value that is quoted, or else ends at `separator`.
-fn split_value(text: &str, separator: char) -> (&str, &str) {
-    let quotes = [('\'', '\''), ('"', '"'), ('{', '}')];
-    let Some((open, close)) = quotes.into_iter().find(|(open, _)| text.starts_with(*open)) else {
-        return text.split_at(text.find(separator).unwrap_or(text.len()));
+/// Finds the secret `NAME=VALUE` settings in a connection string or in the query of a URL. Returns the possible readings
+/// of each value.
+fn secret_settings(line: &str) -> Vec<Vec<&str>> {
+    let is_secret = |text: &str| {
+        let text = text.trim_end();
+        let name = &text[text.trim_end_matches(is_in_name).len()..];
+        has_secret_suffix(name) || SECRET_SETTINGS.iter().any(|known| name.eq_ignore_ascii_case(known))
     };
+    let starts =
+        Vec::from_iter(line.match_indices('=').map(|(at, _)| at + 1).filter(|at| is_secret(&line[..at - 1])));
+
+    // A value does not reach beyond the name of the next secret setting.
+    let limits = starts.iter().skip(1).copied().chain([line.len()]);
+    starts.iter().zip(limits).map(|(&start, limit)| readings(line[start..limit].trim())).collect()
+}
+
+fn is_in_name(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "_-.".contains(character)
+}
+
+/// Returns the values with which `text` could start. Formats differ in their separators, and a password may contain those
+/// of the others: `a&b=c;d=e` starts with `a` in a URL, but with `a&b=c` for ODBC.
+fn readings(text: &str) -> Vec<&str> {
+    if let Some(value) = quoted_value(text) {
+        return vec![value];
+    }
+
+    let starts_setting = |rest: &str| {
+        let after_name = rest.trim_start_matches(is_in_name);
+        after_name.len() < rest.len() && after_name.trim_start().starts_with('=')
+    };
+    let before = |separator: char| {
+        let mut positions = text.match_indices(separator).map(|(at, _)| at);
+        let end = positions.find(|at| separator == ';' || starts_setting(&text[at + 1..]))?;
+        Some(text[..end].trim_end())
+    };
+    [';', '&', ',', ' '].into_iter().filter_map(before).chain([text]).collect()
+}
+
+/// Returns the value between the quotes with which `text` starts, if it does.
+fn quoted_value(text: &str) -> Option<&str> {
+    let quotes = [('\'', '\''), ('"', '"'), ('{', '}')];
+    let (open, close) = quotes.into_iter().find(|(open, _)| text.starts_with(*open))?;
 
     // A quote inside the value is doubled, or follows a backslash.
     let inside = &text[open.len_utf8()..];
@@ -150,8 +167,8 @@ fn split_value(text: &str, separator: char) -> (&str, &str) {
             continue;
         }
         if character == close {
-            return (&inside[..at], &inside[at + 1..]);
+            return Some(&inside[..at]);
         }
     }
-    (inside, "")
+    Some(inside)
 }

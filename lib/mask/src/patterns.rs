@@ -10,9 +10,12 @@ use aho_corasick::nfa::contiguous::NFA;
 use crate::decode::{Decoded, may_have_escapes};
 use crate::parts::PART_BYTES_MIN;
 
+/// A longer string is searched for in pieces. That bounds what a stream holds back, and the work for each write.
+const PATTERN_BYTES_MAX: usize = 256;
+
 #[derive(Default)]
 pub(crate) struct Patterns {
-    /// Each string as it is and decoded.
+    /// The pieces of each string, as it is and decoded.
     sorted: Vec<Vec<u8>>,
     longest: usize,
     /// If there are patterns but no automaton, everything matches.
@@ -24,13 +27,13 @@ impl Patterns {
         let mut all = BTreeSet::new();
         let mut decoded = Decoded::default();
         for string in strings {
-            all.insert(string.as_bytes().to_vec());
+            all.extend(pieces(string.as_bytes()));
 
             // A final backslash would combine with whatever follows the secret in a text.
             decoded.read(string.as_bytes());
             let pattern = decoded.bytes.strip_suffix(b"\\").unwrap_or(&decoded.bytes);
             if pattern.trim_ascii().len() >= PART_BYTES_MIN {
-                all.insert(pattern.to_vec());
+                all.extend(pieces(pattern));
             }
         }
 
@@ -122,6 +125,13 @@ impl Patterns {
         };
         (text.len().saturating_sub(self.longest)..text.len()).find(is_prefix).unwrap_or(text.len())
     }
+}
+
+/// Covers a pattern with pieces of equal length. The last one overlaps its predecessor, so that it is not too short to be
+/// distinctive.
+fn pieces(pattern: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let last = &pattern[pattern.len().saturating_sub(PATTERN_BYTES_MAX)..];
+    pattern.chunks_exact(PATTERN_BYTES_MAX).chain([last]).map(<[u8]>::to_vec)
 }
 
 /// Appends a range, and merges it with the last ones if they overlap.

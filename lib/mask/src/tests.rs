@@ -101,6 +101,8 @@ fn masks_credentials_inside_a_secret_but_not_the_host_or_the_user() {
         "host=db.example password = 'tiger/77' user=reader",
         "AccountName=reader;AccountKey=tiger/77;EndpointSuffix=db.example",
         "Password=tiger/77;Server=db.example;User Id=reader",
+        "Server=db.example;Client Secret=tiger/77;User Id=reader",
+        "reader:tiger/77@tcp(db.example:3306)/x",
         "Server=db.example;UID=reader;PWD={tiger/77}",
         "db.example:6380,password=tiger/77,user=reader",
         "https://db.example/reader?sv=2024&sig=tiger%2F77",
@@ -185,4 +187,32 @@ fn overlapping_matches_and_nested_escapes_take_linear_time() {
 
     let nested = format!("aaa%{}61", "25".repeat(1 << 18));
     assert!(matcher.mask_text(&nested).bytes().all(|byte| byte == b'*'));
+}
+
+#[test]
+fn long_secret_is_masked_while_little_is_held_back() {
+    let secret: String = (0..3_000).map(|number| format!("{number}&")).collect();
+    let matcher = Matcher::new([&secret, &format!("{}b", "a".repeat(65_535))]);
+    for form in [secret.clone(), secret.replace('&', "%26")] {
+        assert_eq!(streamed(&matcher, &format!("<{form}>"), 1_000), format!("<{}>", "*".repeat(form.len())));
+    }
+
+    for unfinished in ["a".repeat(65_000), format!("a\x1b[{}", "1".repeat(65_000))] {
+        let mut stream = Stream::default();
+        stream.push(&matcher, unfinished.as_bytes());
+        assert!(stream.held_bytes() <= 4 << 10);
+    }
+}
+
+#[test]
+fn password_may_contain_the_separators_of_other_formats() {
+    for (secret, password) in [
+        ("password=Summer&Tail2024 host=db", "Summer&Tail2024"),
+        ("Server=db;Password=correct horse;User Id=ann", "correct horse"),
+        ("Server=db;Password=tiger&b=c", "tiger&b=c"),
+        ("https://db/x?password=tiger;77&user=ann", "tiger;77"),
+    ] {
+        assert_eq!(masked(secret, &format!("<{password}>")), format!("<{}>", "*".repeat(password.len())));
+    }
+    assert_eq!(masked("Server=db;Password=correct horse;User Id=ann", "correct"), "correct");
 }

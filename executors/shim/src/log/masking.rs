@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,6 +14,8 @@ use berth_mask::{CONTAINS_SECRET, Matcher, Stream};
 use berth_types::blob::BLOB_BYTES_MAX;
 use berth_types::model::OutputLine;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
 
 use crate::fault::{self, if_available};
 use crate::layout::{OUTPUT_FILE, locate_output};
@@ -165,41 +167,59 @@ fn find_secret(dir: &Path, matcher: &Matcher, has_succeeded: bool) -> io::Result
     if matcher.is_empty() {
         return Ok(None);
     }
-    let open = || Ok::<_, io::Error>(open_output(dir)?.map(|file| file.take(OUTPUT_MAX)));
+    let Some(file) = open_output(dir)? else { return Ok(None) };
 
-    let Some(output) = open()? else { return Ok(None) };
-    if let Some(line) = matcher.find_in_file(output)? {
+    let mut output = Vec::new();
+    file.take(OUTPUT_MAX).read_to_end(&mut output)?;
+    if let Some(line) = matcher.find_in_output(&output) {
         return Ok(Some(format!("line {line} {CONTAINS_SECRET}")));
     }
     if !has_succeeded {
         return Ok(None);
     }
 
-    let Some(output) = open()? else { return Ok(None) };
-    for path in output_files(output)? {
+    // Each block on the disk is read at most once, so the tenant's disk quota bounds the work.
+    let mut searched = BTreeSet::new();
+    for path in output_files(&output) {
         // The agent explains why it cannot store a file.
         let Some(file) = if_available(open_output_file(dir, &path))?.flatten() else { continue };
-        if matcher.find_in_file(file.take(BLOB_BYTES_MAX))?.is_some() {
+        let metadata = file.metadata()?;
+        if searched.insert((metadata.dev(), metadata.ino())) && has_secret(&file, matcher)? {
             return Ok(Some(format!("a file or list {CONTAINS_SECRET}")));
         }
     }
     Ok(None)
 }
 
-/// Returns the distinct paths of the `KEY<PATH` lines.
-fn output_files(mut output: impl Read) -> io::Result<BTreeSet<String>> {
-    let mut bytes = Vec::new();
-    output.read_to_end(&mut bytes)?;
+/// Searches the part of a file that can be stored, without its holes. See `SEEK_DATA` in lseek(2).
+fn has_secret(file: &File, matcher: &Matcher) -> io::Result<bool> {
+    let mut end = 0;
+    while end < BLOB_BYTES_MAX {
+        let start = match seek(file, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => break,
+            start => start?,
+        };
+        end = seek(file, SeekFrom::Hole(start))?.min(BLOB_BYTES_MAX);
 
+        seek(file, SeekFrom::Start(start))?;
+        if matcher.find_in_file(file.take(end.saturating_sub(start)))?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the distinct paths of the `KEY<PATH` lines.
+fn output_files(output: &[u8]) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
-    for line in OutputLine::parse_all(&bytes).into_iter().flatten().flatten() {
+    for line in OutputLine::parse_all(output).into_iter().flatten().flatten() {
         if let OutputLine::Reference { target, .. } = line
             && paths.len() < OUTPUT_FILES_MAX
         {
             paths.insert(target.to_owned());
         }
     }
-    Ok(paths)
+    paths
 }
 
 /// Opens a regular file of the task, whose symlinks must not lead out of its directory.
@@ -227,6 +247,8 @@ fn reject(dir: &Path, reason: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt;
+
     use super::*;
     use crate::layout::{TMP_DIR, WORK_DIR};
 
@@ -282,11 +304,15 @@ mod tests {
             fs::create_dir_all(dir.join(root)).unwrap();
             fs::write(dir.join(root).join("file"), text).unwrap();
         }
+        let sparse = File::create(dir.join(WORK_DIR).join("sparse")).unwrap();
+        sparse.write_all_at(b"start", 0).unwrap();
+        sparse.write_all_at(b"swordfish", BLOB_BYTES_MAX - 9).unwrap();
         std::os::unix::fs::symlink(dir.join("secrets/values"), dir.join(WORK_DIR).join("link")).unwrap();
 
         for (written, reason) in [
             ("a=1\nb=swordfish", Some("line 2")),
             ("a</tmp/file", Some("a file or list")),
+            ("a<sparse", Some("a file or list")),
             ("a=db.example\nb<file\nc<missing\nd<link", None),
         ] {
             fs::write(dir.join(OUTPUT_FILE), written).unwrap();

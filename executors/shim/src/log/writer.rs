@@ -158,7 +158,11 @@ impl Writer {
 
     /// Inserts a gap of [`UNKNOWN_GAP`] to mark an unknown number of missing bytes.
     pub fn skip_unknown(&mut self) {
-        self.flush();
+        // The rest of a secret may be in the gap.
+        if let Some(held) = self.mask.as_mut().map(LogMask::flush) {
+            self.write_at(&vec![b'*'; held.len()], Now::read());
+        }
+
         self.lost += UNKNOWN_GAP;
         self.offset += UNKNOWN_GAP;
         self.current = None;
