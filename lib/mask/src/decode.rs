@@ -136,6 +136,8 @@ fn final_escape(text: &[u8]) -> Option<(usize, Meaning)> {
         [.., b'\\', last] if !last.is_ascii_alphanumeric() => Some((2, Meaning::Byte(last))),
         [.., b'"', b'"'] => Some((2, Meaning::Byte(b'"'))),
         [.., b'\'', b'\''] => Some((2, Meaning::Byte(b'\''))),
+        // ODBC doubles a brace inside braces.
+        [.., b'}', b'}'] => Some((2, Meaning::Byte(b'}'))),
         // Shells write a single quote as `'\''` or as `'"'"'`.
         [.., b'\'', b'"', b'\''] => Some((3, Meaning::Byte(b'\''))),
         [.., b';'] => final_entity(text),

@@ -54,8 +54,7 @@ pub(crate) fn of(secret: &str) -> BTreeSet<Part> {
                 add(line.trim(), true);
             }
 
-            let passwords = url_passwords(line).chain(go_mysql_password(line)).map(|password| vec![password]);
-            for readings in passwords.chain(secret_settings(line)) {
+            for readings in credentials(line) {
                 let is_long = readings.iter().all(|reading| reading.len() >= OUTPUT_CREDENTIAL_BYTES_MIN);
                 readings.into_iter().for_each(|reading| add(reading, is_long));
             }
@@ -90,28 +89,54 @@ fn has_secret_suffix(name: &str) -> bool {
     SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }
 
-/// Finds the password in each `SCHEME://USER:PASSWORD@HOST`. See RFC 3986, section 3.2.1.
-fn url_passwords(line: &str) -> impl Iterator<Item = &str> {
-    line.split("://").skip(1).filter_map(|rest| {
-        let url = rest.split_whitespace().next()?;
-        let authority = url.split(['/', '?', '#']).next()?;
-        if let Some((user_info, _)) = authority.rsplit_once('@') {
-            return Some(user_info.split_once(':')?.1);
-        }
+/// Returns the passwords and keys in a line, each as its possible readings.
+fn credentials(line: &str) -> Vec<Vec<&str>> {
+    let mut found = secret_settings(line);
+    found.extend(driver_password(line).map(|password| vec![password]));
 
-        // Many clients accept a password that contains a delimiter. Its start then looks like an invalid port.
-        let (user, port) = authority.rsplit_once(':')?;
-        if port.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        Some(url[user.len() + 1..].split_once('@')?.0)
-    })
+    let stretches = line.split("://");
+    found.extend(
+        stretches.clone().zip(stretches.skip(1)).filter_map(|(before, url)| url_password(before, url)),
+    );
+    found
 }
 
-/// Finds the password in `USER:PASSWORD@tcp(HOST)/DATABASE`, which Go's driver for MySQL reads.
-fn go_mysql_password(line: &str) -> Option<&str> {
-    let (user_info, _) = line.rsplit_once("@tcp(").or_else(|| line.rsplit_once("@unix("))?;
-    Some(user_info.split_once(':')?.1)
+/// Returns the possible readings of the password in `url`, which follows `before` and `://`. See RFC 3986, section 3.2.1.
+fn url_password<'a>(before: &str, url: &'a str) -> Option<Vec<&'a str>> {
+    let url = url.split_whitespace().next()?;
+    let authority = url.split(['/', '?', '#']).next()?;
+    let user_info = authority.rsplit_once('@').map(|(user_info, _)| user_info);
+
+    // Git takes an access token in place of the user.
+    let token = user_info.map(|user_info| user_info.trim_end_matches(":x-oauth-basic"));
+    if let Some(token) = token
+        && before.ends_with("https")
+        && token.len() >= OUTPUT_CREDENTIAL_BYTES_MIN
+        && !token.contains(':')
+    {
+        return Some(vec![token]);
+    }
+
+    // Many clients accept a password that contains a delimiter. Its start then looks like an invalid port.
+    let (user, start) = user_info.unwrap_or(authority).split_once(':')?;
+    if user_info.is_none() && (user.starts_with('[') || start.bytes().all(|byte| byte.is_ascii_digit())) {
+        return None;
+    }
+
+    let rest = &url[user.len() + 1..];
+    let shortest = if user_info.is_some() { start } else { rest.split_once('@')?.0 };
+    Some(vec![shortest, rest.rsplit_once('@')?.0])
+}
+
+/// Finds the password in the `USER:PASSWORD@tcp(HOST)` of Go's driver for MySQL, or in Oracle's `USER/PASSWORD@HOST`.
+fn driver_password(line: &str) -> Option<&str> {
+    let (user_info, address) = line.rsplit_once('@')?;
+    if address.starts_with("tcp(") || address.starts_with("unix(") {
+        return Some(user_info.split_once(':')?.1);
+    }
+
+    let (user, password) = user_info.trim_start_matches("jdbc:oracle:thin:").split_once('/')?;
+    if !user.is_empty() && user.chars().all(is_in_name) { Some(password) } else { None }
 }
 
 /// Finds the secret `NAME=VALUE` settings in a connection string or in the query of a URL. Returns the possible readings

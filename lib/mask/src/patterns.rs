@@ -34,6 +34,7 @@ impl Patterns {
             let pattern = decoded.bytes.strip_suffix(b"\\").unwrap_or(&decoded.bytes);
             if pattern.trim_ascii().len() >= PART_BYTES_MIN {
                 all.extend(pieces(pattern));
+                all.extend(pieces(&with_latin1(pattern)));
             }
         }
 
@@ -125,6 +126,20 @@ impl Patterns {
         };
         (text.len().saturating_sub(self.longest)..text.len()).find(is_prefix).unwrap_or(text.len())
     }
+}
+
+/// Replaces each character up to U+00FF with one byte. Python escapes `ä` as `\xe4`, which decodes to that byte.
+fn with_latin1(text: &[u8]) -> Vec<u8> {
+    let Ok(text) = str::from_utf8(text) else { return text.to_vec() };
+
+    let mut bytes = Vec::new();
+    for character in text.chars() {
+        match u8::try_from(character) {
+            Ok(byte) => bytes.push(byte),
+            Err(_) => bytes.extend(character.encode_utf8(&mut [0; 4]).bytes()),
+        }
+    }
+    bytes
 }
 
 /// Covers a pattern with pieces of equal length. The last one overlaps its predecessor, so that it is not too short to be

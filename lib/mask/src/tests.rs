@@ -10,7 +10,7 @@ import html, json, shlex, subprocess, sys, urllib.parse as url
 def bash(text):
     return subprocess.check_output(["bash", "-c", 'printf %q "$0"', text], text=True)
 encoders = [
-    json.dumps, lambda text: json.dumps(text, ensure_ascii=False), repr, lambda text: repr(text.encode()),
+    json.dumps, lambda text: json.dumps(text, ensure_ascii=False), repr, ascii, lambda text: repr(text.encode()),
     html.escape, shlex.quote, url.quote, url.quote_plus, lambda text: text.replace('"', '""'),
     lambda text: text.encode("ascii", "xmlcharrefreplace").decode(),
 ]
@@ -211,6 +211,10 @@ fn password_may_contain_the_separators_of_other_formats() {
         ("Server=db;Password=correct horse;User Id=ann", "correct horse"),
         ("Server=db;Password=tiger&b=c", "tiger&b=c"),
         ("https://db/x?password=tiger;77&user=ann", "tiger;77"),
+        ("jdbc:sqlserver://db;password={a;b}}c};x=1", "a;b}c"),
+        ("mysql://ann:At@Pw#123@db/x", "At@Pw#123"),
+        ("jdbc:oracle:thin:scott/tiger:77@db:1521/x", "tiger:77"),
+        ("https://0123456789abcdef:x-oauth-basic@git.example/x", "0123456789abcdef"),
     ] {
         assert_eq!(masked(secret, &format!("<{password}>")), format!("<{}>", "*".repeat(password.len())));
     }
