@@ -135,13 +135,11 @@ fn walk(root: &Path, mut visit: impl FnMut(Member) -> io::Result<()>) -> io::Res
 }
 
 fn read_xattrs(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
-    // An empty buffer asks for the length of the list, which is zero for most files.
-    let mut names = match llistxattr(path, &mut [0_u8; 0]) {
-        Ok(0) | Err(Errno::NOTSUP) => return Ok(Vec::new()),
-        Ok(length) => vec![0_u8; length],
-        Err(error) => return Err(error.into()),
+    let mut names = vec![0_u8; XATTR_BYTES_MAX];
+    let length = match llistxattr(path, &mut names[..]) {
+        Err(Errno::NOTSUP) => 0,
+        length => length?,
     };
-    let length = llistxattr(path, &mut names[..])?;
 
     let mut records = Vec::new();
     for name in String::from_utf8_lossy(&names[..length]).split('\0') {

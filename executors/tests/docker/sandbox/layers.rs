@@ -150,7 +150,7 @@ fn bombs_are_refused_and_leave_nothing() {
             "header is too large",
         ),
         (Layer::default().entry(GNULongName, "name", 0, 0, &deep).file("a", ""), "directories deep"),
-        (Layer::default().entry(Fifo, "etc/passwd", 0o644, 0, b""), "not a regular file"),
+        (Layer::default().entry(Fifo, "etc/passwd", 0o644, 0, b""), "not a text file"),
     ] {
         host.registry.push("bomb", "{}", &[layer.gzipped()]);
         let launch = host.script("bomb", "");

@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::mpsc::Receiver;
 use std::thread;
 
@@ -97,10 +97,8 @@ fn reply_that_precedes_the_end_of_the_task_arrives_whole() {
     const REPLY_BYTES: usize = 8 << 20;
 
     let Some(host) = Host::new() else { return };
-    let launch = with_ports(host.script(
-        "base",
-        &format!("head -c {REPLY_BYTES} /dev/zero >/tmp/reply; exec nc -l -p 80 </tmp/reply"),
-    ));
+    let launch =
+        with_ports(host.script("base", &format!("exec nc -l -p 80 -e head -c {REPLY_BYTES} /dev/zero")));
     let mut agent = host.start();
     agent.executor.start(launch);
     let Event::Started { ports, .. } = agent.events.recv_timeout(TIMEOUT).unwrap() else {
@@ -112,7 +110,6 @@ fn reply_that_precedes_the_end_of_the_task_arrives_whole() {
     let mut ending = Ok(0);
     wait_for("the reply", || {
         let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, ports[0].port)).unwrap();
-        let _ = client.shutdown(Shutdown::Write);
         ending = client.read_to_end(&mut reply).map_err(|error| error.kind());
         !reply.is_empty()
     });
