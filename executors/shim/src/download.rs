@@ -135,7 +135,7 @@ fn unpack_to(path: &Path, archive: &Path) -> io::Result<()> {
         let context = |error| fault::with_context(format!("cannot unpack {name:.200}"), error);
         unpack_entry(&root, &entry, &mut archive).map_err(context)?;
     }
-    Ok(())
+    archive.finish(UNPACKED_MAX)
 }
 
 /// Creates one entry below `root`. Directories stay writable, so that later entries and the task can add to them.
@@ -144,6 +144,11 @@ fn unpack_entry(root: &Path, entry: &Entry, contents: &mut impl Read) -> io::Res
     let mode = entry.mode.unwrap_or(0o644) & 0o777;
     if entry.kind == Kind::Directory {
         return prepare_dir(root, &path);
+    }
+
+    // GNU tar links a file to itself if it is named twice.
+    if entry.kind == Kind::HardLink && prepare_path(root, &entry.link_target)? == path {
+        return Ok(());
     }
 
     berth_durable::if_exists(fs::remove_file(&path))?;
@@ -273,6 +278,10 @@ mod tests {
         let file = to.join("deep/file");
         assert_eq!(fs::read(&file).unwrap(), b"text");
         assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o7000, 0, "the setuid bit is cleared");
+
+        for damaged in [archive("cut")[..1_024].to_vec(), [archive("one"), archive("two")].concat()] {
+            download(&to, serve_once("200 OK", damaged.clone()), sha256(&damaged), true).unwrap_err();
+        }
 
         let bad = archive("../beside");
         download(&to, serve_once("200 OK", bad.clone()), sha256(&bad), true).unwrap_err();

@@ -20,6 +20,10 @@ mod tests;
 pub const BLOCK_SIZE: usize = 512;
 /// The limit on everything that precedes the contents of one entry, which is kept in memory.
 const HEADER_BYTES_MAX: u64 = 8 << 20;
+/// The type of the entry that `tar --label` writes.
+const GNU_VOLUME_LABEL: u8 = b'V';
+/// The type of a directory in the output of `tar --listed-incremental`. Its contents list its files.
+const GNU_INCREMENTAL_DIRECTORY: u8 = b'D';
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -101,9 +105,29 @@ impl<R: Read> Reader<R> {
         self.position
     }
 
-    /// Returns true if the archive has ended with its marker. Otherwise, it may have been cut between two entries.
-    pub fn has_end_marker(&self) -> bool {
-        self.has_end_marker
+    /// Checks that the entries which were read are all there is, and that at most `padding_max` zeros follow them. This
+    /// reads to the end, where a compressed stream has its checksum.
+    ///
+    /// # Errors
+    /// Returns an error if the archive may have been cut between two entries, or if more follows it.
+    pub fn finish(mut self, padding_max: u64) -> io::Result<()> {
+        if !self.has_end_marker {
+            return Err(malformed("it has no end marker"));
+        }
+
+        let limit = self.position.saturating_add(padding_max);
+        while self.position <= limit {
+            let block = self.read_up_to(BLOCK_SIZE as u64)?;
+            if block.is_empty() {
+                return Ok(());
+            }
+            if !is_zero(&block) {
+                return Err(malformed(
+                    "data follows the end of the archive; unpack concatenated archives one by one",
+                ));
+            }
+        }
+        Err(malformed("too much padding follows the end of the archive"))
     }
 
     /// Skips what is left of the current entry, and returns the next one.
@@ -138,6 +162,10 @@ impl<R: Read> Reader<R> {
                 // Its records are mostly comments, such as the commit that `git archive` has packed.
                 EntryType::XGlobalHeader if is_extended => return Err(ambiguous()),
                 EntryType::XGlobalHeader => {
+                    self.read_extension(&header, limit)?;
+                    continue;
+                }
+                other if other.as_byte() == GNU_VOLUME_LABEL && !is_extended => {
                     self.read_extension(&header, limit)?;
                     continue;
                 }
@@ -214,6 +242,9 @@ impl<R: Read> Reader<R> {
             if stored > 0 {
                 return Err(entry_error(&path, "is named like a directory, but has content"));
             }
+            kind = Kind::Directory;
+        }
+        if kind == Kind::Other(GNU_INCREMENTAL_DIRECTORY) {
             kind = Kind::Directory;
         }
 

@@ -122,7 +122,7 @@ impl Files<'_> {
                 return error.into();
             }
             Failure::other(format!(
-                "cannot read {name} in {}: {error}; create it with `docker save`",
+                "cannot read {name} in {}: {error}; create it with `docker save`, and do not compress it",
                 self.0.display()
             ))
         })

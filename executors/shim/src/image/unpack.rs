@@ -207,6 +207,10 @@ impl NewLayer {
         if entry.kind == Kind::Directory && is_real_dir(path)? {
             return Ok(());
         }
+        // GNU tar links a file to itself if it is named twice.
+        if entry.kind == Kind::HardLink && resolve_parent(&normalize(&entry.link_target))? == path {
+            return Ok(());
+        }
         remove(path)?;
 
         match entry.kind {

@@ -92,7 +92,7 @@ fn archive_may_end_after_any_contents_but_not_before() {
         let mut skipping = Reader::new(cut);
         let skipped = skipping.next_entry().and_then(|_| skipping.next_entry());
         assert_eq!(skipped.is_ok(), length >= contents_end, "{length}");
-        assert!(!skipping.has_end_marker());
+        assert!(skipping.finish(0).is_err());
     }
 }
 

@@ -2,37 +2,22 @@
 
 use std::io::Read;
 
-use berth_archive::tar::{BLOCK_SIZE, Entry, Kind, Reader, Time};
+use berth_archive::tar::{Entry, Kind, Reader, Time};
 use jiff::Timestamp;
 
 use super::contents::{Attributes, Content, Contents, display};
-use super::{corrupt, entry_error, rejected};
+use super::{corrupt, entry_error};
 use crate::error::Error;
 
 /// Adds all entries of an uncompressed archive to `contents`.
-pub(super) fn read(mut from: impl Read, contents: &mut Contents) -> Result<(), Error> {
-    let mut archive = Reader::new(&mut from);
+pub(super) fn read(from: impl Read, contents: &mut Contents) -> Result<(), Error> {
+    let mut archive = Reader::new(from);
     while let Some(entry) = archive.next_entry().map_err(corrupt)? {
         add(entry, &mut archive, contents)?;
     }
 
     // Unlike a layer of an image, the archive has no digest that would show that entries are missing.
-    if !archive.has_end_marker() {
-        return Err(corrupt("it has no end marker"));
-    }
-
-    // Read to the end, where a compressed stream has its checksum.
-    let mut rest = from.take(contents.bytes_left);
-    let mut block = [0; BLOCK_SIZE];
-    while let count @ 1.. = rest.read(&mut block).map_err(corrupt)? {
-        if block[..count].iter().any(|byte| *byte != 0) {
-            return Err(rejected(
-                "data follows the end of the archive; unpack concatenated archives one by one",
-            ));
-        }
-    }
-
-    if rest.limit() == 0 { Err(rejected("too much padding follows the end of the archive")) } else { Ok(()) }
+    archive.finish(contents.bytes_left).map_err(corrupt)
 }
 
 fn add(entry: Entry, data: &mut impl Read, contents: &mut Contents) -> Result<(), Error> {
@@ -45,9 +30,7 @@ fn add(entry: Entry, data: &mut impl Read, contents: &mut Contents) -> Result<()
     let content = match entry.kind {
         Kind::File => return contents.add_file(name, attributes, data).map(drop),
         Kind::HardLink => return contents.add_hard_link(name, &entry.link_target),
-        // `D` is a directory in an incremental archive of GNU tar, and `V` its volume label.
-        Kind::Directory | Kind::Other(b'D') => Content::Directory,
-        Kind::Other(b'V') => return Ok(()),
+        Kind::Directory => Content::Directory,
         Kind::Symlink => Content::Symlink(entry.link_target.into()),
         Kind::Fifo => Content::Special("FIFO"),
         Kind::Device => Content::Special("device"),
