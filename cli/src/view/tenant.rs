@@ -83,17 +83,15 @@ pub(crate) fn show(tenant: &TenantView) -> String {
         ("notify", labels::notify(&tenant.notify)),
     ]);
 
-    let mut table =
-        Table::new(["RESOURCE", "USED", "LIMIT", "GUARANTEE", "BORROWING LIMIT", "LENDING LIMIT"])
-            .right([1, 2, 3, 4, 5]);
-    let settings = [&tenant.limit, &policy.guarantee, &policy.borrowing_limit, &policy.lending_limit];
+    let mut table = Table::new(["RESOURCE", "USED", "LIMIT", "GUARANTEE"]).right([1, 2, 3]);
+    let settings = [&tenant.limit, &policy.guarantee];
     let names: BTreeSet<&String> =
         settings.iter().flat_map(|all| all.keys()).chain(tenant.used.keys()).collect();
     for name in names {
         let used = units::amount(name, tenant.used.get(name).copied().unwrap_or(0));
-        let [limit, guarantee, borrowing, lending] = settings
+        let [limit, guarantee] = settings
             .map(|all| all.get(name).map_or_else(|| "none".to_owned(), |&amount| units::exact(name, amount)));
-        table.row([name.clone(), used, limit, guarantee, borrowing, lending]);
+        table.row([name.clone(), used, limit, guarantee]);
     }
 
     format!("{text}\n{}{}", table.render(), shares(tenant))
@@ -153,9 +151,9 @@ mod tests {
         placements   1234 so far
         notify       none
 
-        RESOURCE   USED  LIMIT  GUARANTEE  BORROWING LIMIT  LENDING LIMIT
-        cpu         0.5      4       none             none           none
-        memory    256Mi   none       none             none           none
+        RESOURCE   USED  LIMIT  GUARANTEE
+        cpu         0.5      4       none
+        memory    256Mi   none       none
         ");
     }
 }

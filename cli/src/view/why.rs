@@ -19,6 +19,7 @@ const ROWS_MAX: usize = 20;
 pub(crate) fn why(why: &WhyReply) -> String {
     let mut paragraphs = steps(why, "is waiting");
     paragraphs.extend(preemptions(why, false));
+    paragraphs.extend(why.losses.iter().map(|loss| format!("{}\n", escape(loss))));
     if why.steps.iter().any(|step| step.ready > 0) {
         paragraphs.push(quota(why, "USED"));
     }

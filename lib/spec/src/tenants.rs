@@ -41,10 +41,6 @@ object! {
         optional guarantee: Amounts, aka "guaranteed", aka "min", aka "nominalquota";
         /// Maximum resources that the tenant can use.
         optional limit: Amounts, aka "limits", aka "max", aka "quota";
-        /// Maximum resources that the tenant can borrow beyond its guarantee.
-        optional borrowing_limit: Amounts, aka "borrow";
-        /// Maximum amount of this tenant's guaranteed resources that other tenants can borrow.
-        optional lending_limit: Amounts, aka "lend";
         /// Maximum number of running tasks.
         optional max_running: IntIn<0, COUNT_MAX>;
         /// Maximum number of queued tasks.
@@ -130,8 +126,6 @@ fn tenant(fields: &TenantFields) -> Option<TenantInTree> {
     tenant.spec.notify = fields.notify.value().map(|list| list.0.clone()).unwrap_or_default();
 
     tenant.policy.guarantee = amounts(&fields.guarantee);
-    tenant.policy.borrowing_limit = amounts(&fields.borrowing_limit);
-    tenant.policy.lending_limit = amounts(&fields.lending_limit);
     tenant.policy.running_max = count(&fields.max_running);
     tenant.policy.queued_max = count(&fields.max_queued);
     tenant.policy.submissions_per_second = count(&fields.submissions_per_second);

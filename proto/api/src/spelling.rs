@@ -124,17 +124,15 @@ spelled!(
 
 #[cfg(test)]
 mod tests {
-    use crate::v1::{ApprovalStatus, PoolPolicy, PreemptionCause};
+    use crate::v1::{ApprovalStatus, PoolPolicy};
 
     #[test]
     fn values_are_printed_and_parsed_without_their_prefix() {
         assert_eq!(format!("{:10}", ApprovalStatus::TimedOut), "timed_out ");
         assert_eq!(PoolPolicy::BinPack.to_string(), "bin-pack");
-        assert_eq!(PreemptionCause::FairShare.to_string(), "fair share");
         assert_eq!(PoolPolicy::Unspecified.to_string(), "unknown");
 
         assert_eq!("bin-pack".parse::<PoolPolicy>(), Ok(PoolPolicy::BinPack));
-        assert_eq!("fair share".parse::<PreemptionCause>(), Ok(PreemptionCause::FairShare));
         for text in ["", "unknown", "unspecified"] {
             assert!(text.parse::<PoolPolicy>().is_err(), "{text}");
         }

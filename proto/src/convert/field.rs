@@ -7,7 +7,7 @@ use berth_types::job_spec::{
     UpstreamResult,
 };
 use berth_types::model::{
-    ContainerRuntime, DateState, InstanceState, Isolation, Packing, PreemptionCause, Role, RolloutState,
+    ContainerRuntime, DateState, InstanceState, Isolation, Packing, Role, RolloutState,
 };
 use berth_types::name::{NAME_MAX, NameKind};
 use berth_types::reason::SkipReason;
@@ -136,7 +136,6 @@ choice!(NotificationTrigger: Failed, EveryFailure, Recovered, Resolved, Late, Ne
 choice!(Overlap: Skip, AllowAll, BufferOne, BufferAll, CancelOther);
 choice!(Packing as PoolPolicy: BinPack, Spread);
 choice!(ParamKind: Text, Integer, Bool, Date, Float, List, Choice, Timestamp, Json);
-choice!(PreemptionCause: Reclaim, FairShare);
 choice!(Protocol: Tcp, Http);
 choice!(Role: Viewer, Submitter, Admin, Operator, Node, Server);
 choice!(Roll: Skip, Next, Previous);

@@ -66,8 +66,6 @@ fn fields(tenant: &v1::TenantSpec) -> Fields {
         .value("parent", tenant.parent.is_some())
         .resources("limit", &tenant.limit)
         .resources("guarantee", &tenant.guarantee)
-        .resources("borrowing_limit", &tenant.borrowing_limit)
-        .resources("lending_limit", &tenant.lending_limit)
         .value("max_running", tenant.max_running.is_some())
         .value("max_queued", tenant.max_queued.is_some())
         .value("submissions_per_second", tenant.submissions_per_second.is_some())
@@ -92,8 +90,6 @@ fn from_proto(tenant: v1::TenantSpec) -> Result<TenantInTree, Error> {
 
     let policy = v1::TenantPolicy {
         guarantee: tenant.guarantee,
-        borrowing_limit: tenant.borrowing_limit,
-        lending_limit: tenant.lending_limit,
         max_running: tenant.max_running,
         max_queued: tenant.max_queued,
         submissions_per_second: tenant.submissions_per_second,
@@ -110,8 +106,6 @@ pub fn to_proto(tenant: &TenantInTree) -> v1::TenantSpec {
         limit: spec.limit,
         parent: Some(parent),
         guarantee: policy.guarantee,
-        borrowing_limit: policy.borrowing_limit,
-        lending_limit: policy.lending_limit,
         max_running: policy.running_max,
         max_queued: policy.queued_max,
         submissions_per_second: policy.submissions_per_second,
@@ -164,8 +158,6 @@ fn policy_from_proto(policy: v1::TenantPolicy, weight_thousandths: u32) -> Resul
     )?;
     Ok(TenantPolicy {
         guarantee: amounts(policy.guarantee, "guarantee")?,
-        borrowing_limit: amounts(policy.borrowing_limit, "borrowing_limit")?,
-        lending_limit: amounts(policy.lending_limit, "lending_limit")?,
         running_max: policy.max_running,
         queued_max: policy.max_queued,
         submissions_per_second: policy.submissions_per_second,
@@ -190,8 +182,6 @@ fn amounts(amounts: NamedResources, field: &str) -> Result<NamedResources, Error
 pub fn policy_to_proto(policy: &TenantPolicy) -> v1::TenantPolicy {
     v1::TenantPolicy {
         guarantee: policy.guarantee.clone(),
-        borrowing_limit: policy.borrowing_limit.clone(),
-        lending_limit: policy.lending_limit.clone(),
         max_running: policy.running_max,
         max_queued: policy.queued_max,
         submissions_per_second: policy.submissions_per_second,

@@ -73,8 +73,6 @@ fn tenant_fields_are_independent() {
         ("limit.cpu", |spec| spec.limit.extend([("cpu".to_owned(), 1)])),
         ("limit.`gpu.a100`", |spec| spec.limit.extend([("gpu.a100".to_owned(), 1)])),
         ("guarantee", |spec| spec.guarantee = [("cpu".to_owned(), 2)].into()),
-        ("borrowing_limit", |spec| spec.borrowing_limit = [("cpu".to_owned(), 3)].into()),
-        ("lending_limit.*", |spec| spec.lending_limit = [("cpu".to_owned(), 4)].into()),
         ("max_running", |spec| spec.max_running = Some(0)),
         ("max_queued", |spec| spec.max_queued = Some(5)),
         ("submissions_per_second", |spec| spec.submissions_per_second = Some(6)),

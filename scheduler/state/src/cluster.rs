@@ -9,6 +9,7 @@ mod nodes;
 mod pools;
 mod queries;
 pub mod quota;
+mod guarantee;
 mod recent_usage;
 mod resources;
 mod rewind;
@@ -27,6 +28,7 @@ pub(crate) use self::blobs::commands::{
     collect_blobs, commit_blobs, erase_blob, reserve_blobs, set_blob_space,
 };
 pub(crate) use self::blobs::{check_upload, hold_blob, hold_upload, release_blobs, release_one_blob};
+pub use self::guarantee::Shortage;
 pub(crate) use self::invariants::{check_cluster, epochs_and_reports_are_monotonic};
 pub(crate) use self::level::raise_level;
 pub(crate) use self::nodes::disconnect::{

@@ -1,6 +1,7 @@
 //! The metrics of Feitelson and Rudolph, "Metrics and Benchmarking for Parallel Job Scheduling" (JSSPP 1998).
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use crate::workload::{Job, RESOURCES, Schedule, Workload};
 
@@ -29,6 +30,8 @@ pub(crate) fn render(workload: &Workload, schedules: &[(&str, Schedule)]) -> Str
     text += &row("work lost to preemption, %", &|schedule| {
         100.0 * schedule.lost_work as f64 / total_work.max(1) as f64
     });
+    text +=
+        &row("longest wait of an idle tenant, hours", &|schedule| longest_idle_wait_h(workload, schedule));
 
     for (class, (name, _)) in SIZE_CLASSES.iter().enumerate() {
         let count = workload.jobs.iter().filter(|job| size_class(workload, job) == class).count();
@@ -85,6 +88,20 @@ pub(crate) fn bounded_slowdown(workload: &Workload, schedule: &Schedule) -> f64 
         (response_s as f64 / job.duration_s.max(SLOWDOWN_BOUND_S) as f64).max(1.0)
     });
     slowdowns.sum::<f64>() / workload.jobs.len() as f64
+}
+
+/// Returns the longest wait of a job whose tenant had nothing else queued or running when it arrived.
+pub(crate) fn longest_idle_wait_h(workload: &Workload, schedule: &Schedule) -> f64 {
+    let mut busy_until_s: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut longest_s = 0;
+    for (job, start_s) in workload.jobs.iter().zip(&schedule.starts_s) {
+        let until_s = busy_until_s.entry(&job.tenant).or_default();
+        if *until_s <= job.arrival_s {
+            longest_s = longest_s.max(start_s - job.arrival_s);
+        }
+        *until_s = (start_s + job.duration_s).max(*until_s);
+    }
+    longest_s as f64 / 3600.0
 }
 
 fn waits_h(workload: &Workload, schedule: &Schedule, class: usize) -> impl Iterator<Item = f64> {

@@ -6,7 +6,7 @@ use crate::command::UpdateMask;
 use crate::encoding::canonical::canonical;
 use crate::id::{AttemptHandle, StepHandle};
 use crate::job_spec::Notify;
-use crate::model::{PreemptionCause, Reservation, TenantPolicy};
+use crate::model::{Reservation, TenantPolicy};
 use crate::resources::{self, NamedResources};
 
 /// The desired settings of a tenant.
@@ -54,8 +54,6 @@ impl TenantInTree {
         let to = &mut self.policy;
         mask.copy("weight", &from.weight_thousandths, &mut to.weight_thousandths);
         mask.copy_map("guarantee", &from.guarantee, &mut to.guarantee);
-        mask.copy_map("borrowing_limit", &from.borrowing_limit, &mut to.borrowing_limit);
-        mask.copy_map("lending_limit", &from.lending_limit, &mut to.lending_limit);
         mask.copy("max_running", &from.running_max, &mut to.running_max);
         mask.copy("max_queued", &from.queued_max, &mut to.queued_max);
         mask.copy("submissions_per_second", &from.submissions_per_second, &mut to.submissions_per_second);
@@ -73,14 +71,9 @@ impl TenantInTree {
     }
 
     /// Returns the per-resource settings, each with its field name.
-    pub fn amounts(&self) -> [(&'static str, &NamedResources); 4] {
+    pub fn amounts(&self) -> [(&'static str, &NamedResources); 2] {
         let policy = &self.policy;
-        [
-            ("guarantee", &policy.guarantee),
-            ("limit", &self.spec.limit),
-            ("borrowing_limit", &policy.borrowing_limit),
-            ("lending_limit", &policy.lending_limit),
-        ]
+        [("guarantee", &policy.guarantee), ("limit", &self.spec.limit)]
     }
 
     /// Returns `[setting, old value, new value]` for each setting that differs in `after`.
@@ -132,7 +125,7 @@ pub struct Reserve {
     pub step: StepHandle,
     pub reservation: Option<Reservation>,
     /// The attempts to preempt for this reservation.
-    pub victims: Vec<(AttemptHandle, PreemptionCause)>,
+    pub victims: Vec<AttemptHandle>,
 }
 
 canonical!(Reserve { 1: step, 2: reservation, 3: victims });

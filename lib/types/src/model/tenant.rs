@@ -173,10 +173,6 @@ pub const DEFAULT_TENANT: &str = "default";
 pub struct TenantPolicy {
     /// The resources that the tenant can always claim. Other tenants may borrow the unused part.
     pub guarantee: NamedResources,
-    /// The maximum usage above the guarantee, per resource.
-    pub borrowing_limit: NamedResources,
-    /// The maximum part of the guarantee that other tenants may borrow, per resource.
-    pub lending_limit: NamedResources,
     /// The maximum number of live attempts.
     pub running_max: Option<u32>,
     /// New runs are rejected if they would raise the number of pending tasks above this.
@@ -191,13 +187,11 @@ pub struct TenantPolicy {
 
 canonical!(TenantPolicy {
     1: guarantee,
-    2: borrowing_limit,
-    3: lending_limit,
-    4: running_max,
-    5: queued_max,
-    6: submissions_per_second,
-    7: weight_thousandths,
-    8: memory_overcommit,
+    2: running_max,
+    3: queued_max,
+    4: submissions_per_second,
+    5: weight_thousandths,
+    6: memory_overcommit,
 });
 
 /// How guarantees affected a tenant on one UTC day.
@@ -267,23 +261,12 @@ pub enum ReservationKind {
 
 canonical!(enum ReservationKind { 1: Preempts, 2: Waits });
 
-/// The beneficiary and cause of a preemption.
+/// The beneficiary of a preemption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preemption {
     pub for_tenant: TenantHandle,
     pub for_run: RunId,
-    pub cause: PreemptionCause,
     pub at: Timestamp,
 }
 
-canonical!(Preemption { 1: for_tenant, 2: for_run, 3: cause, 4: at });
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PreemptionCause {
-    /// The preempting tenant reclaimed part of its guarantee.
-    Reclaim,
-    /// Both tenants are using more than their guarantees, and the preempting tenant has the smaller share.
-    FairShare,
-}
-
-canonical!(enum PreemptionCause { 1: Reclaim, 2: FairShare });
+canonical!(Preemption { 1: for_tenant, 2: for_run, 3: at });

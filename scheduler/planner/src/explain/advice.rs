@@ -187,18 +187,13 @@ pub(super) fn is_paused(excess: &Excess<'_>) -> bool {
 /// Suggests how to get a task within the limit that it exceeds.
 pub(super) fn for_excess(excess: &Excess<'_>) -> String {
     let Excess { tenant, resource, .. } = excess;
-    let needed = excess.used.saturating_add(excess.unlent).saturating_add(excess.requested);
+    let needed = excess.used.saturating_add(excess.requested);
     let display = |amount| exact(resource, amount);
 
     let change = match excess.rule {
         Rule::Limit => format!("run `berth tenant apply {tenant} --limit {resource}={}`", display(needed)),
         Rule::Running if is_paused(excess) => format!("run `berth tenant apply {tenant} --max-running none`"),
         Rule::Running => format!("run `berth tenant apply {tenant} --max-running {needed}`"),
-        Rule::Borrowing => format!(
-            "add {} {resource} to the borrowing limit of tenant {tenant}",
-            display(needed - excess.limit)
-        ),
-        Rule::Lending => "raise the lending limits of other tenants, or add a node".to_owned(),
     };
 
     // Waiting cannot help if the request alone exceeds the limit, or if nothing is running.

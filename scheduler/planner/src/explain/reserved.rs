@@ -11,37 +11,20 @@ use berth_types::time::Timestamp;
 
 use crate::placement::Withholding;
 
-/// The capacity that one step cannot use, because it is reserved for other steps or because other tenants
-/// limit how much of their guarantees they lend.
+/// The capacity that one step cannot use, because it is reserved for other steps.
 pub(super) struct ReservedCapacity {
     /// Quota usage, with earlier reservations counted as used.
     quotas: QuotaTree,
     on_nodes: BTreeMap<NodeHandle, Resources>,
     /// For each of those nodes, the time until which other tasks may use its reserved capacity, if that is known.
     usable_until: BTreeMap<NodeHandle, Option<Timestamp>>,
-    /// The sum of all used and free resources in the cluster.
-    cluster: Resources,
 }
 
 impl ReservedCapacity {
     pub(super) fn for_step(state: &State, handle: StepHandle) -> ReservedCapacity {
         let quotas = state.index().quotas.clone();
-        let mut reserved = ReservedCapacity {
-            cluster: quotas.used().clone(),
-            quotas,
-            on_nodes: BTreeMap::new(),
-            usable_until: BTreeMap::new(),
-        };
-
-        // Only lending limits depend on the free capacity.
-        if !reserved.quotas.unlent().is_empty() {
-            let nodes = state.tables().nodes().iter();
-            for (handle, node) in nodes.filter(|(_, node)| node.unschedulable_reason().is_none()) {
-                let mut free = node.capacity.clone();
-                free.saturating_sub(state.index().used_on(handle));
-                reserved.cluster.add(&free);
-            }
-        }
+        let mut reserved =
+            ReservedCapacity { quotas, on_nodes: BTreeMap::new(), usable_until: BTreeMap::new() };
 
         let withholding = Withholding::new(state, state.step(handle));
         let earlier = state.reservations().into_iter().take_while(|(other, _)| *other != handle);
@@ -82,13 +65,13 @@ impl ReservedCapacity {
     }
 
     pub(super) fn excess<'a>(&'a self, state: &'a State, step: &Step) -> Option<Excess<'a>> {
-        let quota = Quota::of(state, state.tenant_of_step(step)).within(&self.quotas, &self.cluster);
+        let quota = Quota::of(state, state.tenant_of_step(step)).within(&self.quotas);
         quota.excess(state.claim_of(step), state.placed_together(step))
     }
 
     /// Returns whether reservations contribute to the usage that exceeds the quota in `excess`.
     pub(super) fn contributes_to(&self, state: &State, excess: &Excess<'_>) -> bool {
-        excess.owner.is_some_and(|owner| self.quotas.account(owner) != state.index().quotas.account(owner))
+        self.quotas.account(excess.owner) != state.index().quotas.account(excess.owner)
     }
 
     /// Returns how many of the step's tasks fit in the node's unreserved capacity.

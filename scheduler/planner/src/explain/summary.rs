@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use berth_state::State;
-use berth_state::quota::Excess;
 use berth_types::id::{StepHandle, TenantHandle};
 use berth_types::resources::Resources;
 
@@ -20,8 +19,6 @@ pub struct Explanation {
     /// The attempt count and usage of each tenant that occupies the quota or node capacity that the step
     /// needs.
     pub holders: BTreeMap<TenantHandle, (u64, Resources)>,
-    /// The tenants whose lending limits withhold capacity that the step could use.
-    pub withholders: Vec<TenantHandle>,
     /// Suggestions for unblocking the next task.
     pub advice: Vec<String>,
 }
@@ -43,9 +40,9 @@ pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
     let excluded = survey.excluded(state, step);
 
     if let Some(excess) = reserved.excess(state, step) {
-        let descendants = quotas
-            .accounts()
-            .filter(|(tenant, account)| account.own.running > 0 && quotas.is_within(*tenant, excess.owner));
+        let descendants = quotas.accounts().filter(|(tenant, account)| {
+            account.own.running > 0 && quotas.is_within(*tenant, Some(excess.owner))
+        });
         let holders = descendants
             .map(|(tenant, account)| (tenant, (account.own.running, account.own.used.clone())))
             .collect();
@@ -56,29 +53,10 @@ pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
             advice.push(format!("and also {text}"));
         }
 
-        return Some(Explanation {
-            tasks_ahead,
-            excluded,
-            holders,
-            withholders: withholders(state, key.tenant, &excess),
-            advice,
-        });
+        return Some(Explanation { tasks_ahead, excluded, holders, advice });
     }
 
     let holders = holders(state, &survey.full);
     let advice = advice::for_capacity(state, handle, &survey);
-    Some(Explanation { tasks_ahead, excluded, holders, withholders: Vec::new(), advice })
-}
-
-/// Returns the other tenants whose lending limits withhold some of the scarce resource.
-fn withholders(state: &State, tenant: TenantHandle, excess: &Excess<'_>) -> Vec<TenantHandle> {
-    let quotas = &state.index().quotas;
-    let Some(&resource) = state.index().resources().get(excess.resource) else { return Vec::new() };
-
-    let withholding = quotas.accounts().filter(|(other, account)| {
-        account.unlendable.get(resource) > account.tree.used.get(resource)
-            && quotas.is_within(*other, excess.owner)
-            && !quotas.is_within(tenant, Some(*other))
-    });
-    withholding.map(|(other, _)| other).collect()
+    Some(Explanation { tasks_ahead, excluded, holders, advice })
 }

@@ -25,7 +25,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use berth_state::quota::Quota;
-use berth_state::{QuotaTree, State};
+use berth_state::{Party, QuotaTree, Shortage, State};
 use berth_types::id::{NodeHandle, StepHandle, TenantHandle};
 use berth_types::model::{Reservation, ReservationKind};
 use berth_types::resources::Resources;
@@ -70,8 +70,8 @@ pub(super) struct Backfill<'a> {
     patience: OnceCell<Millis>,
     /// What services hold on each node.
     services: OnceCell<BTreeMap<NodeHandle, Resources>>,
-    /// The quota usage and capacity of the cluster if only services were running.
-    idle: OnceCell<(QuotaTree, Resources)>,
+    /// The quota usage of the cluster if only services were running.
+    idle: OnceCell<QuotaTree>,
 }
 
 struct Blocked<'a> {
@@ -91,6 +91,8 @@ enum HoldKind {
 struct Hold<'a> {
     kind: HoldKind,
     top_level_tenant: TenantHandle,
+    /// The tenant whose limit the step waits for.
+    limit_owner: Option<TenantHandle>,
     step: StepHandle,
     group: &'a Group,
     reservation: Reservation,
@@ -107,7 +109,6 @@ struct Hold<'a> {
 pub(super) struct Waiter {
     pub(super) step: StepHandle,
     pub(super) reservation: Reservation,
-    pub(super) is_stalled: bool,
 }
 
 impl Hold<'_> {
@@ -122,6 +123,37 @@ impl Hold<'_> {
             (Some(_), None) => self.is_stalled,
             (None, _) => self.is_stalled || timeout.is_some_and(is_in_time) || usual.is_some_and(is_in_time),
         }
+    }
+
+    /// Returns what a task would be short of on each reserved node.
+    fn shortages(
+        &self,
+        model: &ClusterModel<'_>,
+        pending: &PendingStep<'_>,
+    ) -> impl Iterator<Item = Shortage> {
+        self.forecast.withheld.iter().map(|(node, withheld)| {
+            Shortage::first_to_run_out(pending.request, |resource| {
+                let free = model.hosts.free(*node, resource) - i128::from(withheld.get(resource));
+                u64::try_from(free).unwrap_or(0)
+            })
+        })
+    }
+
+    /// Returns whether a task goes first because it is within a guarantee. Within a tenant, a higher priority prevails.
+    fn yields_to_guarantee(
+        &self,
+        model: &ClusterModel<'_>,
+        pending: &PendingStep<'_>,
+        short: &Shortage,
+    ) -> bool {
+        let group = pending.group;
+        if self.group.tenant != group.tenant {
+            return model.is_guaranteed_against(group, self.group.tenant, short);
+        }
+
+        let rank = |step| model.state.queue_key(step).map(|key| key.rank);
+        rank(pending.handle) <= rank(self.step)
+            && model.is_within_guarantee(Party::Own(group.tenant), group, short)
     }
 }
 
@@ -163,17 +195,33 @@ impl<'a> Backfill<'a> {
 
     pub(super) fn into_waiters(self) -> Vec<Waiter> {
         let holds = self.holds.into_iter().filter(|hold| hold.keeps_turn);
-        holds
-            .map(|Hold { step, reservation, is_stalled, .. }| Waiter { step, reservation, is_stalled })
-            .collect()
+        holds.map(|Hold { step, reservation, .. }| Waiter { step, reservation }).collect()
     }
 
-    /// Returns the reservations that a task must not delay, as indexes into `holds`.
+    /// Returns the reservations that a task would delay, as indexes into `holds`.
     pub(super) fn closed_to(&self, state: &State, pending: &PendingStep<'_>) -> Vec<usize> {
         let usual = history::usual_duration(state, pending.step);
         (0..self.holds.len())
             .filter(|at| !self.holds[*at].admits(self.now, pending.group.timeout, usual))
             .collect()
+    }
+
+    /// Returns those of the reservations in `closed` that do not yield to a task.
+    pub(super) fn binding(
+        &self,
+        model: &ClusterModel<'_>,
+        pending: &PendingStep<'_>,
+        closed: &[usize],
+    ) -> Vec<usize> {
+        if !model.quotas.is_guaranteed(pending.group.tenant) {
+            return closed.to_vec();
+        }
+
+        let binds = |at: &usize| {
+            let hold = &self.holds[*at];
+            !hold.shortages(model, pending).any(|short| hold.yields_to_guarantee(model, pending, &short))
+        };
+        closed.iter().copied().filter(binds).collect()
     }
 
     /// Returns whether one of these nodes is reserved.
@@ -215,42 +263,43 @@ impl<'a> Backfill<'a> {
     pub(super) fn refuse_quota(&mut self, model: &ClusterModel<'_>, pending: &PendingStep<'_>) -> bool {
         let tenant = pending.group.tenant;
 
-        // Find the subtree whose reservations share a limit with this tenant.
-        let scope = if model.quotas.unlendable().is_empty() {
-            let limited = model.quotas.path(tenant).filter(|(_, account)| account.has_limits);
-            let Some((highest, _)) = limited.last() else { return false };
-            Some(highest)
-        } else {
-            // Lending limits apply to the whole cluster.
-            None
-        };
-
-        let top = model.quotas.top(tenant);
-        let holds: Vec<_> = self
+        // Find the subtree whose reservations share a limit with this tenant. A step that waits for a limit reserves
+        // nothing outside the subtree of that limit.
+        let limited = model.quotas.path(tenant).filter(|(_, account)| account.has_limits);
+        let Some((highest, _)) = limited.last() else { return false };
+        let mut holds: Vec<_> = self
             .holds
             .iter_mut()
-            .filter(|hold| scope.is_none() || hold.top_level_tenant == top)
             .filter(|hold| {
-                model.quotas.is_within(hold.group.tenant, scope)
+                model.quotas.is_within(hold.group.tenant, Some(highest))
+                    && model.quotas.is_within(tenant, hold.limit_owner)
                     && withholds_quota(&hold.reservation, self.now, pending.group.timeout)
             })
             .collect();
-        if holds.is_empty() {
-            return false;
-        }
 
-        // Check the limits as if those steps were already running.
-        let mut quotas = model.quotas.clone();
-        for hold in &holds {
-            quotas.allocate(hold.group.tenant, hold.group.claim(), hold.group.gang_size);
-        }
-        let quota = Quota::of(model.state, tenant).within(&quotas, &model.cluster);
-        let Some(excess) = quota.excess(pending.group.claim(), pending.group.gang_size) else { return false };
+        while !holds.is_empty() {
+            // Check the limits as if those steps were already running.
+            let mut quotas = model.quotas.clone();
+            for hold in &holds {
+                quotas.allocate(hold.group.tenant, hold.group.claim(), hold.group.gang_size);
+            }
+            let quota = Quota::of(model.state, tenant).within(&quotas);
+            let Some(excess) = quota.excess(pending.group.claim(), pending.group.gang_size) else { break };
 
-        for hold in holds {
-            hold.keeps_turn |= quotas.is_within(hold.group.tenant, excess.owner);
+            // Check again without those that yield to a guarantee.
+            let short = Shortage::under_limit(model.state, &excess, pending.request);
+            let before = holds.len();
+            holds.retain(|hold| !hold.yields_to_guarantee(model, pending, &short));
+            if holds.len() < before {
+                continue;
+            }
+
+            for hold in holds {
+                hold.keeps_turn |= quotas.is_within(hold.group.tenant, Some(excess.owner));
+            }
+            return true;
         }
-        true
+        false
     }
 
     /// Returns whether the limits on the number of holds allow another one for this tenant.
@@ -310,7 +359,7 @@ impl<'a> Backfill<'a> {
         let pending = PendingStep::new(model.state, step, group);
         let excess = model.excess(&pending);
         let kind = if excess.is_some() { HoldKind::Quota } else { HoldKind::Nodes };
-        let limit_owner = excess.and_then(|excess| excess.owner);
+        let limit_owner = excess.map(|excess| excess.owner);
         if self.holds.iter().any(|hold| hold.step == step) || !self.has_room(model, group.tenant, kind) {
             return None;
         }
@@ -359,6 +408,7 @@ impl<'a> Backfill<'a> {
         Some(Hold {
             kind,
             top_level_tenant,
+            limit_owner,
             step,
             group,
             reservation,
@@ -457,17 +507,17 @@ impl<'a> Backfill<'a> {
     /// Returns whether the limits would allow the next task or gang if only services were running.
     fn is_ever_allowed(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>) -> bool {
         let state = model.state;
-        let (unused, cluster) = self.idle.get_or_init(|| {
+        let unused = self.idle.get_or_init(|| {
             let mut quotas = QuotaTree::from_tables(state.tables(), state.index().resources());
             for (attempt, _) in state.tables().health().iter() {
                 let step = state.step_of_attempt(*attempt);
                 quotas.allocate(state.tenant_of_step(step), state.claim_of(step), 1);
             }
-            (quotas, model.hosts.schedulable_total())
+            quotas
         });
 
         Quota::of(state, pending.group.tenant)
-            .within(unused, cluster)
+            .within(unused)
             .excess(pending.group.claim(), pending.group.gang_size)
             .is_none()
     }

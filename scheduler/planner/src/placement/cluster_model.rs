@@ -24,11 +24,11 @@ mod spread;
 use std::collections::BTreeMap;
 
 use berth_state::quota::{Excess, Quota};
-use berth_state::{QuotaTree, State, services};
+use berth_state::{Party, QuotaTree, Shortage, State, services};
 use berth_types::id::{AttemptHandle, JobHandle, RunHandle, StepHandle, TenantHandle};
 use berth_types::job_spec::Spread;
-use berth_types::model::Step;
-use berth_types::resources::Resources;
+use berth_types::model::{Claim, Step};
+use berth_types::resources::{MEMORY, Resources};
 use berth_types::time::Millis;
 
 use demand::{Affinity, Demand, Group};
@@ -47,8 +47,6 @@ pub(super) struct ClusterModel<'a> {
     pub(super) permits: FreePermits<'a>,
     /// Steps that were considered ahead of their queue position because they have reserved or kept capacity.
     pub(super) served_early: BTreeMap<StepHandle, PendingStep<'a>>,
-    /// The sum of all used and free resources in the cluster. It is needed to enforce lending limits.
-    pub(super) cluster: Resources,
     /// For each run, the location chosen for its files in this pass, and the step whose placement determined
     /// it.
     pins: BTreeMap<RunHandle, (Affinity, StepHandle)>,
@@ -137,11 +135,6 @@ impl<'a> ClusterModel<'a> {
         hosts: &'a mut Hosts,
         quotas: QuotaTree,
     ) -> ClusterModel<'a> {
-        let size = |(resource, _)| {
-            (resource, quotas.used().get(resource).saturating_add(hosts.total_free(resource)))
-        };
-        let cluster = quotas.unlendable().iter().map(size).collect();
-
         ClusterModel {
             state,
             demand,
@@ -149,23 +142,33 @@ impl<'a> ClusterModel<'a> {
             quotas,
             permits: FreePermits::new(state),
             served_early: BTreeMap::new(),
-            cluster,
             pins: BTreeMap::new(),
             instances: BTreeMap::new(),
             packs_only: false,
         }
     }
 
-    /// Returns whether the next task or gang fits within a guarantee that is set directly on its tenant or on
-    /// an ancestor.
-    pub(super) fn is_covered(&self, pending: &PendingStep<'_>) -> bool {
-        self.covers(pending.group.tenant, &pending.request.times(pending.group.gang_size))
+    /// Returns whether a group's next task or gang is within the guarantee of its tenant, or of an ancestor that does
+    /// not also contain `rival`.
+    pub(super) fn is_guaranteed_against(&self, group: &Group, rival: TenantHandle, short: &Shortage) -> bool {
+        let mut parties = self.quotas.side(group.tenant, rival);
+        parties.any(|party| self.is_within_guarantee(party, group, short))
     }
 
-    pub(super) fn covers(&self, tenant: TenantHandle, requested: &Resources) -> bool {
-        self.quotas
-            .path(tenant)
-            .any(|(_, account)| account.tree.covers(requested) && !account.own.guarantee.is_empty())
+    /// Returns whether a group's next task or gang is within the guarantee of a party.
+    pub(super) fn is_within_guarantee(&self, party: Party, group: &Group, short: &Shortage) -> bool {
+        short.is_within_guarantee(self.state, self.quotas.balance(party), group.claim(), group.gang_size)
+    }
+
+    /// Returns whether some tasks would be within a guarantee if the right one of their resources were short.
+    pub(super) fn may_be_guaranteed(&self, tenant: TenantHandle, claim: Claim<'_>, tasks: u32) -> bool {
+        // A task may set `memory_max` without requesting memory.
+        let memory = if claim.burst > 0 { self.state.index().resources().get(MEMORY).copied() } else { None };
+        let resources = claim.resources.iter().map(|(resource, _)| resource).chain(memory);
+        resources.map(|resource| Shortage::of([resource])).any(|short| {
+            let mut balances = self.quotas.parties(tenant).map(|party| self.quotas.balance(party));
+            balances.any(|balance| short.is_within_guarantee(self.state, balance, claim, tasks))
+        })
     }
 
     /// Returns a step's pending tasks, continuing from its entry in `served_early` if it has one. That entry
@@ -194,7 +197,7 @@ impl<'a> ClusterModel<'a> {
     pub(super) fn serve_kept_capacity(
         &mut self,
         max: usize,
-        include: impl Fn(&Self, TenantHandle, &Resources) -> bool,
+        include: impl Fn(&Self, TenantHandle, Claim<'_>) -> bool,
     ) -> Vec<Grant> {
         let state = self.state;
         let mut grants = Vec::new();
@@ -209,7 +212,7 @@ impl<'a> ClusterModel<'a> {
             let can_restart = state.may_restart_on(step, self.hosts.handle(node))
                 && self.hosts.fits(node, claim.resources)
                 && self.quota(tenant).excess(claim, 1).is_none();
-            if !can_restart || !include(self, tenant, claim.resources) {
+            if !can_restart || !include(self, tenant, claim) {
                 continue;
             }
 
@@ -269,7 +272,7 @@ impl<'a> ClusterModel<'a> {
     }
 
     pub(super) fn quota(&self, tenant: TenantHandle) -> Quota<'_> {
-        Quota::of(self.state, tenant).within(&self.quotas, &self.cluster)
+        Quota::of(self.state, tenant).within(&self.quotas)
     }
 
     /// Returns the nodes that are eligible for the next task, ignoring free capacity.

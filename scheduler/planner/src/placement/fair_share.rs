@@ -27,7 +27,7 @@ use std::iter::Peekable;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
-use berth_state::{Balance, Party, QuotaTree, State};
+use berth_state::{Balance, Party, QuotaTree, Shortage, State};
 use berth_types::id::{ResourceHandle, StepHandle, TenantHandle};
 use berth_types::resources::Resources;
 use berth_types::time::Timestamp;
@@ -355,7 +355,13 @@ impl<'a> FairQueue<'a> {
         } = self.branches[at];
         let next = request.or_else(|| children.peek().map(|first| first.0.next))?;
         let balance = quotas.balance(party);
-        let has_to_borrow = !balance.covers(next.request);
+        let has_to_borrow = !Shortage::of(next.request.iter().map(|(resource, _)| resource))
+            .is_within_guarantee(
+                self.state,
+                balance,
+                self.state.claim_of(self.state.step(next.step)),
+                next.tasks,
+            );
 
         // A tenant that has recently had more than its part is ranked as if its next task were already
         // running. Otherwise a tenant that runs nothing would always be first, whatever its weight.
@@ -455,12 +461,6 @@ impl Share {
         let fractions = amounts.map(|(resource, amount)| Share::new(amount, total.get(resource)));
         let largest = fractions.filter(|part| part.denominator > 0).max().unwrap_or(Share::new(0, 1));
         Share { denominator: largest.denominator * u128::from(weight), ..largest }
-    }
-
-    /// The weighted dominant share of the usage above the guarantee.
-    pub(super) fn borrowed(balance: &Balance, total: &Resources, weight: u64) -> Share {
-        let amounts = balance.used.iter().map(|(resource, _)| (resource, balance.borrowed(resource)));
-        Share::dominant(amounts, total, weight)
     }
 }
 
@@ -601,15 +601,6 @@ mod tests {
             let c = u128::from(c);
             let d = u128::from(d);
             prop_assert_eq!(compare_large((a, b), (c, d)), (a * d).cmp(&(c * b)));
-        }
-    }
-
-    #[test]
-    fn d1_borrowed_share_uses_dominant_resource() {
-        let amounts = |cpu, gpu| Resources::from_iter([(ResourceHandle(0), cpu), (ResourceHandle(1), gpu)]);
-        for (used, per_mille) in [(amounts(3, 7), 200), (amounts(3, 3), 100), (amounts(1, 2), 0)] {
-            let balance = Balance { guarantee: amounts(2, 5), used, running: 1, burst: 0 };
-            assert_eq!(Share::borrowed(&balance, &amounts(10, 10), 1), Share::new(per_mille, 1000));
         }
     }
 }

@@ -217,17 +217,13 @@ impl<'a> Pass<'a> {
         let mut wanted = pending.assigned[before..].to_vec();
         model.unassign(pending, before);
 
-        // Try again without the capacity that this step may not use.
-        for (node, amounts) in self.backfill.withheld(&closed) {
-            model.hosts.allocate(*node, amounts);
-        }
-        let fits = assign(model, pending, &[]);
-        for (node, amounts) in self.backfill.withheld(&closed) {
-            model.hosts.release(*node, amounts);
-        }
-
-        if fits {
+        // Try again without the capacity that is reserved. If that fails, take what yields to this task.
+        if self.assign_around(model, pending, &closed) {
             self.backfill.note_backfill(pending, before);
+            return true;
+        }
+        let binding = self.backfill.binding(model, pending, &closed);
+        if binding.len() < closed.len() && self.assign_around(model, pending, &binding) {
             return true;
         }
 
@@ -235,13 +231,30 @@ impl<'a> Pass<'a> {
         // a single task, those include every other reserved node on which it would have fit.
         if pending.group.gang_size == 1 {
             let eligible = model.eligible(pending);
-            let reserved = self.backfill.withheld(&closed).map(|(node, _)| *node);
+            let reserved = self.backfill.withheld(&binding).map(|(node, _)| *node);
             wanted.extend(
                 reserved.filter(|node| eligible.contains(*node) && model.hosts.fits(*node, pending.request)),
             );
         }
-        self.backfill.note_refusal(&closed, &wanted);
+        self.backfill.note_refusal(&binding, &wanted);
         false
+    }
+
+    /// Assigns a step's next task or gang without the capacity that some reservations withhold.
+    fn assign_around(
+        &self,
+        model: &mut ClusterModel<'a>,
+        pending: &mut PendingStep<'a>,
+        holds: &[usize],
+    ) -> bool {
+        for (node, amounts) in self.backfill.withheld(holds) {
+            model.hosts.allocate(*node, amounts);
+        }
+        let fits = assign(model, pending, &[]);
+        for (node, amounts) in self.backfill.withheld(holds) {
+            model.hosts.release(*node, amounts);
+        }
+        fits
     }
 }
 
@@ -260,7 +273,9 @@ fn reservations<'a>(
 /// Returns whether a step would borrow the last free capacity that fits the first task of another tenant, which is
 /// within its guarantee. Serving the step out of turn would cause a needless preemption.
 fn displaces_guaranteed_task(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>) -> bool {
-    if model.is_covered(pending) || !fits_somewhere(model, pending) {
+    if model.may_be_guaranteed(pending.group.tenant, pending.group.claim(), pending.group.gang_size)
+        || !fits_somewhere(model, pending)
+    {
         return false;
     }
 
@@ -278,8 +293,9 @@ fn displaces_guaranteed_task(model: &mut ClusterModel<'_>, pending: &mut Pending
             continue;
         }
 
-        let may_start =
-            model.is_covered(&rival) && model.permits.allows(group) && model.excess(&rival).is_none();
+        let may_start = model.may_be_guaranteed(tenant, group.claim(), 1)
+            && model.permits.allows(group)
+            && model.excess(&rival).is_none();
         if may_start && fits_somewhere(model, &rival) {
             rivals.push(rival);
         }

@@ -15,15 +15,14 @@
 
 mod victims;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use berth_types::command::Reserve;
-use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TenantHandle};
+use berth_types::id::{AttemptHandle, NodeHandle, StepHandle};
 use berth_types::model::{Reservation, ReservationKind};
 use berth_types::time::{Millis, Timestamp};
 
-use super::cluster_model::demand::Position;
-use super::cluster_model::node_set::{NO_NODES, NodeSet, Slot};
+use super::cluster_model::node_set::Slot;
 use super::cluster_model::{ClusterModel, PendingStep};
 use super::fair_share::{self, ServeResult};
 use super::pass::Trial;
@@ -62,10 +61,6 @@ impl PreemptionState {
 pub(super) struct PreemptionPass {
     now: Timestamp,
     changes: Vec<Reserve>,
-    /// The nodes of the reservations in `waits_for`.
-    reserved: NodeSet,
-    /// For each tenant, the step whose reservation is waiting for attempts to finish.
-    waits_for: BTreeMap<TenantHandle, Position>,
 }
 
 impl PreemptionPass {
@@ -75,19 +70,16 @@ impl PreemptionPass {
         carried: &mut PreemptionState,
         now: Timestamp,
     ) -> Vec<Reserve> {
-        let mut pass = PreemptionPass {
-            now,
-            changes: Vec::new(),
-            reserved: NodeSet::default(),
-            waits_for: BTreeMap::new(),
-        };
+        let mut pass = PreemptionPass { now, changes: Vec::new() };
 
         pass.check_preemptors(model);
         pass.record_waiting(model, trial);
         // A restarting service keeps its capacity on its node. Set that aside only if a guarantee covers it.
         // Otherwise other tenants may reclaim it, as they could from a running attempt.
-        model.serve_kept_capacity(usize::MAX, ClusterModel::covers);
-        pass.preempt(model, carried);
+        model.serve_kept_capacity(usize::MAX, |model, tenant, claim| {
+            model.may_be_guaranteed(tenant, claim, 1)
+        });
+        pass.preempt(model, trial, carried);
         pass.changes
     }
 
@@ -124,7 +116,9 @@ impl PreemptionPass {
         // pass.
         let needs_pass = !trial.placed.is_empty() && self.now > state.time();
         for waiter in &trial.waiters {
-            let Some(key) = state.queue_key(waiter.step) else { continue };
+            if state.queue_key(waiter.step).is_none() {
+                continue;
+            }
             let recorded = state.tables().reservations().get(&waiter.step);
             let is_preemptor = recorded.is_some_and(|recorded| recorded.kind == ReservationKind::Preempts);
             if !kept.insert(waiter.step) || is_preemptor {
@@ -133,13 +127,6 @@ impl PreemptionPass {
 
             if needs_pass || recorded != Some(&waiter.reservation) {
                 self.set_reservation(waiter.step, Some(waiter.reservation.clone()));
-            }
-            // Protect an established reservation from `preempt`, unless it is stalled, meaning that its wait
-            // is expected to be so long that other tasks may use the capacity.
-            if recorded.is_some() && !waiter.is_stalled {
-                self.waits_for.insert(key.tenant, (key.rank, key.step));
-                let nodes = waiter.reservation.nodes.iter().filter_map(|node| model.hosts.slot(*node));
-                self.reserved.add(&nodes.collect());
             }
         }
 
@@ -151,33 +138,30 @@ impl PreemptionPass {
     }
 
     /// Frees capacity for tenants that have a guarantee.
-    fn preempt(&mut self, model: &mut ClusterModel<'_>, carried: &mut PreemptionState) {
+    fn preempt(&mut self, model: &mut ClusterModel<'_>, trial: &Trial, carried: &mut PreemptionState) {
         let mut search = VictimSearch::new(carried.start, self.now);
         let mut unsuccessful = BTreeSet::new();
         let mut found: Vec<Reserve> = Vec::new();
         let quotas = &model.state.index().quotas;
-        let is_contended = is_contended(model);
+        let state = model.state;
+        let has_occupied_room =
+            !state.index().stopping().is_empty() || !state.tables().kept_capacity().is_empty();
         let is_guaranteed = |tenant| quotas.is_guaranteed(tenant);
 
-        fair_share::serve_all(model, is_guaranteed, |model, position, pending| {
+        fair_share::serve_all(model, is_guaranteed, |model, _, pending| {
             if search.is_exhausted() {
                 return ServeResult::Stop;
             }
 
-            // A step must not overtake an earlier step of the same tenant that is waiting on a reservation,
-            // unless it is covered, that is, fits within a guarantee.
-            let own = self.waits_for.get(&pending.group.tenant).copied();
-            let is_covered = model.is_covered(pending);
-            let is_behind_own = own.is_some_and(|reserved| reserved < position) && !is_covered;
-            if is_behind_own || carried.skipped.contains(&pending.handle) {
+            let group = pending.group;
+            if !model.may_be_guaranteed(group.tenant, group.claim(), group.gang_size)
+                || carried.skipped.contains(&pending.handle)
+            {
                 return ServeResult::Blocked;
             }
 
-            // A task that fits within a guarantee may take nodes that are reserved for other steps.
-            let is_own = own == Some(position);
-            let except = if is_covered || is_own { &NO_NODES } else { &self.reserved };
             let has_budget = !search.is_half_used();
-            let Some(victims) = search.find_victims(model, pending, except) else {
+            let Some(victims) = search.find_victims(model, pending) else {
                 // A search that began late and ran out of budget proves nothing about the step.
                 let had_fair_chance = has_budget || !search.is_exhausted();
                 if pending.assigned.is_empty() && had_fair_chance {
@@ -187,10 +171,13 @@ impl PreemptionPass {
             };
 
             // Record a reservation if the step has victims, or extend the one that its earlier tasks have
-            // made. A covered task without victims also needs one if the capacity only looks free, because a
-            // placement pass might not give it that capacity.
+            // made. A task without victims also needs one if its room is still occupied, by an attempt that is
+            // stopping or by a borrower's restarting service.
             let existing = found.iter().rposition(|change| change.step == pending.handle);
-            if existing.is_some() || !victims.is_empty() || (is_covered && is_contended) {
+            if existing.is_some()
+                || !victims.is_empty()
+                || (has_occupied_room && !trial.placed.contains(&pending.handle))
+            {
                 let nodes = pending.assigned.iter().map(|node| model.hosts.handle(*node)).collect();
                 let reservation = Some(Reservation {
                     kind: ReservationKind::Preempts,
@@ -218,7 +205,7 @@ impl PreemptionPass {
     /// Adds the reservations in `found` to the changes, with only those of their victims that are `needed`.
     fn record_preemptions(&mut self, mut found: Vec<Reserve>, needed: &BTreeSet<AttemptHandle>) {
         for change in &mut found {
-            change.victims.retain(|(attempt, _)| needed.contains(attempt));
+            change.victims.retain(|attempt| needed.contains(attempt));
         }
 
         // A preemption replaces the waiting reservation that this pass has recorded for the same step.
@@ -231,14 +218,6 @@ impl PreemptionPass {
     fn set_reservation(&mut self, step: StepHandle, reservation: Option<Reservation>) {
         self.changes.push(Reserve { step, reservation, victims: Vec::new() });
     }
-}
-
-/// Returns whether capacity that looks free may be reserved or still in use, so that a placement pass would not assign it.
-fn is_contended(model: &ClusterModel<'_>) -> bool {
-    let tables = model.state.tables();
-    let has_waiters =
-        tables.reservations().iter().any(|(_, reservation)| reservation.kind == ReservationKind::Waits);
-    has_waiters || !model.state.index().stopping().is_empty() || !tables.kept_capacity().is_empty()
 }
 
 /// Assigns a step's tasks to the nodes on which an earlier pass preempted attempts for them. Returns false if

@@ -28,7 +28,6 @@ use berth_types::command::{AttemptUpdate, Command, Registration, TenantInTree};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, RequestId, RunHandle};
 use berth_types::job_spec::{Constraint, Count, JobSpec, TaskSpec};
-use berth_types::model::PreemptionCause;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::resources::NamedResources;
 use berth_types::time::Millis;
@@ -135,8 +134,6 @@ fn tenant(text: &str) -> TenantInTree {
             "weight" => tenant.set_weight_milli(amounts(value)["cpu"]),
             "limit" => tenant.spec.limit = amounts(value),
             "guarantee" => tenant.policy.guarantee = amounts(value),
-            "borrows" => tenant.policy.borrowing_limit = amounts(value),
-            "lends" => tenant.policy.lending_limit = amounts(value),
             "running" => tenant.policy.running_max = value.parse().ok(),
             "queued" => tenant.policy.queued_max = value.parse().ok(),
             _ => panic!("{key}"),
@@ -272,8 +269,8 @@ impl TestLeader {
         !changes.is_empty() && self.apply(Command::Reserve(changes)) == Reply::Done
     }
 
-    /// Runs passes until nothing changes. Returns the tenant and cause of each preemption.
-    fn settle(&mut self) -> Vec<(String, PreemptionCause)> {
+    /// Runs passes until nothing changes. Returns the tenant of each victim.
+    fn settle(&mut self) -> Vec<String> {
         let mut victims = Vec::new();
         for _ in 0..100 {
             // `|` does not short-circuit, so both passes run.
@@ -286,8 +283,7 @@ impl TestLeader {
             for attempt in self.state().index().stopping().clone() {
                 let state = self.state();
                 let name = &state.tenant(state.tenant_of_step(state.step_of_attempt(attempt))).name;
-                victims
-                    .extend(state.tables().preemptions().get(&attempt).map(|why| (name.clone(), why.cause)));
+                victims.extend(state.tables().preemptions().get(&attempt).map(|_| name.clone()));
                 self.end(attempt, EndReason::FailedSignal(15));
             }
         }

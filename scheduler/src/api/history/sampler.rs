@@ -269,7 +269,7 @@ pub(super) fn allocation(state: &State, owner: Owner) -> UsageSample {
                     measured: None,
                     requested: amount(&balance.used),
                     guarantee: Some(amount(&balance.guarantee)).filter(|guarantee| *guarantee > 0),
-                    limit: Quota::of(state, tenant).limit(resource).map(|(limit, _)| limit),
+                    limit: Quota::of(state, tenant).limit(resource),
                 }
             }
         })

@@ -11,13 +11,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_planner::{explain, placement, scaling};
-use berth_proto::convert::ProtoEnum;
 use berth_proto::convert::reason::wait_to_proto;
 use berth_proto::{time, v1};
 use berth_state::State;
 use berth_state::quota::Quota;
 use berth_types::id::{AttemptHandle, RunHandle, StepHandle, TenantHandle};
-use berth_types::model::{Preemption, PreemptionCause};
+use berth_types::model::Preemption;
 use berth_types::resources::Resources;
 
 use super::named_resources;
@@ -54,6 +53,9 @@ pub(in crate::api) fn why(
         requested.add(state.request_of(state.step(*step)));
     }
 
+    let losses = steps.iter().filter_map(|step| state.repeated_preemption(state.step(*step)));
+    let losses = losses.take(STEPS_MAX).collect();
+
     // List only the steps that wait, and those in the placement queue first.
     steps
         .retain(|step| state.queue_key(*step).is_some() || explain::step_wait_reason(state, *step).is_some());
@@ -76,6 +78,7 @@ pub(in crate::api) fn why(
             .collect(),
         preempted: preempted.len() as u64,
         quota: quota(state, scope, tenant, &requested),
+        losses,
     }
 }
 
@@ -134,10 +137,6 @@ fn waiting(
         count: out.count as u64,
         nodes: out.nodes,
     });
-    let reservers =
-        why.withholders.iter().filter_map(|tenant| visible_name(state, scope, *tenant)).take(HOLDERS_MAX);
-    let lending = reservers
-        .map(|name| format!("raise the `--lending-limit` of tenant {name}, which reserves idle capacity"));
 
     let lacks_nodes = matches!(reason, berth_types::reason::WaitReason::Placement { .. });
     let pools = if lacks_nodes { scaling::outlook(state, providers, state.step_class(step)) } else { None };
@@ -153,7 +152,7 @@ fn waiting(
             .unwrap_or_default(),
         excluded: excluded.collect(),
         holders: holders(state, scope, why.holders),
-        advice: why.advice.into_iter().chain(lending).collect(),
+        advice: why.advice,
         pools: pools.unwrap_or_default(),
         ..short
     })
@@ -224,7 +223,7 @@ fn quota(state: &State, scope: &Scope, tenant: TenantHandle, requested: &Resourc
                 resource: name.to_owned(),
                 used: account.tree.used.get(resource),
                 guarantee: account.tree.guarantee.get(resource),
-                limit: Quota::of(state, owner).limit(name).map(|(limit, _)| limit),
+                limit: Quota::of(state, owner).limit(name),
             })
         })
     });
@@ -240,7 +239,7 @@ fn preemption(
     let step = state.step_of_attempt(attempt);
     let attempt = state.attempt(attempt);
     let node = node_name(state, attempt.node);
-    let cause = record.cause.to_proto();
+    let cause = v1::PreemptionCause::Reclaim.into();
     let mut view =
         v1::PreemptionView { node, cause, time: Some(time::timestamp(record.at.0)), ..Default::default() };
 
@@ -274,7 +273,7 @@ fn guarantor(state: &State, record: &Preemption, victim: TenantHandle) -> Option
         .path(record.for_tenant)
         .take_while(|(ancestor, _)| !quota_tree.is_within(victim, Some(*ancestor)));
     let (owner, _) = side.find(|(_, account)| !account.tree.guarantee.is_empty())?;
-    (record.cause == PreemptionCause::Reclaim && owner != record.for_tenant).then_some(owner)
+    (owner != record.for_tenant).then_some(owner)
 }
 
 /// Returns the tenant's name if it is visible to the caller.

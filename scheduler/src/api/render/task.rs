@@ -134,7 +134,7 @@ fn attempts(state: &State, step: &Step, index: u32) -> Vec<v1::AttemptView> {
         let mut view = attempt_view(state, attempt, usage);
         view.progress = reported.map(|reported| progress::to_proto(reported));
         view.ports = ports.into_iter().flat_map(|ports| ports.iter()).map(port).collect();
-        view.preemption = preemption.map(|record| record.cause.to_proto()).unwrap_or_default();
+        view.preemption = preemption.map(|_| v1::PreemptionCause::Reclaim.into()).unwrap_or_default();
         (view.image_digest, view.runtime) = digest_and_runtime(state, next);
         views.push(view);
         next = attempt.previous.get();

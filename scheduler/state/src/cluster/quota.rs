@@ -1,14 +1,7 @@
 //! Quota checks: decides whether a request fits within its tenant's limits. Placement, admission and
 //! explanations all share this logic.
 //!
-//! Tenants form a tree, and a request must fit the limits of its tenant and of every ancestor. A tenant's
-//! guarantee is capacity that it has first claim to. Usage above the guarantee is borrowed from the idle
-//! capacity of others. A lending limit caps how much of a guarantee others may borrow. The rest is
-//! "unlendable", and while it is idle ("unlent") it counts toward the ancestors' limits as if it were in use.
-//!
-//! For example, a parent is limited to 10 CPUs and has two idle children. A is guaranteed 6 and lends at most
-//! 2, so 4 are unlent, and B can get at most 6. While B uses those 6, A can still start a task of 4 CPUs,
-//! because the parent has already counted them.
+//! Tenants form a tree, and a request must fit the limits of its tenant and of every ancestor.
 //!
 //! Memory is checked twice: the requests, and the requests plus the "burst" that tasks may use beyond them.
 
@@ -29,25 +22,19 @@ pub struct Quota<'a> {
     state: &'a State,
     quotas: &'a QuotaTree,
     tenant: TenantHandle,
-    /// Total cluster capacity, used or free. If `None`, tenants' lending limits are checked only against
-    /// their parent tenants' limits, not against the capacity of the whole cluster.
-    cluster: Option<&'a Resources>,
 }
 
 /// A resource request that exceeds a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Excess<'a> {
     pub rule: Rule,
-    /// The tenant that has the limit, or `None` for the whole cluster.
-    pub owner: Option<TenantHandle>,
+    /// The tenant that has the limit.
+    pub owner: TenantHandle,
     /// The name of the tenant that has the limit.
     pub tenant: &'a str,
     pub resource: &'a str,
     /// The current usage that counts toward the limit.
     pub used: u64,
-    /// Capacity that counts toward the limit although it is idle, because the tenants that own it do not lend
-    /// it to others.
-    pub unlent: u64,
     pub requested: u64,
     pub limit: u64,
 }
@@ -56,41 +43,30 @@ pub struct Excess<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     Limit,
-    /// The tenant's guarantee plus the most that it may borrow.
-    Borrowing,
-    /// Other tenants' limits on how much of their guarantee they lend.
-    Lending,
     /// The limit on the number of running tasks. The amounts in the [`Excess`] are then task counts.
     Running,
 }
 
 impl<'a> Quota<'a> {
     pub fn of(state: &'a State, tenant: TenantHandle) -> Quota<'a> {
-        Quota { state, quotas: &state.index().quotas, tenant, cluster: None }
+        Quota { state, quotas: &state.index().quotas, tenant }
     }
 
-    /// Returns a copy that takes its usage from `quotas` and assumes a cluster with the given capacity.
-    pub fn within(self, quotas: &'a QuotaTree, cluster: &'a Resources) -> Quota<'a> {
-        Quota { quotas, cluster: Some(cluster), ..self }
+    /// Returns a copy that takes its usage from `quotas`.
+    pub fn within(self, quotas: &'a QuotaTree) -> Quota<'a> {
+        Quota { quotas, ..self }
     }
 
     /// Returns the tenant's own limit for a resource, or `None` if it has none.
-    pub fn limit(self, resource: &str) -> Option<(u64, Rule)> {
-        let tenant = self.state.tenant(self.tenant);
-        let limit = tenant.limit.get(resource).map(|limit| (*limit, Rule::Limit));
-        let borrowing = tenant.policy.borrowing_limit.get(resource).map(|borrowed| {
-            let guarantee = amount(&self.quotas.account(self.tenant).tree.guarantee, self.handle(resource));
-            (guarantee.saturating_add(*borrowed), Rule::Borrowing)
-        });
-
-        limit.into_iter().chain(borrowing).min_by_key(|(max, _)| *max)
+    pub fn limit(self, resource: &str) -> Option<u64> {
+        self.state.tenant(self.tenant).limit.get(resource).copied()
     }
 
     /// Returns the first limit that would be exceeded by starting `tasks` more tasks, each with this
     /// claim.
     #[inline]
     pub fn excess(self, claim: Claim<'_>, tasks: u32) -> Option<Excess<'a>> {
-        let mut has_limits = !self.quotas.unlent().is_empty();
+        let mut has_limits = false;
         for (owner, account) in self.quotas.path(self.tenant).filter(|(_, account)| account.has_limits) {
             let tenant = self.state.tenant(owner);
             let used = account.tree.running;
@@ -98,10 +74,10 @@ impl<'a> Quota<'a> {
             if used + u64::from(tasks) > max {
                 return Some(Excess {
                     used,
-                    ..self.new_excess(Some(owner), max, Rule::Running, "running tasks", tasks.into())
+                    ..self.new_excess(owner, max, Rule::Running, "running tasks", tasks.into())
                 });
             }
-            has_limits |= !tenant.limit.is_empty() || !tenant.policy.borrowing_limit.is_empty();
+            has_limits |= !tenant.limit.is_empty();
         }
         if !has_limits {
             return None;
@@ -150,7 +126,7 @@ impl<'a> Quota<'a> {
 
             // A limit of zero only pauses the tenant.
             if max > 0 && max < *tasks {
-                return Some(self.new_excess(Some(tenant), max, Rule::Running, "running tasks", *tasks));
+                return Some(self.new_excess(tenant, max, Rule::Running, "running tasks", *tasks));
             }
         }
 
@@ -162,17 +138,17 @@ impl<'a> Quota<'a> {
         for (tenant, _) in self.quotas.path(self.tenant) {
             let quota = Quota { tenant, ..self };
             for (name, &requested) in requests.iter() {
-                if let Some((limit, rule)) = quota.limit(name)
+                if let Some(limit) = quota.limit(name)
                     && requested > limit
                 {
-                    return Some(self.new_excess(Some(tenant), limit, rule, name, requested));
+                    return Some(self.new_excess(tenant, limit, Rule::Limit, name, requested));
                 }
             }
 
             if let Some(limit) = self.memory_max_limit(tenant)
                 && memory_max > limit
             {
-                return Some(self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, memory_max));
+                return Some(self.new_excess(tenant, limit, Rule::Limit, MEMORY, memory_max));
             }
         }
         None
@@ -186,7 +162,7 @@ impl<'a> Quota<'a> {
             let used = amount(&account.tree.used, self.handle(MEMORY)).saturating_add(burst);
 
             if used.saturating_add(requested) > limit {
-                let excess = self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, requested);
+                let excess = self.new_excess(tenant, limit, Rule::Limit, MEMORY, requested);
                 return Some(Excess { used, ..excess });
             }
         }
@@ -203,62 +179,32 @@ impl<'a> Quota<'a> {
         tenant.limit.get(MEMORY).copied()
     }
 
-    /// Checks one resource against the limits of the tenant and all its ancestors. The part of a tenant's
-    /// guarantee that it never lends is always counted in its ancestors' usage, so using that part does not
-    /// increase their usage.
+    /// Checks one resource against the limits of the tenant and all its ancestors.
     fn check_resource(
         self,
         name: &'a str,
         resource: Option<ResourceHandle>,
         requested: u64,
     ) -> Option<Excess<'a>> {
-        let check = |owner, limit: (u64, Rule), used: u64, unlent: u64, growth: u64| {
-            let exceeds_limit = used.saturating_add(requested) > limit.0
-                || (growth > 0 && used.saturating_add(unlent).saturating_add(growth) > limit.0);
-            exceeds_limit.then(|| Excess {
-                used,
-                unlent,
-                ..self.new_excess(owner, limit.0, limit.1, name, requested)
-            })
-        };
-
-        // Walk from the tenant up to the root. `growth` is how much the request raises `used + unlent` at the
-        // current level. It shrinks at each tenant whose idle, unlendable capacity covers part of the
-        // request.
-        let mut growth = requested;
-        for (tenant, account) in self.quotas.path(self.tenant) {
-            let [used, unlent, unlendable] =
-                [&account.tree.used, &account.unlent, &account.unlendable].map(|all| amount(all, resource));
-            let limit = Quota { tenant, ..self }.limit(name);
-            if let Some(excess) = limit.and_then(|limit| check(Some(tenant), limit, used, unlent, growth)) {
-                return Some(excess);
+        for (tenant, account) in self.quotas.path(self.tenant).filter(|(_, account)| account.has_limits) {
+            let Some(limit) = Quota { tenant, ..self }.limit(name) else { continue };
+            let used = amount(&account.tree.used, resource);
+            if used.saturating_add(requested) > limit {
+                return Some(Excess { used, ..self.new_excess(tenant, limit, Rule::Limit, name, requested) });
             }
-
-            let idle_unlendable = unlendable.saturating_sub(used.saturating_add(unlent));
-            growth = growth.saturating_sub(idle_unlendable);
         }
-
-        let [used, unlent, all] =
-            [self.quotas.used(), self.quotas.unlent(), self.cluster?].map(|all| amount(all, resource));
-
-        // The cluster's capacity is a quota only where lending limits keep a part of it idle.
-        if unlent == 0 || growth == 0 {
-            return None;
-        }
-
-        check(None, (all, Rule::Lending), used, unlent, growth)
+        None
     }
 
     fn new_excess(
         self,
-        owner: Option<TenantHandle>,
+        owner: TenantHandle,
         limit: u64,
         rule: Rule,
         resource: &'a str,
         requested: u64,
     ) -> Excess<'a> {
-        let tenant = owner.map_or("", |owner| &self.state.tenant(owner).name);
-        Excess { rule, owner, tenant, resource, used: 0, unlent: 0, requested, limit }
+        Excess { rule, owner, tenant: &self.state.tenant(owner).name, resource, used: 0, requested, limit }
     }
 
     fn handle(self, resource: &str) -> Option<ResourceHandle> {
@@ -291,22 +237,8 @@ impl Excess<'_> {
 impl fmt::Display for Excess<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Excess { tenant, resource, .. } = self;
-        let [used, limit, requested, unlent] =
-            [self.used, self.limit, self.requested, self.unlent].map(|amount| self.display(amount));
-
-        match self.rule {
-            Rule::Limit | Rule::Running => write!(f, "tenant {tenant} uses {used} of its {limit} {resource}"),
-            Rule::Borrowing => write!(
-                f,
-                "tenant {tenant} uses {used} of the {limit} {resource} allowed by its guarantee and \
-                 borrowing limit"
-            ),
-            Rule::Lending => write!(f, "the cluster uses {used} of its {limit} {resource}"),
-        }?;
-
-        if self.unlent > 0 {
-            write!(f, ", and lending limits keep {unlent} idle")?;
-        }
-        write!(f, "; requested {requested}")
+        let [used, limit, requested] =
+            [self.used, self.limit, self.requested].map(|amount| self.display(amount));
+        write!(f, "tenant {tenant} uses {used} of its {limit} {resource}; requested {requested}")
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! A tenant owns jobs, and has limits and a guarantee (capacity that it has first claim to).
 //! `ApplyTenants` creates or updates several tenants, all or none. It also maintains the quota tree, a
-//! derived index that sums guarantees and usage over each subtree. Moving a tenant or changing a guarantee or
-//! lending limit rebuilds that tree, and most other changes update it in place.
+//! derived index that sums guarantees and usage over each subtree. Moving a tenant or changing a guarantee
+//! rebuilds that tree, and most other changes update it in place.
 
 mod checks;
 pub(super) mod deletion;
@@ -172,10 +172,7 @@ impl State {
         let moves = self.tenant_named(&tenant.spec.name).is_some() && before.parent != tenant.parent;
         let has_new_parent = !tenant.parent.is_empty() && self.tenant_named(&tenant.parent).is_none();
 
-        moves
-            || has_new_parent
-            || before.policy.guarantee != tenant.policy.guarantee
-            || before.policy.lending_limit != tenant.policy.lending_limit
+        moves || has_new_parent || before.policy.guarantee != tenant.policy.guarantee
     }
 }
 

@@ -1,8 +1,8 @@
 //! Queries over tenants' usage and queues.
 
-use berth_types::id::{AttemptHandle, StepHandle, TenantHandle};
+use berth_types::id::{AttemptHandle, StepHandle, TaskHandle, TenantHandle};
 use berth_types::model::{Claim, Reservation, Step};
-use berth_types::resources::Resources;
+use berth_types::resources::{self, Resources};
 
 use super::index;
 use super::index::QueueKey;
@@ -11,6 +11,10 @@ use crate::cluster::Quota;
 use crate::store::QuotaTree;
 
 const HEAD_STEPS: usize = 8;
+/// A task that was preempted this many times in a row may never finish.
+const REPEATED_PREEMPTIONS: usize = 3;
+/// The number of a step's unfinished tasks in which to look for repeated preemptions.
+const TASKS_EXAMINED: usize = 16;
 
 impl State {
     pub fn tenant_of_step(&self, step: &Step) -> TenantHandle {
@@ -57,7 +61,7 @@ impl State {
         let has_limits = self.index.quotas.account(tenant).has_limits;
         let is_held_back = move |step: &Step| {
             let excess = Quota::of(self, tenant).excess(self.claim_of(step), self.placed_together(step));
-            excess.is_some_and(|excess| excess.owner == Some(tenant))
+            excess.is_some_and(|excess| excess.owner == tenant)
         };
         self.queue_head(tenant).filter(move |step| !(has_limits && is_held_back(step)))
     }
@@ -89,6 +93,43 @@ impl State {
         let mut all: Vec<_> = waiting.map(|(step, reservation)| (*step, reservation)).collect();
         all.sort_by_key(|(_, reservation)| (reservation.kind, reservation.since));
         all
+    }
+
+    /// Describes a task of the step whose latest attempts were all preempted, with the remedy. A service loses no work.
+    pub fn repeated_preemption(&self, step: &Step) -> Option<String> {
+        let spec = self.task_spec(step);
+        if step.is_ended() || spec.service.is_some() {
+            return None;
+        }
+
+        let mut tasks = self.index.open_tasks_of(step).take(TASKS_EXAMINED);
+        if !tasks.any(|task| self.preemptions_in_a_row(task) >= REPEATED_PREEMPTIONS) {
+            return None;
+        }
+
+        let requested = self.request_of(step).times(if spec.placement.gang { step.size } else { 1 });
+        let amounts = requested.iter().map(|(resource, amount)| {
+            let name = self.resource_name(resource);
+            format!("{} {name}", resources::display(name, amount))
+        });
+        Some(format!(
+            "task `{}` was preempted at least {REPEATED_PREEMPTIONS} times in a row, and loses its work each time; it \
+             borrows capacity that is guaranteed to others, so request less, save checkpoints, or leave room for its \
+             {} in the guarantee of tenant {}",
+            spec.name,
+            Vec::from_iter(amounts).join(" and "),
+            self.tenant(self.tenant_of_step(step)).name,
+        ))
+    }
+
+    /// Counts a task's latest finished attempts that were preempted, up to [`REPEATED_PREEMPTIONS`].
+    fn preemptions_in_a_row(&self, task: TaskHandle) -> usize {
+        let record = |handle| Some((handle, self.tables.attempts().get(handle)?));
+        let latest = self.task(task).latest_attempt().and_then(record);
+        let attempts = std::iter::successors(latest, |(_, attempt)| attempt.previous.get().and_then(record));
+
+        let finished = attempts.skip_while(|(_, attempt)| attempt.is_live()).take(REPEATED_PREEMPTIONS);
+        finished.take_while(|(handle, _)| self.tables.preemptions().get(handle).is_some()).count()
     }
 
     /// Returns the quota tree as it will be once all [`State::releasing_attempts`] have exited.

@@ -1,11 +1,7 @@
 //! The hierarchical quota tree: usage and guarantees per tenant.
 //!
 //! A guarantee is capacity that a tenant has first claim to. Usage above it is borrowed, and can be
-//! preempted. An idle guarantee is lent to other tenants, up to the tenant's `lending_limit`. The rest of it
-//! is unlendable, and the part of that which is idle is withheld from everyone outside the tenant's subtree.
-//!
-//! For example, a guarantee of 10 CPUs with a lending limit of 4 makes 6 unlendable. While the tenant uses 2,
-//! it withholds 4, which appear as `unlent` in its parent's account. Once it uses 6, it withholds nothing.
+//! preempted. An idle guarantee is lent to other tenants.
 //!
 //! The tree is derived from the tenants and their live attempts. Each allocation or release updates the
 //! accounts on the path to the root, so that queries need not add up subtrees.
@@ -31,10 +27,6 @@ pub struct QuotaTree {
     used: Resources,
     /// The sum of all guarantees.
     guaranteed: Resources,
-    /// Guaranteed capacity that tenants never lend to others, even while it is idle.
-    unlendable: Resources,
-    /// The part of `unlendable` that is currently idle.
-    unlent: Resources,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,10 +40,6 @@ pub struct Account {
     /// Usage and guarantee of the tenant's own jobs. They get the part of the guarantee that is not assigned
     /// to child tenants.
     pub own: Balance,
-    /// The part of the tenant's guarantee that is never lent to other tenants.
-    pub unlendable: Resources,
-    /// Capacity that stays idle because the tenant's descendants do not lend it to others.
-    pub unlent: Resources,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -73,6 +61,13 @@ pub enum Party {
     Own(TenantHandle),
 }
 
+impl Party {
+    pub fn tenant(self) -> TenantHandle {
+        let (Party::Tree(tenant) | Party::Own(tenant)) = self;
+        tenant
+    }
+}
+
 impl Balance {
     pub fn borrowed(&self, resource: ResourceHandle) -> u64 {
         self.used.get(resource).saturating_sub(self.guarantee.get(resource))
@@ -82,41 +77,12 @@ impl Balance {
     pub fn unused(&self, resource: ResourceHandle) -> u64 {
         self.guarantee.get(resource).saturating_sub(self.used.get(resource))
     }
-
-    /// Returns true if a request fits within the unused guarantee. Resources without a guarantee are ignored,
-    /// but at least one requested resource must have a guarantee.
-    pub fn covers(&self, requested: &Resources) -> bool {
-        let mut named = requested.iter().filter(|(resource, _)| self.guarantee.get(*resource) > 0).peekable();
-        named.peek().is_some() && named.all(|(resource, amount)| amount <= self.unused(resource))
-    }
-}
-
-impl Account {
-    /// Returns the idle capacity in this subtree that is not lent to outside tenants.
-    ///
-    /// A tenant's guarantee includes those of its descendants, so this is the larger of what the tenant and
-    /// what its descendants withhold, not the sum.
-    pub(crate) fn withheld(&self) -> Resources {
-        let mut withheld = self.unlent.clone();
-        for (resource, unlendable) in self.unlendable.iter() {
-            let idle = unlendable.saturating_sub(self.tree.used.get(resource));
-            withheld.set(resource, withheld.get(resource).max(idle));
-        }
-        withheld
-    }
 }
 
 impl QuotaTree {
     /// Builds the tree from the tables, with zero usage.
     pub fn from_tables(tables: &Tables, resources: &OrdMap<String, ResourceHandle>) -> QuotaTree {
-        QuotaTree::from_tenants(tables.tenants().iter().collect(), resources)
-    }
-
-    /// Builds the tree of some tenants, which must include all their ancestors.
-    pub(crate) fn from_tenants(
-        tenants: Vec<(&TenantHandle, &Tenant)>,
-        resources: &OrdMap<String, ResourceHandle>,
-    ) -> QuotaTree {
+        let tenants: Vec<_> = tables.tenants().iter().collect();
         let mut quotas = QuotaTree::default();
         for &(handle, tenant) in &tenants {
             quotas.add_tenant(*handle, tenant.parent);
@@ -137,26 +103,14 @@ impl QuotaTree {
             account.own.guarantee = tenant.policy.guarantee.iter().filter_map(known).collect();
             account.own.guarantee.saturating_sub(&account.tree.guarantee);
             account.tree.guarantee.add(&account.own.guarantee);
-            for (resource, lent) in tenant.policy.lending_limit.iter().filter_map(known) {
-                account.unlendable.set(resource, account.tree.guarantee.get(resource).saturating_sub(lent));
-            }
 
             let guarantee = account.tree.guarantee.clone();
-            let withheld = account.withheld();
-            match tenant.parent.map(|parent| quotas.account_mut(parent)) {
-                Some(parent) => {
-                    parent.tree.guarantee.add(&guarantee);
-                    parent.unlent.add(&withheld);
-                }
-                None => {
-                    quotas.guaranteed.add(&guarantee);
-                    quotas.unlent.add(&withheld);
-                }
+            match tenant.parent {
+                Some(parent) => quotas.account_mut(parent).tree.guarantee.add(&guarantee),
+                None => quotas.guaranteed.add(&guarantee),
             }
         }
-
-        // Nothing is in use yet, so all unlendable capacity is idle.
-        QuotaTree { unlendable: quotas.unlent.clone(), ..quotas }
+        quotas
     }
 
     /// Adds a tenant that has no guarantee.
@@ -243,18 +197,16 @@ impl QuotaTree {
         &self.guaranteed
     }
 
-    pub fn unlendable(&self) -> &Resources {
-        &self.unlendable
-    }
-
-    pub fn unlent(&self) -> &Resources {
-        &self.unlent
-    }
-
     /// Iterates over a tenant and its ancestors, up to the root.
     pub fn path(&self, tenant: TenantHandle) -> impl Iterator<Item = (TenantHandle, &Account)> {
         let entry = |tenant| (tenant, self.account(tenant));
         std::iter::successors(Some(entry(tenant)), move |(_, account)| account.parent.map(entry))
+    }
+
+    /// Iterates over the parties that a tenant's jobs belong to, from its own up to its top-level tenant's subtree.
+    pub fn parties(&self, tenant: TenantHandle) -> impl Iterator<Item = Party> {
+        let subtrees = self.path(tenant).map(|(ancestor, _)| Party::Tree(ancestor));
+        std::iter::once(Party::Own(tenant)).chain(subtrees)
     }
 
     /// Returns the tenant on the path to `tenant` that has `depth` ancestors, if the path is that long.
@@ -332,34 +284,20 @@ impl QuotaTree {
         Arc::make_mut(self.accounts.get_mut(tenant.into()).expect("every tenant has an account"))
     }
 
-    /// Applies a change of usage to a tenant and its ancestors, and updates the capacity that each withholds.
+    /// Applies a change of usage to a tenant and its ancestors.
     fn change(&mut self, tenant: TenantHandle, change: impl Fn(&mut Balance)) {
-        // The idle capacity that the child account does not lend out, before and after the change.
-        let mut before = Resources::NONE;
-        let mut after = Resources::NONE;
         let mut next = Some(tenant);
         while let Some(handle) = next {
             let account = self.account_mut(handle);
-            let withheld = account.withheld();
             if handle == tenant {
                 change(&mut account.own);
             }
             change(&mut account.tree);
-
-            account.unlent.saturating_sub(&before);
-            account.unlent.add(&after);
-            before = withheld;
-            after = account.withheld();
             next = account.parent;
         }
-
-        self.unlent.saturating_sub(&before);
-        self.unlent.add(&after);
     }
 }
 
 fn has_limits(tenant: &Tenant) -> bool {
-    !tenant.limit.is_empty()
-        || !tenant.policy.borrowing_limit.is_empty()
-        || tenant.policy.running_max.is_some()
+    !tenant.limit.is_empty() || tenant.policy.running_max.is_some()
 }

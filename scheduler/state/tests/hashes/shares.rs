@@ -9,8 +9,8 @@ use berth_types::command::{Command, DeleteScope, Reserve, TenantInTree};
 use berth_types::id::{AttemptHandle, NodeHandle, ResourceHandle, RunId, StepHandle, TenantHandle, TenantId};
 use berth_types::job_spec::{PlacementOptions, Spread};
 use berth_types::model::{
-    DataHost, Deletion, PostponedWork, Preemption, PreemptionCause, RecentUsage, Reservation,
-    ReservationKind, Tenant, TenantDay, TenantPolicy, Timer,
+    DataHost, Deletion, PostponedWork, Preemption, RecentUsage, Reservation, ReservationKind, Tenant,
+    TenantDay, TenantPolicy, Timer,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -20,8 +20,6 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let cpu = |amount| [("cpu".into(), amount)].into();
     let terms = TenantPolicy {
         guarantee: cpu(1),
-        borrowing_limit: cpu(2),
-        lending_limit: cpu(3),
         running_max: Some(4),
         queued_max: Some(5),
         submissions_per_second: Some(6),
@@ -48,21 +46,14 @@ pub(crate) fn add(hashes: &mut Hashes) {
             since: Timestamp(3),
             free_at: Some(Timestamp(4)),
         }),
-        victims: vec![(AttemptHandle(5), PreemptionCause::Reclaim)],
+        victims: vec![AttemptHandle(5)],
     };
     hashes.add(
         "reserve",
         &Command::Reserve([ReservationKind::Preempts, ReservationKind::Waits].map(reserve).into()),
     );
-    hashes.add(
-        "preemption",
-        &Preemption {
-            for_tenant: TenantHandle(1),
-            for_run: RunId(2),
-            cause: PreemptionCause::FairShare,
-            at: Timestamp(3),
-        },
-    );
+    hashes
+        .add("preemption", &Preemption { for_tenant: TenantHandle(1), for_run: RunId(2), at: Timestamp(3) });
 
     hashes.add("tenant day", &TenantDay { owed_s: 3, longest_owed_s: 4, last_owed: (5, 6), preempted: 7 });
     let spread = Some(Spread { over: "dc".into(), shares: [("a".into(), 2)].into() });

@@ -67,12 +67,6 @@ struct Settings {
     /// Remove a limit (same as --limit NAME=none)
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     no_limit: Vec<String>,
-    /// Maximum resources the tenant may borrow beyond its guarantee
-    #[arg(long, value_name = "NAME=AMOUNT", value_delimiter = ',', value_parser = parse_amount)]
-    borrowing_limit: Vec<Amount>,
-    /// Maximum part of the guarantee that other tenants may borrow
-    #[arg(long, value_name = "NAME=AMOUNT", value_delimiter = ',', value_parser = parse_amount)]
-    lending_limit: Vec<Amount>,
     /// Maximum number of concurrently running tasks
     #[arg(long, value_name = "N|none", value_parser = parse_count_limit)]
     max_running: Option<CountLimit>,
@@ -174,12 +168,7 @@ impl Settings {
             ("notify", !self.notify.is_empty() || self.no_notify),
         ]);
 
-        for (field, amounts) in [
-            ("limit", &self.limit),
-            ("guarantee", &self.guarantee),
-            ("borrowing_limit", &self.borrowing_limit),
-            ("lending_limit", &self.lending_limit),
-        ] {
+        for (field, amounts) in [("limit", &self.limit), ("guarantee", &self.guarantee)] {
             paths.extend(amounts.iter().map(|(resource, _)| format!("{field}.{resource}")));
         }
         paths.extend(self.no_limit.iter().map(|resource| format!("limit.{resource}")));
@@ -202,8 +191,6 @@ impl Settings {
         self.limit.extend(self.no_limit.into_iter().map(|name| (name, None)));
         set("limit", &mut spec.limit, &self.limit)?;
         set("guarantee", &mut policy.guarantee, &self.guarantee)?;
-        set("borrowing limit", &mut policy.borrowing_limit, &self.borrowing_limit)?;
-        set("lending limit", &mut policy.lending_limit, &self.lending_limit)?;
 
         policy.running_max = self.max_running.unwrap_or(policy.running_max);
         policy.queued_max = self.max_queued.unwrap_or(policy.queued_max);
@@ -393,8 +380,6 @@ mod tests {
                 parent: Some("top".into()),
                 weight: Some(2500),
                 guarantee: vec![(CPU.into(), Some(2000))],
-                borrowing_limit: vec![(CPU.into(), Some(1000))],
-                lending_limit: vec![(CPU.into(), Some(500))],
                 max_queued: Some(Some(7)),
                 submissions_per_second: Some(Some(9)),
                 memory_overcommit: Some(true),

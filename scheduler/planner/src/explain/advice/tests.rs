@@ -87,15 +87,6 @@ fn reports_paused_tenant_and_missing_capacity() {
     assert!(why.advice[0].contains("--max-running none") && why.advice[1].contains("1 more cpu"), "{why:?}");
 }
 
-/// Three CPUs are idle, but all are guaranteed to `other`, which lends only one of them.
-#[test]
-fn names_tenant_with_lending_limit() {
-    let policy = TenantPolicy { lending_limit: [("cpu".into(), 1000)].into(), ..guaranteed(4) };
-    let cluster = cluster(TenantPolicy::default(), policy, task(1, 1));
-    let other = cluster.state.tenant_named("other").unwrap();
-    assert_eq!(explain(cluster, task(2, 1)).1.withholders, [other]);
-}
-
 #[test]
 fn detects_misspelled_pools_and_attributes() {
     let cluster = cluster(TenantPolicy::default(), TenantPolicy::default(), task(1, 1));

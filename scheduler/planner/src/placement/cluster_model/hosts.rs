@@ -211,11 +211,6 @@ impl Hosts {
         &self.total
     }
 
-    /// Returns the total capacity of the schedulable nodes.
-    pub(in crate::placement) fn schedulable_total(&self) -> Resources {
-        self.total_of(&self.schedulable)
-    }
-
     fn total_of(&self, nodes: &NodeSet) -> Resources {
         let mut total = Resources::NONE;
         for node in nodes.iter() {
@@ -374,12 +369,6 @@ impl Hosts {
     /// Returns the free amount of a resource, which is negative if the node is overcommitted.
     pub(in crate::placement) fn free(&self, node: Slot, resource: ResourceHandle) -> i128 {
         self.free_capacity.get(&resource).map_or(0, |capacity_index| capacity_index.free(node))
-    }
-
-    /// Returns the total free amount on the schedulable nodes.
-    pub(super) fn total_free(&self, resource: ResourceHandle) -> u64 {
-        let total: i128 = self.schedulable.iter().map(|node| self.free(node, resource).max(0)).sum();
-        u64::try_from(total).unwrap_or(u64::MAX)
     }
 
     /// Allocates resources on a node until the next refresh. The node may become overcommitted.

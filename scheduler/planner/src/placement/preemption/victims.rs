@@ -1,8 +1,8 @@
-//! Victim selection: chooses the attempts to preempt for a pending task. See `docs/concepts/tenants.md` for the rules.
+//! Victim selection: chooses the attempts to preempt for a pending task. See `docs/adr/0221` for the rules.
 //!
 //! An *attempt* is a running task, and a *victim* is an attempt chosen to be stopped. A *gang* is a set of
 //! tasks that start and stop together. Each tenant may have a *guarantee* of capacity. What it uses above
-//! that is *borrowed*, and only a tenant that borrows can be preempted.
+//! that is *borrowed*. Only work within a guarantee preempts, and only a tenant that borrows is preempted.
 //!
 //! The preemption pass calls `find_victims` for each pending task or gang. All steps change only the
 //! `ClusterModel`, a scratch copy of the cluster's free capacity and quotas:
@@ -19,16 +19,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_state::quota::Rule;
-use berth_state::{Balance, Party};
+use berth_state::{Balance, Shortage};
 use berth_types::command::TRANSITIONS_MAX;
-use berth_types::id::{AttemptHandle, ClassHandle, ResourceHandle, StepHandle, TenantHandle};
-use berth_types::model::PreemptionCause;
+use berth_types::id::{AttemptHandle, ClassHandle, StepHandle, TenantHandle};
 use berth_types::resources::Resources;
-use berth_types::time::{Millis, Timestamp};
+use berth_types::time::Timestamp;
 
 use crate::placement::cluster_model::node_set::{NodeSet, Slot};
 use crate::placement::cluster_model::{ClusterModel, PendingStep, stops_slowly};
-use crate::placement::fair_share::{Share, weight_of};
 
 /// The work budget of one pass, in attempts examined. The leader is blocked while the pass runs.
 const WORK_MAX: usize = 300_000;
@@ -41,8 +39,10 @@ const READ_WORK: usize = 10;
 const EVALUATE_WORK: usize = 20;
 /// The work budget consumed by starting a search.
 const SEARCH_WORK: usize = 250;
-/// The search for a node stops after finding this many candidates.
+/// Once a pass has used an eighth of its budget, the search for a node stops after finding this many candidates.
 const CANDIDATES_MAX: usize = 32;
+/// The fixed-point representation of 1, for fractions of the cluster and of a shortfall.
+const WHOLE: u128 = 1 << 32;
 
 /// The victim search state of one preemption pass.
 #[derive(Default)]
@@ -95,14 +95,13 @@ impl<'a> VictimSearch<'a> {
         self.stopped
     }
 
-    /// Assigns a step's next task or whole gang to nodes outside `except`, and returns the attempts to
+    /// Assigns a step's next task or whole gang to nodes, and returns the attempts to
     /// preempt. Returns `None` and leaves the model unchanged if that is impossible.
     pub(super) fn find_victims(
         &mut self,
         model: &mut ClusterModel<'a>,
         pending: &mut PendingStep<'a>,
-        except: &NodeSet,
-    ) -> Option<Vec<(AttemptHandle, PreemptionCause)>> {
+    ) -> Option<Vec<AttemptHandle>> {
         self.work += SEARCH_WORK;
         let tenant = pending.group.tenant;
 
@@ -110,7 +109,7 @@ impl<'a> VictimSearch<'a> {
         // if the usage exceeds a limit even without this task, as it does after the limit was lowered.
         let is_leaf = model.quotas.children(tenant).next().is_none();
         if let Some(excess) = model.excess(pending) {
-            let is_own_limit = is_leaf && excess.owner == Some(tenant);
+            let is_own_limit = is_leaf && excess.owner == tenant;
             if is_own_limit || excess.used > excess.limit {
                 return None;
             }
@@ -118,8 +117,9 @@ impl<'a> VictimSearch<'a> {
 
         let before = pending.assigned.len();
         let mut victims = Vec::new();
-        let is_assigned =
-            (0..pending.group.gang_size).all(|_| self.assign(model, pending, except, &mut victims).is_some());
+        let is_assigned = (1..=pending.group.gang_size)
+            .rev()
+            .all(|left| self.assign(model, pending, left, &mut victims).is_some());
         if !is_assigned || self.free_quota(model, pending, &mut victims).is_none() {
             for victim in &victims {
                 self.restore(model, victim);
@@ -140,19 +140,18 @@ impl<'a> VictimSearch<'a> {
 
         model.charge(pending, pending.group.gang_size);
         self.victims.extend(&victims);
-        Some(victims.iter().map(|victim| (victim.occupant.attempt.0, victim.decision.cause)).collect())
+        Some(victims.iter().map(|victim| victim.occupant.attempt.0).collect())
     }
 
-    /// Assigns one task to the node whose victims cost least.
+    /// Assigns one task to the node whose victims cost least. `left` counts it and the rest of its gang.
     fn assign(
         &mut self,
         model: &mut ClusterModel<'a>,
         pending: &mut PendingStep<'a>,
-        except: &NodeSet,
+        left: u32,
         victims: &mut Vec<Victim<'a>>,
     ) -> Option<()> {
         let mut nodes = model.eligible(pending);
-        nodes.remove(except);
 
         // No victim is needed if some node has room already.
         if let Some(node) = model.choose(pending, nodes.clone()) {
@@ -165,7 +164,8 @@ impl<'a> VictimSearch<'a> {
         for node in self.in_order(nodes.iter()) {
             // When the budget runs low, take the first feasible node.
             let candidates_max = if self.is_half_used() { 1 } else { CANDIDATES_MAX };
-            if candidates.len() >= candidates_max || !self.load(model, pending, node) {
+            let has_enough = self.work >= WORK_MAX / 8 && candidates.len() >= candidates_max;
+            if has_enough || !self.load(model, pending, node) {
                 break;
             }
 
@@ -175,7 +175,7 @@ impl<'a> VictimSearch<'a> {
             }
         }
 
-        let (found, node) = cheapest(candidates)?;
+        let (found, node) = cheapest(candidates, pending.request, left)?;
         for victim in &found {
             self.stop(model, victim);
         }
@@ -193,13 +193,13 @@ impl<'a> VictimSearch<'a> {
     ) -> Option<Vec<Victim<'a>>> {
         // Overcommit the node, and then stop attempts until it is no longer overcommitted.
         model.hosts.allocate(node, pending.request);
-        let contested = overcommitted_on(model, pending, node);
+        let mut short = overcommitted_on(model, pending, node);
+        let shortage = Shortage::of(short.iter().map(|(resource, _)| resource));
         let mut victims = Vec::new();
-        let mut short = contested.clone();
 
         while !short.is_empty()
             && let Some(victim) =
-                self.best(&[node], |occupant| evaluate(model, pending, occupant, &contested, &short))
+                self.best(&[node], |occupant| evaluate(model, pending, occupant, &shortage, &short))
         {
             self.stop(model, &victim);
             victims.push(victim);
@@ -227,23 +227,20 @@ impl<'a> VictimSearch<'a> {
         victims: &mut Vec<Victim<'a>>,
     ) -> Option<()> {
         while let Some(excess) = model.excess(pending) {
-            // Find the resources that a victim must hold to be of use. Under a limit on the number of running
-            // tasks, any of the requested ones will do.
-            let is_short = |resource: &_| {
-                excess.rule == Rule::Running || model.state.resource_name(*resource) == excess.resource
+            let shortage = Shortage::under_limit(model.state, &excess, pending.request);
+            let missing = |resource| match excess.rule {
+                Rule::Limit => (resource, excess.used.saturating_add(excess.requested) - excess.limit),
+                // Any victim makes room for one task.
+                Rule::Running => (resource, 1),
             };
-            let short: Vec<_> =
-                pending.request.iter().map(|(resource, _)| resource).filter(is_short).collect();
+            let short: Resources = shortage.iter().map(missing).collect();
 
-            // Preempting on an unschedulable node would not add to the capacity that tenants can borrow.
-            let can_help = |node: &Slot| excess.rule != Rule::Lending || model.hosts.is_schedulable(*node);
-            let nodes = self.in_order(model.hosts.connected().filter(can_help));
-
+            let nodes = self.in_order(model.hosts.connected());
             let victim = self.first_victim(model, pending, &nodes, |occupant| {
-                if !model.quotas.is_within(occupant.tenant, excess.owner) {
+                if !model.quotas.is_within(occupant.tenant, Some(excess.owner)) {
                     return None;
                 }
-                evaluate(model, pending, occupant, &short, &short)
+                evaluate(model, pending, occupant, &shortage, &short)
             })?;
             self.stop(model, &victim);
             victims.push(victim);
@@ -299,7 +296,7 @@ impl<'a> VictimSearch<'a> {
         evaluate: impl Fn(&Occupant<'a>) -> Option<Decision>,
     ) -> Option<Victim<'a>> {
         let mut decisions = BTreeMap::new();
-        let mut best: Option<Victim<'a>> = None;
+        let mut by_tenant: BTreeMap<TenantHandle, Victim<'a>> = BTreeMap::new();
 
         for &occupant in nodes.iter().flat_map(|node| &self.occupants[node]) {
             self.work += 1;
@@ -308,20 +305,23 @@ impl<'a> VictimSearch<'a> {
             }
 
             // The decision depends only on these fields, so similar attempts are evaluated once.
-            let key = (occupant.tenant, occupant.class, occupant.was_preempted, occupant.is_protected);
+            let key = (occupant.tenant, occupant.class, occupant.attempts, occupant.was_preempted);
             let Some(decision) = *decisions.entry(key).or_insert_with(|| evaluate(&occupant)) else {
                 continue;
             };
 
-            let victim =
-                Victim { is_service: occupant.is_service, is_slow: occupant.is_slow, decision, occupant };
-            if best.is_none_or(|best| victim < best) {
-                best = Some(victim);
+            // Priorities are compared only within a tenant.
+            let victim = Victim { decision, occupant };
+            let order =
+                |victim: &Victim<'_>| (LastResorts::among(&[*victim]), victim.occupant.rank, victim.cost());
+            let best = by_tenant.entry(occupant.tenant).or_insert(victim);
+            if order(&victim) < order(best) {
+                *best = victim;
             }
         }
 
         self.work += decisions.len() * EVALUATE_WORK;
-        best
+        by_tenant.into_values().min_by_key(|victim| (LastResorts::among(&[*victim]), victim.cost()))
     }
 
     /// Rotates nodes that are in ascending order, so that they begin at `start`.
@@ -384,6 +384,7 @@ impl<'a> VictimSearch<'a> {
 /// The victims that are preempted only if there is no other choice. The value that sorts first is preferred.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct LastResorts {
+    breaks_guarantee: bool,
     services: usize,
     has_slow: bool,
 }
@@ -391,8 +392,9 @@ struct LastResorts {
 impl LastResorts {
     fn among(victims: &[Victim<'_>]) -> LastResorts {
         LastResorts {
-            services: victims.iter().filter(|victim| victim.is_service).count(),
-            has_slow: victims.iter().any(|victim| victim.is_slow),
+            breaks_guarantee: victims.iter().any(|victim| victim.decision.breaks_guarantee),
+            services: victims.iter().filter(|victim| victim.occupant.is_service).count(),
+            has_slow: victims.iter().any(|victim| victim.occupant.is_slow),
         }
     }
 }
@@ -400,9 +402,14 @@ impl LastResorts {
 /// Chooses among nodes, each with the victims that make room on it. Priorities are compared only within a tenant, so
 /// that a tenant cannot shift preemptions to others by raising its own.
 ///
-/// The criteria are, in order: the fewest services, no attempt that is slow to stop, no victim of a higher
-/// priority than its tenant would lose on another node, and the fewest attempts.
-fn cheapest(candidates: Vec<(Vec<Victim<'_>>, Slot)>) -> Option<(Vec<Victim<'_>>, Slot)> {
+/// The criteria are, in order: no tenant that falls below its guarantee, the fewest services, no attempt that is slow
+/// to stop, no victim of a higher priority than its tenant would lose on another node, and the least work lost.
+/// `left` tasks with this `request` have yet to be assigned.
+fn cheapest<'a>(
+    candidates: Vec<(Vec<Victim<'a>>, Slot)>,
+    request: &Resources,
+    left: u32,
+) -> Option<(Vec<Victim<'a>>, Slot)> {
     let fewest = candidates.iter().map(|(victims, _)| LastResorts::among(victims)).min()?;
     let candidates: Vec<_> =
         candidates.into_iter().filter(|(victims, _)| LastResorts::among(victims) == fewest).collect();
@@ -426,168 +433,167 @@ fn cheapest(candidates: Vec<(Vec<Victim<'_>>, Slot)>) -> Option<(Vec<Victim<'_>>
     candidates.into_iter().min_by_key(|(victims, _)| {
         let occupants = || victims.iter().map(|victim| &victim.occupant);
         let inverts_priority = occupants().any(|occupant| occupant.rank > sufficient[&occupant.tenant]);
-        let attempts: u32 = occupants().map(|occupant| occupant.attempts).sum();
-        (inverts_priority, attempts, victims.first().copied())
+
+        // A victim that frees more than one task needs also makes room for the rest of a gang.
+        let lost: u128 = occupants().map(|occupant| occupant.work / occupant.room_for(request, left)).sum();
+        (inverts_priority, lost, victims.first().map(|victim| victim.occupant.attempt))
     })
 }
 
-/// Returns those of the task's requested resources that are overcommitted on a node.
-pub(super) fn overcommitted_on(
-    model: &ClusterModel<'_>,
-    pending: &PendingStep<'_>,
-    node: Slot,
-) -> Vec<ResourceHandle> {
-    pending
-        .request
-        .iter()
-        .map(|(resource, _)| resource)
-        .filter(|resource| model.hosts.free(node, *resource) < 0)
-        .collect()
+/// Returns by how much each of the task's requested resources is overcommitted on a node.
+pub(super) fn overcommitted_on(model: &ClusterModel<'_>, pending: &PendingStep<'_>, node: Slot) -> Resources {
+    let missing = pending.request.iter().filter_map(|(resource, _)| {
+        let amount = u64::try_from(-model.hosts.free(node, resource)).ok()?;
+        (amount > 0).then_some((resource, amount))
+    });
+    missing.collect()
 }
 
-/// After a preemption, the next attempt is protected from fair-share preemption for this long. The period
-/// doubles with each attempt.
-const PROTECTION: Millis = Millis::from_secs(600);
-
-/// A live attempt on a node. Within a tenant, the attempt that sorts first is preempted first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Occupant<'a> {
+/// A live attempt on a node.
+#[derive(Clone, Copy)]
+struct Occupant<'a> {
     /// The queue rank, in which 0 is placed first. Reversed, a greater value means a higher priority.
     rank: Reverse<u8>,
     /// The number of attempts that stop with this one, including itself.
     attempts: u32,
-    placed: Reverse<Timestamp>,
-    pub(in crate::placement) request: &'a Resources,
-    pub(in crate::placement) attempt: Reverse<AttemptHandle>,
-    pub(in crate::placement) tenant: TenantHandle,
-    pub(in crate::placement) class: ClassHandle,
+    /// The work that is lost if they stop: their dominant share of the cluster, times their age.
+    work: u128,
+    request: &'a Resources,
+    /// Among equal attempts, the latest is preempted first.
+    attempt: Reverse<AttemptHandle>,
+    tenant: TenantHandle,
+    class: ClassHandle,
     is_service: bool,
-    pub(super) is_slow: bool,
+    is_slow: bool,
     /// Whether the previous attempt was preempted.
-    pub(super) was_preempted: bool,
-    /// Whether the previous attempt was preempted and this one is still protected from fair-share preemption.
-    pub(super) is_protected: bool,
+    was_preempted: bool,
 }
 
-/// A candidate for preemption. The candidate that sorts first is preempted first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Victim<'a> {
-    is_service: bool,
-    pub(super) is_slow: bool,
-    pub(super) decision: Decision,
-    pub(in crate::placement) occupant: Occupant<'a>,
+/// A candidate for preemption.
+#[derive(Clone, Copy)]
+struct Victim<'a> {
+    decision: Decision,
+    occupant: Occupant<'a>,
 }
 
-/// Why an attempt may be preempted. Reclaims sort first, and then the tenants that borrow the most.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Decision {
-    pub(in crate::placement) cause: PreemptionCause,
-    /// The weighted shares of usage above the guarantee: first for the victim's branch of the tenant tree,
-    /// then for its own tenant.
-    borrowed: Reverse<(Share, Share)>,
+impl Victim<'_> {
+    /// Returns the work lost for each unit of the shortfall that is covered, and a tiebreaker.
+    fn cost(&self) -> (u128, Reverse<AttemptHandle>) {
+        (self.occupant.work.saturating_mul(WHOLE) / self.decision.covered.max(1), self.occupant.attempt)
+    }
+}
+
+/// The effects of preempting an attempt.
+#[derive(Clone, Copy)]
+struct Decision {
+    /// Whether it is larger than what its tenant borrows.
+    breaks_guarantee: bool,
+    /// The parts of the shortfall that it covers, summed over the resources.
+    covered: u128,
 }
 
 impl<'a> Occupant<'a> {
+    fn of(model: &ClusterModel<'a>, handle: AttemptHandle, now: Timestamp) -> Occupant<'a> {
+        let state = model.state;
+        let attempt = state.attempt(handle);
+        let step = state.step_of_attempt(handle);
+        let run = state.run(step.run);
+        let request = &state.class(attempt.class).resources;
+        let attempts = if state.task_spec(step).placement.gang { step.live } else { 1 };
+
+        // Even an attempt that has just started counts by its size.
+        let age_ms = u128::from(now.since(attempt.placed).0) + 1;
+        let parts = request.iter().map(|(resource, amount)| part(amount, model.hosts.total().get(resource)));
+        let share = parts.max().unwrap_or(0).max(1);
+
+        Occupant {
+            rank: Reverse(run.queue_rank(state.spec(run.spec).priority)),
+            attempts,
+            work: share * u128::from(attempts) * age_ms,
+            request,
+            attempt: Reverse(handle),
+            tenant: state.tenant_of_step(step),
+            class: attempt.class,
+            is_service: state.is_service_attempt(handle),
+            is_slow: stops_slowly(state, handle),
+            was_preempted: attempt
+                .previous
+                .get()
+                .is_some_and(|before| state.tables().preemptions().get(&before).is_some()),
+        }
+    }
+
     /// Returns the attempts that stop with this one, each with its node.
     fn members(&self, model: &ClusterModel<'_>) -> Vec<(AttemptHandle, Option<Slot>)> {
         let members = model.state.stopped_together(self.attempt.0).into_iter();
         members.map(|attempt| (attempt, model.hosts.slot(model.state.attempt(attempt).node))).collect()
     }
 
-    pub(in crate::placement) fn of(
-        model: &ClusterModel<'a>,
-        handle: AttemptHandle,
-        now: Timestamp,
-    ) -> Occupant<'a> {
-        let state = model.state;
-        let attempt = state.attempt(handle);
-        let step = state.step_of_attempt(handle);
-        let run = state.run(step.run);
-
-        let was_preempted =
-            attempt.previous.get().is_some_and(|before| state.tables().preemptions().get(&before).is_some());
-        // The second attempt is the first that can follow a preemption.
-        let doublings = attempt.number.saturating_sub(2);
-        let protection = Millis(PROTECTION.0.saturating_mul(2u64.saturating_pow(doublings)));
-
-        Occupant {
-            attempts: if state.task_spec(step).placement.gang { step.live } else { 1 },
-            rank: Reverse(run.queue_rank(state.spec(run.spec).priority)),
-            placed: Reverse(attempt.placed),
-            request: &state.class(attempt.class).resources,
-            attempt: Reverse(handle),
-            tenant: state.tenant_of_step(step),
-            class: attempt.class,
-            is_service: state.is_service_attempt(handle),
-            is_slow: stops_slowly(state, handle),
-            was_preempted,
-            is_protected: was_preempted && now < attempt.placed + protection,
-        }
+    /// Returns for how many tasks with this request the attempt and its gang make room, from 1 to `tasks_max`.
+    fn room_for(&self, request: &Resources, tasks_max: u32) -> u128 {
+        let freed = self.request.times(self.attempts);
+        let counts = request.iter().filter_map(|(resource, amount)| freed.get(resource).checked_div(amount));
+        counts.min().unwrap_or(1).clamp(1, tasks_max.into()).into()
     }
 }
 
-/// Decides whether an attempt may be preempted. `contested` lists the resources that were insufficient when
-/// the search started, and `short` lists those that still are.
+/// Returns `amount` as a part of `total`, up to [`WHOLE`].
+fn part(amount: u64, total: u64) -> u128 {
+    (u128::from(amount.min(total)) * WHOLE).checked_div(total.into()).unwrap_or(0)
+}
+
+/// Decides whether an attempt may be preempted. `shortage` has the resources that were insufficient when the search
+/// started, and `short` the amounts that are still missing.
 ///
-/// The occupant's side must be borrowing a missing resource for which the pending task's side has a
-/// guarantee. Then there are two grounds for preemption, and the result is `None` if neither applies:
-///
-/// - `Reclaim`: the pending side stays within its guarantee, even with the new task.
-/// - `FairShare`: the pending side would borrow too, but a smaller weighted share than the occupant's side.
-pub(super) fn evaluate(
+/// The pending task must be within a guarantee that does not also contain the occupant, and the occupant must be
+/// borrowing a missing resource that this guarantee names.
+fn evaluate(
     model: &ClusterModel<'_>,
     pending: &PendingStep<'_>,
     occupant: &Occupant<'_>,
-    contested: &[ResourceHandle],
-    short: &[ResourceHandle],
+    shortage: &Shortage,
+    short: &Resources,
 ) -> Option<Decision> {
     let quotas = &model.quotas;
     let tenant = pending.group.tenant;
 
-    // Tenants form a tree. Compare the two subtrees just below the common ancestor: for teams in different
-    // departments, those are the departments. "Ours" is the side of the pending task.
-    let our_side = quotas.side(tenant, occupant.tenant).last()?;
-    let their_side = quotas.side(occupant.tenant, tenant).last()?;
-    let mut ours = quotas.balance(our_side).clone();
-    let theirs = quotas.balance(their_side);
+    // The highest guarantor includes the guarantees of all lower ones, so it names the most resources.
+    let guarantors = quotas.side(tenant, occupant.tenant);
+    let guarantor =
+        guarantors.filter(|party| model.is_within_guarantee(*party, pending.group, shortage)).last()?;
+    let ours = quotas.balance(guarantor);
 
-    let borrows_needed_resource = short.iter().any(|&resource| {
-        occupant.request.get(resource) > 0
-            && ours.guarantee.get(resource) > 0
-            && quotas.borrows(occupant.tenant, tenant, resource)
-    });
-    if !borrows_needed_resource {
-        return None;
+    let claim = model.state.class(occupant.class).claim();
+    let mut decision = Decision { breaks_guarantee: false, covered: 0 };
+    let mut is_reclaimed = false;
+    for (resource, missing) in short.iter() {
+        let held = shortage.claimed(claim, resource);
+        if held == 0 {
+            continue;
+        }
+
+        // A missing resource that the occupant is guaranteed is never taken along with one that it borrows, except by a
+        // tenant that is guaranteed it too.
+        let borrowed = shortage.borrowed(quotas, occupant.tenant, tenant, resource);
+        let is_ours = ours.guarantee.get(resource) > 0;
+        if borrowed == 0 && !is_ours {
+            return None;
+        }
+
+        is_reclaimed |= borrowed > 0 && is_ours;
+        decision.breaks_guarantee |= held.saturating_mul(occupant.attempts.into()) > borrowed;
+        decision.covered += part(held, missing);
     }
 
-    ours.used.add(&pending.request.times(pending.group.gang_size));
-    let share = |balance, party| Share::borrowed(balance, model.hosts.total(), weight_of(model.state, party));
-    let borrowed = share(theirs, their_side);
-
-    // Ignore the resources for which neither side has a guarantee, since any use of those is borrowing.
-    let mut guaranteed = contested
-        .iter()
-        .filter(|&&resource| ours.guarantee.get(resource) > 0 || theirs.guarantee.get(resource) > 0);
-    let stays_within_guarantee = guaranteed.all(|resource| ours.borrowed(*resource) == 0);
-    let cause = if stays_within_guarantee {
-        if occupant.was_preempted && may_cause_cycle(model, pending, &ours) {
-            return None;
-        }
-        PreemptionCause::Reclaim
-    } else {
-        if occupant.is_protected || share(&ours, our_side) >= borrowed {
-            return None;
-        }
-        PreemptionCause::FairShare
-    };
-
-    let own = share(quotas.balance(Party::Own(occupant.tenant)), Party::Tree(occupant.tenant));
-    Some(Decision { cause, borrowed: Reverse((borrowed, own)) })
+    if !is_reclaimed || (occupant.was_preempted && may_cause_cycle(model, pending, ours)) {
+        return None;
+    }
+    Some(decision)
 }
 
 /// Returns whether the next task was preempted before and would again borrow resources that other tenants can
 /// reclaim. Three such tasks could preempt each other forever.
-fn may_cause_cycle(model: &ClusterModel<'_>, pending: &PendingStep<'_>, after: &Balance) -> bool {
+fn may_cause_cycle(model: &ClusterModel<'_>, pending: &PendingStep<'_>, ours: &Balance) -> bool {
     let state = model.state;
     let guaranteed = model.quotas.guaranteed();
     let next = state.index().ready_tasks_of(pending.step).next();
@@ -597,7 +603,7 @@ fn may_cause_cycle(model: &ClusterModel<'_>, pending: &PendingStep<'_>, after: &
         return false;
     }
 
-    pending.request.iter().any(|(resource, _)| {
-        after.borrowed(resource) > 0 && guaranteed.get(resource) > after.guarantee.get(resource)
+    pending.request.times(pending.group.gang_size).iter().any(|(resource, amount)| {
+        amount > ours.unused(resource) && guaranteed.get(resource) > ours.guarantee.get(resource)
     })
 }

@@ -147,7 +147,7 @@ fn p8_large_task_does_not_starve() {
         let large = leader.submit("large", large);
         let started = (0..50).any(|_| {
             leader.end(leader.attempts_of(small).into_iter().min().unwrap(), EndReason::Succeeded);
-            assert_eq!(leader.settle(), []);
+            assert_eq!(leader.settle(), [""; 0]);
             assert!(leader.running(["small"])[0] >= 14, "the rest of the cluster stays in use");
             leader.wait_reason(large).is_empty()
         });
@@ -196,7 +196,7 @@ fn reservation_yields_to_guarantee_priority_and_a_long_wait() {
         assert_eq!(leader.pass(9).is_empty(), tenant != "a");
         leader.cluster.sleep(Millis::from_secs(wait_s));
         leader.apply(Command::Advance);
-        assert_eq!(leader.settle(), []);
+        assert_eq!(leader.settle(), [""; 0]);
         assert!(leader.wait_reason(small).is_empty() && !leader.wait_reason(large).is_empty(), "{tenant}");
     }
 }

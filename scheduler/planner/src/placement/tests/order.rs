@@ -111,7 +111,7 @@ fn shares<const N: usize>(mut leader: TestLeader, tenants: [&str; N], request: &
     for tenant in tenants {
         leader.submit(tenant, tasks(999, request));
     }
-    assert_eq!(leader.settle(), []);
+    assert_eq!(leader.settle(), [""; 0]);
     leader.running(tenants)
 }
 

@@ -1,8 +1,7 @@
 //! Tests for borrowing unused guarantees and reclaiming them by preemption.
 //!
-//! Usage above a tenant's guarantee is borrowed, and only borrowers are preempted. The cause is `Reclaim` if
-//! the waiting tenant stays within its guarantee, and `FairShare` if it would borrow too, but less than the
-//! victim's tenant does. A prefix such as `d4_` refers to a worked example in
+//! Usage above a tenant's guarantee is borrowed. Only work within a guarantee preempts, and only borrowers are
+//! preempted. A prefix such as `d4_` refers to a worked example in
 //! `scheduler/planner/fair-share.md`.
 //!
 //! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
@@ -13,8 +12,6 @@
 //! - `running(tenants)` counts the running tasks of each tenant.
 //! - `set(tenants, force)` replaces the settings of tenants, and returns the rejection, or "" on success.
 //! - `is_stoppable(attempt)` turns false once the attempt has been told to stop.
-
-use berth_types::model::PreemptionCause::{FairShare, Reclaim};
 
 use super::*;
 use crate::dry_run;
@@ -38,17 +35,16 @@ impl TestLeader {
     /// Submits `task` and asserts that exactly `victims` are preempted. The task must start if and only if
     /// there are victims.
     #[track_caller]
-    fn expect(&mut self, tenant: &str, task: TaskSpec, victims: &[(&str, PreemptionCause)]) {
+    fn expect(&mut self, tenant: &str, task: TaskSpec, victims: &[&str]) {
         let run = self.submit(tenant, task);
-        let found = self.settle();
-        assert_eq!(found.iter().map(|(name, cause)| (name.as_str(), *cause)).collect::<Vec<_>>(), victims);
+        assert_eq!(self.settle(), victims);
         assert_eq!(self.wait_reason(run).is_empty(), !victims.is_empty(), "{}", self.wait_reason(run));
     }
 }
 
 /// Checks the victims of one task of `tenant` in both setups. `running` lists (tenant, tasks, CPUs per task).
 #[track_caller]
-fn case(running: &[(&str, u32, &str)], tenant: &str, request: &str, victims: &[(&str, PreemptionCause)]) {
+fn case(running: &[(&str, u32, &str)], tenant: &str, request: &str, victims: &[&str]) {
     for mut leader in setups(running) {
         leader.expect(tenant, tasks(1, request), victims);
     }
@@ -65,7 +61,7 @@ fn c6_reclaim_does_not_consume_victim_retry() {
 
     leader.planner = Planner::new(leader.state());
     assert!(!leader.preemption_pass() && leader.pass(9).is_empty(), "a new leader waits for the same victim");
-    assert_eq!(leader.settle(), [("other".into(), Reclaim)]);
+    assert_eq!(leader.settle(), ["other"]);
 
     leader.finish(run, 1);
     leader.settle();
@@ -89,7 +85,7 @@ fn requeued_victim_is_not_started_only_to_be_preempted_again() {
     assert_eq!(leader.running(["shop", "lab"]), [2, 2]);
 
     leader.finish(shop, 1);
-    assert_eq!(leader.settle(), []);
+    assert_eq!(leader.settle(), [""; 0]);
     assert_eq!(leader.running(["shop", "lab"]), [2, 2]);
 }
 
@@ -104,19 +100,19 @@ fn reservation_yields_to_a_guarantee_only_if_both_do_not_fit() {
 
         leader.finish(small, finished);
         leader.submit("owner", tasks(1, "1"));
-        assert_eq!(leader.settle(), []);
+        assert_eq!(leader.settle(), [""; 0]);
         assert_eq!(leader.running(["owner", "large"]), running);
     }
 }
 
 #[test]
 fn d4_tenant_below_guarantee_reclaims() {
-    case(&[("a", 3, "1"), ("b", 5, "1"), ("c", 1, "1")], "c", "1", &[("b", Reclaim)]);
+    case(&[("a", 3, "1"), ("b", 5, "1"), ("c", 1, "1")], "c", "1", &["b"]);
 }
 
 #[test]
-fn d5_tenant_at_guarantee_gets_fair_share_of_lent_capacity() {
-    case(&[("a", 3, "1"), ("b", 5, "1"), ("c", 1, "1")], "a", "1", &[("b", FairShare)]);
+fn d5_tenant_at_its_guarantee_preempts_nothing() {
+    case(&[("a", 3, "1"), ("b", 5, "1"), ("c", 1, "1")], "a", "1", &[]);
 }
 
 #[test]
@@ -124,33 +120,17 @@ fn d6_no_preemption_within_guarantee() {
     case(&[("a", 3, "1"), ("b", 3, "1"), ("c", 3, "1")], "c", "1", &[]);
 }
 
-/// `a` would borrow 2 CPUs, which is no less than `b` does now.
 #[test]
-fn d7_preemption_does_not_invert_imbalance() {
-    case(&[("a", 3, "1"), ("b", 5, "1")], "a", "2", &[]);
-}
-
-#[test]
-fn d9_large_borrower_yields_only_to_smaller_share() {
-    case(&[("b", 1, "9")], "a", "2", &[("b", Reclaim)]);
+fn d9_large_borrower_yields_only_to_a_guarantee() {
+    case(&[("b", 1, "9")], "a", "2", &["b"]);
     case(&[("a", 2, "1"), ("b", 1, "7")], "a", "5", &[]);
 }
 
-/// `b` and `c` each lose their task of 2 CPUs, which leaves 3.5 + 2.5 + 2.5 = 8.5 CPUs in use.
 #[test]
-fn d10_victims_do_not_preempt_back() {
-    for mut leader in setups(&[("b", 1, "2"), ("b", 1, "2.5"), ("c", 1, "2"), ("c", 1, "2.5")]) {
-        leader.expect("a", tasks(1, "3.5"), &[("b", FairShare), ("c", FairShare)]);
-        assert_eq!(leader.state().index().quotas.used().iter().next().unwrap().1, 8500);
-        leader.expect("b", tasks(1, "2"), &[]);
-    }
-}
-
-#[test]
-fn d11_preemption_respects_weights() {
+fn d11_weights_preempt_nothing() {
     for mut leader in setups(&[("a", 3, "1"), ("b", 6, "1")]) {
         leader.set(&["a parent=p guarantee=3 weight=2"], false);
-        leader.expect("a", tasks(1, "2"), &[("b", FairShare); 2]);
+        leader.expect("a", tasks(1, "2"), &[]);
     }
 }
 
@@ -161,7 +141,7 @@ fn d15_child_keeps_its_guarantee() {
         &["p guarantee=10", "one parent=p guarantee=5", "two parent=p guarantee=5"],
     );
     leader.start("one", tasks(2, "5"));
-    leader.expect("two", tasks(1, "5"), &[("one", Reclaim)]);
+    leader.expect("two", tasks(1, "5"), &["one"]);
     leader.expect("two", tasks(1, "5"), &[]);
 }
 
@@ -172,7 +152,7 @@ fn d16_no_preemption_if_victims_are_insufficient() {
     leader.start("b", tasks(9, "1"));
     leader.expect("a", tasks(1, "5"), &[]);
     leader.expect("a", gang(tasks(5, "1")), &[]);
-    leader.expect("a", gang(tasks(4, "1")), &[("b", Reclaim); 4]);
+    leader.expect("a", gang(tasks(4, "1")), &["b"; 4]);
 }
 
 #[test]
@@ -185,10 +165,10 @@ fn no_preemption_without_guarantee() {
 }
 
 /// The four runs start in the order listed. In `left`, 1 marks a run that is spared and 0 a victim. The low
-/// priority goes first, then the youngest. For 3 CPUs, the large task suffices, so the other two are spared.
+/// priority goes first, and then whatever loses the least work for the CPUs that are still missing.
 #[test]
-fn victims_are_lowest_priority_youngest_and_minimal() {
-    for (requested, left) in [("1", [1, 0, 1, 1]), ("2", [1, 0, 1, 0]), ("3", [1, 1, 0, 1])] {
+fn victims_have_the_lowest_priority_and_lose_the_least_work() {
+    for (requested, left) in [("1", [1, 0, 1, 1]), ("2", [1, 0, 1, 0]), ("3", [0, 0, 1, 0])] {
         let mut leader = TestLeader::with(&["6"], &["a guarantee=3", "b"]);
         let runs = [(50, "1"), (10, "1"), (50, "3"), (50, "1")].map(|(priority, request)| {
             leader.cluster.sleep(Millis(1));
@@ -220,7 +200,7 @@ fn victim_is_spared_once_tenant_stops_borrowing() {
     let run = leader.start("b", tasks(2, "1"));
     leader.submit("a", tasks(1, "1"));
     let late = leader.planner.preemption_pass(&leader.cluster.state, leader.cluster.now);
-    assert_eq!(late[0].victims[0].0, leader.attempts_of(run)[1]);
+    assert_eq!(late[0].victims[0], leader.attempts_of(run)[1]);
     leader.finish(run, 1);
     leader.apply(Command::Reserve(late));
     assert_eq!((leader.settle(), leader.running(["a", "b"])), (vec![], [1, 1]));
@@ -248,17 +228,6 @@ fn large_gang_reclaims() {
     );
 }
 
-#[test]
-fn lending_limit_does_not_preempt_on_draining_node() {
-    let mut leader = TestLeader::with(&["6", "2"], &["a guarantee=1", "b", "k guarantee=2 lends=0"]);
-    leader.start("b", tasks(2, "3"));
-    leader.apply(Command::DrainNode {
-        node: "n0".into(),
-        drain: Some(berth_types::command::DrainRequest { stop_after: None, force: false }),
-    });
-    leader.expect("a", tasks(1, "1"), &[]);
-}
-
 /// Each tenant's task borrows the resource that another is guaranteed, so they could preempt each other
 /// forever.
 #[test]
@@ -278,12 +247,12 @@ fn redundant_victim_is_spared() {
         leader.cluster.sleep(Millis(1));
         leader.start("b", tasks(1, request));
     }
-    leader.expect("a", tasks(2, "1"), &[("b", Reclaim)]);
+    leader.expect("a", tasks(2, "1"), &["b"]);
 }
 
 #[test]
 fn parent_limit_is_reclaimed_unless_forced_below_usage() {
-    for (parent, victims) in [("p running=4", &[("b", Reclaim)][..]), ("p limit=1", &[])] {
+    for (parent, victims) in [("p running=4", &["b"][..]), ("p limit=1", &[])] {
         let mut leader = TestLeader::with(&["8"], &["p", "a parent=p guarantee=1", "b parent=p"]);
         leader.start("b", tasks(4, "1"));
         leader.set(&[parent], true);
@@ -308,33 +277,16 @@ fn prefers_victim_that_stops_quickly() {
     }
 }
 
-#[test]
-fn preempted_task_is_temporarily_protected() {
-    let mut leader = TestLeader::with(&["4"], &["a guarantee=0.001", "b", "owner guarantee=4"]);
-    leader.start("b", tasks(4, "1"));
-
-    // The tasks of `b` are preempted once, and restart.
-    let short = leader.submit("owner", tasks(1, "4"));
-    leader.settle();
-    leader.finish(short, 1);
-    leader.settle();
-
-    // That protects them from fair-share preemption for ten minutes.
-    leader.expect("a", tasks(4, "1"), &[]);
-    leader.cluster.sleep(Millis::from_secs(600));
-    leader.settle();
-    assert_eq!(leader.running(["a", "b"]), [2, 2]);
-}
-
 /// Priorities are compared only within a tenant. If `b` owns the urgent task, its four small tasks are
-/// stopped instead. If `c` owns it, the node with fewer victims is chosen.
+/// stopped instead. If `c` owns it, the node that loses less work is chosen.
 #[test]
 fn lower_priorities_go_first_within_a_tenant_even_if_more_are_needed() {
     for (owner, victims) in [("b", 4), ("c", 1)] {
         let mut leader = TestLeader::with(&["4", "4"], &["a guarantee=4", "b", "c"]);
+        leader.start("b", tasks(4, "1"));
+        leader.cluster.sleep(SECOND);
         leader.run(JobSpec { priority: 90, ..leader.job(owner, tasks(1, "4")) });
         leader.settle();
-        leader.start("b", tasks(4, "1"));
-        leader.expect("a", tasks(1, "4"), &vec![(owner, Reclaim); victims]);
+        leader.expect("a", tasks(1, "4"), &vec![owner; victims]);
     }
 }

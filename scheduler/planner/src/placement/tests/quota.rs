@@ -1,8 +1,7 @@
 //! Tenant limits and changes to the tenant tree.
 //!
 //! A `limit` caps the usage of a tenant and its descendants, and a `guarantee` is capacity that they always
-//! get. `borrows` caps usage above the guarantee, and `lends` caps how much of it others may use. A prefix
-//! such as `c2_` refers to a worked example in `scheduler/planner/fair-share.md`.
+//! get. A prefix such as `c2_` refers to a worked example in `scheduler/planner/fair-share.md`.
 //!
 //! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
 //!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
@@ -99,14 +98,6 @@ fn c19_each_limit_is_fully_used_and_reported() {
         (["p", "t limit=5"], "tenant t uses 5 of its 5 cpu; requested 1"),
         (["p limit=5", "t parent=p"], "tenant p uses 5 of its 5 cpu; requested 1"),
         (["p running=5", "t parent=p"], "tenant p uses 5 of its 5 running tasks; requested 1"),
-        (
-            ["p", "t guarantee=3 borrows=2"],
-            "tenant t uses 5 of the 5 cpu allowed by its guarantee and borrowing limit; requested 1",
-        ),
-        (
-            ["p guarantee=6 lends=2", "t"],
-            "the cluster uses 5 of its 9 cpu, and lending limits keep 4 idle; requested 1",
-        ),
     ] {
         let mut leader = TestLeader::with(&["9"], &tenants);
         leader.start("t", tasks(4, "1"));
@@ -114,17 +105,6 @@ fn c19_each_limit_is_fully_used_and_reported() {
         leader.settle();
         assert_eq!((leader.running(["t"]), leader.wait_reason(run).as_str()), ([5], why));
     }
-}
-
-/// `a` lends 2 of its 6 CPUs and keeps 4 idle, which leaves `b` 6 of the parent's 10.
-#[test]
-fn unlent_capacity_is_available_without_preemption() {
-    let mut leader =
-        TestLeader::with(&["99"], &["p limit=10", "a parent=p guarantee=6 lends=2", "b parent=p"]);
-    leader.submit("b", tasks(99, "1"));
-    leader.settle();
-    leader.start("a", tasks(4, "1"));
-    assert_eq!(leader.running(["a", "b"]), [4, 6]);
 }
 
 #[test]

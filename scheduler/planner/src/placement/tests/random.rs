@@ -48,8 +48,6 @@ fn any_tenant() -> impl Strategy<Value = String> {
         setting(0.7, " guarantee=[0-5](/[0-5]){0,2}"),
         setting(0.3, " weight=[1-3]"),
         setting(0.2, " limit=[4-9]"),
-        setting(0.15, " borrows=[0-3]"),
-        setting(0.15, " lends=[0-3]"),
         setting(0.1, " running=[1-5]"),
     ];
     ("t[0-4]", settings).prop_map(|(name, settings)| name + &settings.concat())

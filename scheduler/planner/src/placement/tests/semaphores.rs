@@ -84,7 +84,7 @@ fn preempts_only_for_tasks_that_can_get_permits() {
     for _ in 0..2 {
         leader.submit("a", needing(&[("db", 1)], tasks(2, "1")));
     }
-    assert_eq!(leader.settle(), []);
+    assert_eq!(leader.settle(), [""; 0]);
     assert_eq!(leader.state().reservations(), []);
     leader.set_semaphore("a", "db", 1);
     assert_eq!(leader.settle().len(), 1);

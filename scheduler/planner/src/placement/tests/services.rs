@@ -20,7 +20,7 @@ impl TestLeader {
     }
 
     /// Makes the live instances ready, lets `min_healthy` and backoffs pass, and runs passes until nothing changes.
-    fn proceed(&mut self) -> Vec<(String, PreemptionCause)> {
+    fn proceed(&mut self) -> Vec<String> {
         for report in health_reports(self.state()) {
             self.apply(report);
         }

@@ -164,7 +164,7 @@ fn usage_and_limit(
     let balance = &state.index.quotas.account(tenant).tree;
     Some(match resource {
         Some(resource) => {
-            (balance.used.get(resource), Quota::of(state, tenant).limit(state.resource_name(resource))?.0)
+            (balance.used.get(resource), Quota::of(state, tenant).limit(state.resource_name(resource))?)
         }
         None => (balance.running * 1000, u64::from(terms.running_max?) * 1000),
     })

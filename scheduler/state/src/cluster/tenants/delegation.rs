@@ -5,8 +5,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
-
 use berth_shares::SEPARATOR;
 use berth_types::command::TenantInTree;
 use berth_types::command::reply::Rejection;
@@ -14,7 +12,7 @@ use berth_types::id::TenantHandle;
 use berth_types::resources;
 
 use crate::State;
-use crate::store::{self, QuotaTree, SharedResource};
+use crate::store::{self, SharedResource};
 
 /// Checks that an admin's tenant is an ancestor of `tenant`. `None` stands for an operator.
 pub(crate) fn check_manages(
@@ -93,34 +91,21 @@ pub(super) fn check_shares(before: &State, after: &State, admin: TenantHandle) -
     Ok(())
 }
 
-/// Checks that the subtree's total guarantee and its non-lendable part do not increase. Both amounts add up from the
-/// descendants unless the tenant has larger ones of its own.
+/// Checks that the subtree's total guarantee does not increase. It adds up from the descendants unless the tenant has a
+/// larger one of its own.
 pub(super) fn check_guarantees(before: &State, after: &State, admin: TenantHandle) -> Result<(), Rejection> {
-    // Compare idle trees, because usage hides what a tenant would withhold.
-    let [old, new] = [before, after].map(|state| {
-        let quotas = &state.index.quotas;
-        let ancestors = quotas.path(admin).map(|(handle, _)| handle);
-        let handles: BTreeSet<TenantHandle> = ancestors.chain(quotas.subtree(admin)).collect();
+    let [allowed, requested] = [before, after].map(|state| &state.index.quotas.account(admin).tree.guarantee);
 
-        let tenants = handles.iter().map(|handle| (handle, state.tenant(*handle))).collect();
-        QuotaTree::from_tenants(tenants, state.index.resources()).account(admin).clone()
-    });
-
-    for (verb, allowed, requested) in [
-        ("be guaranteed", &old.tree.guarantee, &new.tree.guarantee),
-        ("refuse to lend", &old.withheld(), &new.withheld()),
-    ] {
-        for (resource, amount) in requested.iter() {
-            let name = after.resource_name(resource);
-            let max = before.index.resources().get(name).map_or(0, |resource| allowed.get(*resource));
-            if amount > max {
-                let [amount, max] = [amount, max].map(|amount| resources::display(name, amount));
-                return Err(Rejection::Denied(format!(
-                    "the descendants of tenant `{}` would {verb} {amount} {name}, but its quota allows only {max}; \
-                     ask an operator for more",
-                    after.tenant(admin).name
-                )));
-            }
+    for (resource, amount) in requested.iter() {
+        let name = after.resource_name(resource);
+        let max = before.index.resources().get(name).map_or(0, |resource| allowed.get(*resource));
+        if amount > max {
+            let [amount, max] = [amount, max].map(|amount| resources::display(name, amount));
+            return Err(Rejection::Denied(format!(
+                "the descendants of tenant `{}` would be guaranteed {amount} {name}, but its quota allows only {max}; \
+                 ask an operator for more",
+                after.tenant(admin).name
+            )));
         }
     }
     Ok(())

@@ -5,6 +5,8 @@
 //! may be preempted. The property tests and the simulation run these checks on the states before and after
 //! each command.
 
+use berth_types::resources::MEMORY;
+
 use crate::State;
 use crate::cluster::Quota;
 use crate::store::{Check, ensure};
@@ -24,7 +26,7 @@ fn tenants_grow_within_limits(before: &State, after: &State) -> Check {
             let grown = is.used.iter().filter(|&(resource, amount)| amount > was.own.used.get(resource));
             for (resource, _) in grown {
                 let limit = Quota::of(after, owner).limit(after.resource_name(resource));
-                let fits = limit.is_none_or(|(limit, _)| account.tree.used.get(resource) <= limit);
+                let fits = limit.is_none_or(|limit| account.tree.used.get(resource) <= limit);
                 ensure("a tenant stays within its limit", fits, || format!("{account:?} {limit:?}"))?;
             }
 
@@ -65,7 +67,14 @@ pub(super) fn only_borrowers_are_preempted(before: &State, after: &State) -> Che
         let borrowed = lost.any(|step| {
             let together = if after.task_spec(step).placement.gang { step.live } else { 1 };
             let preempted = after.request_of(step).times(together);
-            preempted.iter().any(|(resource, amount)| amount > left.unused(resource))
+
+            // Under a shared limit, a tenant also borrows the memory that its tasks may use beyond their requests.
+            let burst = left.burst + u128::from(after.claim_of(step).burst) * u128::from(together);
+            let borrows_memory = after.index.resources().get(MEMORY).is_some_and(|&memory| {
+                let requested = left.used.get(memory).saturating_add(preempted.get(memory));
+                burst > 0 && u128::from(requested) + burst > left.guarantee.get(memory).into()
+            });
+            borrows_memory || preempted.iter().any(|(resource, amount)| amount > left.unused(resource))
         });
         ensure("only tenants above their guarantee are preempted", borrowed, || {
             format!("{tenant:?} {left:?}")

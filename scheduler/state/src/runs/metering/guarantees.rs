@@ -1,14 +1,17 @@
 //! Counts preemptions, and the time during which a tenant's guarantee was unmet.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use berth_types::id::TenantHandle;
 use berth_types::model::TenantDay;
+use berth_types::resources::Resources;
 use berth_types::time::Timestamp;
 
 use super::{DAY, day_of, first_retained_day};
 use crate::State;
+use crate::cluster::Shortage;
 use crate::runs::tables;
 
 const DAY_S: u64 = DAY.0 / 1000;
@@ -53,16 +56,19 @@ fn count_owed(record: &mut TenantDay, seconds: Range<u64>) {
 fn owed(state: &State) -> BTreeSet<TenantHandle> {
     let quotas = &state.index.quotas;
     let waiting = state.waiting_tenants(TenantHandle(0));
+    let capacity = LazyCell::new(|| state.capacity());
     let mut owed = BTreeSet::new();
     for tenant in waiting.filter(|tenant| quotas.is_guaranteed(*tenant)) {
         for step in state.queue_head(tenant) {
-            let requested = state.request_of(step).times(state.placed_together(step));
-            owed.extend(
-                quotas
-                    .path(tenant)
-                    .filter(|(_, account)| account.tree.covers(&requested))
-                    .map(|(owner, _)| owner),
-            );
+            let tasks = state.placed_together(step);
+            let short = Shortage::first_to_run_out(&state.request_of(step).times(tasks), |resource| {
+                Resources::get(&capacity, resource).saturating_sub(quotas.used().get(resource))
+            });
+
+            let owners = quotas.path(tenant).filter(|(_, account)| {
+                short.is_within_guarantee(state, &account.tree, state.claim_of(step), tasks)
+            });
+            owed.extend(owners.map(|(owner, _)| owner));
         }
     }
     owed

@@ -18,13 +18,14 @@ use berth_types::command::{Placement, Reserve};
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantHandle};
 use berth_types::job_spec::{CONTROL_ARRAY_MAX, Control, GANG_MAX};
 use berth_types::model::{
-    Attempt, AttemptState, FileLocation, Node, Preemption, PreemptionCause, RequestClass, ReservationKind,
-    Step, StepState, TaskState,
+    Attempt, AttemptState, FileLocation, Node, Preemption, RequestClass, ReservationKind, Step, StepState,
+    TaskState,
 };
 use berth_types::reason::EndReason;
 
 use super::{AttemptResult, attempt_ended, enter_attempt, may_stop, stop_attempt};
 use crate::cluster::Quota;
+use crate::cluster::Shortage;
 use crate::runs::run::flow::halt_ready_task;
 use crate::runs::run::stop::stop_reason;
 use crate::runs::semaphores::shortages;
@@ -328,8 +329,8 @@ pub(crate) fn reserve_all(cx: &mut Change<'_>, changes: Vec<Reserve>) -> Reply {
         reservation.nodes.truncate(cx.state.placeable(record) as usize);
         tables::reservations::insert(cx.state, step, reservation);
 
-        for (victim, cause) in victims {
-            preempt(cx, victim, Preemption { for_tenant: key.tenant, for_run, cause, at: cx.now });
+        for victim in victims {
+            preempt(cx, victim, Preemption { for_tenant: key.tenant, for_run, at: cx.now });
         }
     }
     Reply::Done
@@ -340,20 +341,27 @@ pub(crate) fn reserve_all(cx: &mut Change<'_>, changes: Vec<Reserve>) -> Reply {
 fn quotas_without(
     cx: &Change<'_>,
     quotas: &QuotaTree,
-    victims: &[(AttemptHandle, PreemptionCause)],
+    victims: &[AttemptHandle],
     preemptor: TenantHandle,
 ) -> Option<QuotaTree> {
     let mut quotas = quotas.clone();
     let mut released = BTreeSet::new();
-    for (victim, _) in victims {
+    for victim in victims {
         if !is_preemptible(cx, *victim) || released.contains(victim) {
             continue;
         }
 
         let step = cx.state.step_of_attempt(*victim);
         let tenant = cx.state.tenant_of_step(step);
-        let request = cx.state.request_of(step);
-        if !request.iter().any(|(resource, _)| quotas.borrows(tenant, preemptor, resource)) {
+
+        // The planner knows what is short. Here, it is enough that the victim borrows anything.
+        let claim = cx.state.claim_of(step);
+        let counted = Shortage::of_memory_max(cx.state);
+        let mut held = claim.resources.iter().map(|(resource, _)| resource).chain(counted.iter());
+        let borrows = held.any(|resource| {
+            counted.claimed(claim, resource) > 0 && counted.borrowed(&quotas, tenant, preemptor, resource) > 0
+        });
+        if !borrows {
             return None;
         }
 

@@ -58,6 +58,7 @@ export function Why({ run }) {
     why.preempted > 0 &&
     html`<${Card} title=${plural(why.preempted, "preemption")}>
       <${Table} label="Preemptions" columns=${PREEMPTIONS} items=${why.preemptions} />
+      ${why.losses.map((loss) => html`<p>${loss}</p>`)}
     <//>`
   }`;
 }

@@ -94,25 +94,16 @@ fn admin_stays_below_its_own_tenant() {
 fn admin_cannot_force_more_capacity() {
     let mut overcommitted = TenantInTree::new("shop--a");
     overcommitted.policy.memory_overcommit = true;
-    let mut hoarding = guaranteed("shop--a", "cpu", 1_000);
-    hoarding.policy.lending_limit.insert("cpu".into(), 0);
 
     let mut cluster = cluster();
     for (tenant, expected) in [
         (overcommitted, "overcommit memory"),
-        (hoarding.clone(), "refuse to lend 1 cpu"),
         (guaranteed("shop--a", "cpu", 5_000), "allows only 4"),
         (guaranteed("shop--a", "memory", 1), "allows only 0"),
         (guaranteed("shop--a", "unheard-of", 0), "no guarantee"),
     ] {
         reject(&mut cluster, apply([tenant]), expected);
     }
-
-    // Once an operator lets `shop` withhold one of its 4 CPUs, its child may withhold that one.
-    let mut shop = guaranteed("shop", "cpu", 4_000);
-    shop.policy.lending_limit.insert("cpu".into(), 3_000);
-    accept(&mut cluster, Command::replace_tenants(vec![shop], true));
-    accept(&mut cluster, apply([hoarding]));
 }
 
 #[test]
