@@ -75,8 +75,8 @@ pub use task::{
     TaskState, Usage,
 };
 pub use tenant::{
-    Claim, DEFAULT_TENANT, DataHost, Deletion, Preemption, RecentUsage, RequestClass, Reservation,
-    ReservationKind, Tenant, TenantContents, TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
+    Claim, DEFAULT_TENANT, DataHost, Deletion, Preemption, RequestClass, Reservation, ReservationKind,
+    Tenant, TenantContents, TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
 };
 pub use timer::Timer;
 pub use version::{Author, JobSource, JobVersion};

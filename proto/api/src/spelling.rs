@@ -22,7 +22,7 @@ pub fn of(value: &str, unspecified: &str) -> String {
     let words = value.strip_prefix(prefix).unwrap_or(value).to_ascii_lowercase();
     match prefix {
         "POOL_POLICY_" => words.replace('_', "-"),
-        "PREEMPTION_CAUSE_" | "SHARED_RESOURCE_" => words.replace('_', " "),
+        "SHARED_RESOURCE_" => words.replace('_', " "),
         _ => words,
     }
 }

@@ -1,4 +1,4 @@
-//! Task placement: fair sharing between tenants and best fit among nodes (`docs/adr/0039`, `0040`, `0170`, `0171`).
+//! Task placement: fair sharing between tenants and best fit among nodes (`docs/adr/0039`, `0170`, `0221` to `0223`).
 //!
 //! ```text
 //!   State ──> Planner: demand (pending) ─┐                  ┌─> placement pass ──> Place    after every change
@@ -22,5 +22,5 @@ mod preemption;
 mod tests;
 
 pub(crate) use backfill::Withholding;
-pub use fair_share::tenant_order;
+pub use fair_share::tenants_ahead;
 pub use planner::Planner;

@@ -160,7 +160,7 @@ impl LeaderTasks {
         self.leases.reconcile(&view.state, now.monotonic);
         self.disconnections.track_outage(&view.state, now.monotonic);
         self.disconnections.reconcile(&view.state, now.monotonic);
-        self.planner = Planner::new(&view.state);
+        self.planner.rebuild(&view.state);
         // One of the missed events may have opened a step.
         self.pass_size.on_step_opened(0, now.monotonic);
         self.nothing_fits = false;

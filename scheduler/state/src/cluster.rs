@@ -10,7 +10,6 @@ mod pools;
 mod queries;
 pub mod quota;
 mod guarantee;
-mod recent_usage;
 mod resources;
 mod rewind;
 mod tables;
@@ -43,8 +42,6 @@ pub(crate) use self::nodes::{
 pub(crate) use self::pools::commands::{apply_pool, delete_pool, scale};
 pub(crate) use self::pools::set_packing;
 pub(crate) use self::quota::Quota;
-pub use self::recent_usage::RECENT_USAGE_PERIOD;
-pub(crate) use self::recent_usage::add_recent_usage;
 pub(crate) use self::resources::{intern_resources, release_resource, release_resources, retain_resource};
 pub(crate) use self::rewind::rewind_cluster;
 pub(crate) use self::tables::{OwnIndexes, OwnTables};

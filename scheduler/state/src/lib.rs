@@ -32,7 +32,7 @@ mod state;
 pub mod injected_bugs;
 pub mod testing;
 
-pub use cluster::{CertificateStatus, RECENT_USAGE_PERIOD, Shortage, blobs, quota};
+pub use cluster::{CertificateStatus, Shortage, blobs, quota};
 pub use recovery::{adoption, forecast};
 pub use runs::{
     Affinity, Details, Location, NodeAllocation, QueueKey, admission, assignment, conditions, control,

@@ -1,9 +1,7 @@
 //! Tenant records: quota settings, daily usage, request classes, reservations and preemptions.
 
-use std::collections::BTreeMap;
-
 use crate::encoding::canonical::canonical;
-use crate::id::{NodeHandle, ResourceHandle, RunId, TenantHandle, TenantId};
+use crate::id::{NodeHandle, RunId, TenantHandle, TenantId};
 use crate::job_spec::{Constraint, ExecutorKind, Notify};
 use crate::model::Node;
 use crate::resources::{NamedResources, Resources};
@@ -212,19 +210,6 @@ canonical!(TenantDay { 1: owed_s, 2: longest_owed_s, 3: last_owed, 4: preempted 
 
 /// The number of days for which daily usage records are retained, including today.
 pub const USAGE_RETENTION_DAYS: u64 = 100;
-
-/// What a tenant's finished attempts have used while other tenants were waiting for it, in resource-milliseconds.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RecentUsage {
-    /// The time up to which the amounts have decayed.
-    pub updated: Timestamp,
-    /// The usage of the tenant's own jobs.
-    pub own: BTreeMap<ResourceHandle, u128>,
-    /// The usage of the tenant's subtree, while a tenant outside it was waiting.
-    pub tree: BTreeMap<ResourceHandle, u128>,
-}
-
-canonical!(RecentUsage { 1: updated, 2: own, 3: tree });
 
 /// Capacity reserved for the tasks of one step. It counts toward their tenant's usage.
 #[derive(Debug, Clone, PartialEq, Eq)]

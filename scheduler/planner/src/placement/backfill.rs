@@ -22,7 +22,7 @@ mod quota;
 mod recorded;
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_state::quota::Quota;
 use berth_state::{Party, QuotaTree, Shortage, State};
@@ -33,19 +33,17 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::cluster_model::demand::Group;
 use super::cluster_model::node_set::{NodeSet, Slot};
-use super::cluster_model::{ClusterModel, Grant, PendingStep};
+use super::cluster_model::pools::PoolId;
+use super::cluster_model::{ClusterModel, Grant, PendingStep, has_room};
+use super::fair_share::Idle;
 use forecast::{Forecast, Forecaster};
 pub(crate) use recorded::Withholding;
 
 /// The bounds of the duration that is assumed for a task without a timeout.
 const PATIENCE_MIN: Millis = Millis::from_secs(600);
 const PATIENCE_MAX: Millis = Millis::from_secs(24 * 3600);
-/// Beyond the first reservation, all together may request at most a quarter of the cluster's total of a
-/// resource.
-const RESERVED_PARTS: u64 = 4;
-/// The maximum number of reservations of each [`HoldKind`]. Stalled ones count only within their top-level tenant.
-const RESERVATIONS_MAX: usize = 16;
-/// The maximum numbers of reservations of one kind, stalled or not, for one group of tenants and for the cluster.
+/// The maximum numbers of reservations of one kind, for one group of tenants on the same nodes and for the cluster.
+/// Stalled reservations can last indefinitely, so these bound the work of a pass.
 const TENANT_HOLDS_MAX: usize = 4;
 const HOLDS_MAX: usize = 64;
 /// The number of one tenant's groups that a pass examines. Some of them may never fit.
@@ -60,8 +58,10 @@ pub(super) struct Backfill<'a> {
     /// The blocked steps that have yet to reserve. That is put off until another task fits, so that a pass over a full
     /// cluster stays cheap.
     blocked: Vec<Blocked<'a>>,
-    /// The number of each tenant's groups that this pass has examined.
-    examined: BTreeMap<TenantHandle, usize>,
+    /// The number of each tenant's groups that this pass has examined in each pool.
+    examined: BTreeMap<(TenantHandle, Option<PoolId>), usize>,
+    /// The pools in which the blocked steps have had their turns.
+    turns: BTreeSet<(StepHandle, PoolId)>,
     /// The number of searches that the pass may still make for steps without a recorded reservation.
     searches_left: usize,
     /// The number of tasks with a recorded reservation for which the pass may still look for better nodes.
@@ -78,6 +78,8 @@ struct Blocked<'a> {
     step: StepHandle,
     group: &'a Group,
     recorded: Option<&'a Reservation>,
+    /// The pool in which it was the step's turn, unless it has a recorded reservation.
+    pool: Option<PoolId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,7 +92,6 @@ enum HoldKind {
 /// A reservation, and what it withholds from other tasks.
 struct Hold<'a> {
     kind: HoldKind,
-    top_level_tenant: TenantHandle,
     /// The tenant whose limit the step waits for.
     limit_owner: Option<TenantHandle>,
     step: StepHandle,
@@ -101,7 +102,11 @@ struct Hold<'a> {
     keeps_turn: bool,
     /// Whether the wait is expected to be so long that tasks of unknown duration may use the capacity.
     is_stalled: bool,
+    /// Whether the step is within a guarantee.
+    is_guaranteed: bool,
     eligible: NodeSet,
+    /// All nodes of the pools in which the step has reserved some.
+    pool_nodes: NodeSet,
     forecast: Forecast,
 }
 
@@ -114,15 +119,14 @@ pub(super) struct Waiter {
 impl Hold<'_> {
     /// The backfill rule: returns whether a task is expected to finish before the capacity is needed.
     ///
-    /// `usual` is the task's duration in earlier runs. That is only an estimate, so it is ignored if the
-    /// reservation has a certain start time, `free_at`, which an overrun would delay.
+    /// `usual` is the task's duration in earlier runs.
     fn admits(&self, now: Timestamp, timeout: Option<Millis>, usual: Option<Millis>) -> bool {
-        let is_in_time = |duration| duration <= self.forecast.expected_wait;
-        match (self.reservation.free_at, timeout) {
-            (Some(free_at), Some(timeout)) => now + timeout <= free_at,
-            (Some(_), None) => self.is_stalled,
-            (None, _) => self.is_stalled || timeout.is_some_and(is_in_time) || usual.is_some_and(is_in_time),
-        }
+        let free_at = self.reservation.free_at;
+        let wait = free_at.map_or(self.forecast.expected_wait, |at| at.since(now));
+        let is_in_time = [timeout, usual].into_iter().flatten().any(|duration| duration <= wait);
+
+        // A stalled reservation still refuses a task that is known to outlast its own known start.
+        is_in_time || (self.is_stalled && free_at.zip(timeout).is_none())
     }
 
     /// Returns what a task would be short of on each reserved node.
@@ -164,6 +168,7 @@ impl<'a> Backfill<'a> {
             holds: Vec::new(),
             blocked: Vec::new(),
             examined: BTreeMap::new(),
+            turns: BTreeSet::new(),
             searches_left: searches,
             movable_tasks: searches.max(1) * TASKS_PER_SEARCH as usize,
             services: OnceCell::new(),
@@ -172,11 +177,26 @@ impl<'a> Backfill<'a> {
         }
     }
 
-    /// Notes that a step did not fit at its turn. `recorded` is its reservation in the state.
-    pub(super) fn add_blocked(&mut self, pending: &PendingStep<'a>, recorded: Option<&'a Reservation>) {
-        if recorded.is_some() || self.searches_left > 0 {
-            self.blocked.push(Blocked { step: pending.handle, group: pending.group, recorded });
+    /// Notes that a step did not fit at its turn in a pool.
+    pub(super) fn add_blocked(&mut self, pending: &PendingStep<'a>, pool: PoolId) {
+        if self.searches_left > 0 {
+            self.blocked.push(Blocked {
+                step: pending.handle,
+                group: pending.group,
+                recorded: None,
+                pool: Some(pool),
+            });
         }
+    }
+
+    /// Notes that a step with a reservation in the state does not fit yet.
+    pub(super) fn add_recorded(&mut self, pending: &PendingStep<'a>, recorded: &'a Reservation) {
+        self.blocked.push(Blocked {
+            step: pending.handle,
+            group: pending.group,
+            recorded: Some(recorded),
+            pool: None,
+        });
     }
 
     pub(super) fn has_blocked(&self) -> bool {
@@ -191,6 +211,22 @@ impl<'a> Backfill<'a> {
                 self.holds.extend(hold);
             }
         }
+    }
+
+    /// Returns the free capacity that the reservations withhold.
+    pub(super) fn idle(&self, model: &ClusterModel<'_>) -> Vec<Idle> {
+        let mut idle = Vec::new();
+        for hold in self.holds.iter().filter(|hold| hold.keeps_turn && !hold.is_stalled) {
+            for (&node, withheld) in &hold.forecast.withheld {
+                let free = |resource| u64::try_from(model.hosts.free(node, resource)).unwrap_or(0);
+                let amounts = withheld
+                    .iter()
+                    .map(|(resource, amount)| (resource, amount.min(free(resource))))
+                    .collect();
+                idle.push(Idle { pool: model.hosts.pools().of(node), tenant: hold.group.tenant, amounts });
+            }
+        }
+        idle
     }
 
     pub(super) fn into_waiters(self) -> Vec<Waiter> {
@@ -213,13 +249,19 @@ impl<'a> Backfill<'a> {
         pending: &PendingStep<'_>,
         closed: &[usize],
     ) -> Vec<usize> {
-        if !model.quotas.is_guaranteed(pending.group.tenant) {
-            return closed.to_vec();
-        }
+        // A service cannot promise to finish in time.
+        let restores_service = model.restores_service(pending.handle, pending.group);
+        let has_guarantee = model.quotas.is_guaranteed(pending.group.tenant);
 
         let binds = |at: &usize| {
             let hold = &self.holds[*at];
-            !hold.shortages(model, pending).any(|short| hold.yields_to_guarantee(model, pending, &short))
+            if restores_service && !hold.is_guaranteed {
+                return false;
+            }
+            !has_guarantee
+                || !hold
+                    .shortages(model, pending)
+                    .any(|short| hold.yields_to_guarantee(model, pending, &short))
         };
         closed.iter().copied().filter(binds).collect()
     }
@@ -302,49 +344,42 @@ impl<'a> Backfill<'a> {
         false
     }
 
-    /// Returns whether the limits on the number of holds allow another one for this tenant.
-    ///
-    /// The limits bound the work of a pass. Stalled holds can last indefinitely, so those under other
-    /// top-level tenants do not count toward `RESERVATIONS_MAX`.
-    fn has_room(&self, model: &ClusterModel<'_>, tenant: TenantHandle, kind: HoldKind) -> bool {
-        let top = model.quotas.top(tenant);
+    /// Returns whether a tenant may have another hold of one kind for the `eligible` nodes.
+    fn has_room(
+        &self,
+        model: &ClusterModel<'_>,
+        tenant: TenantHandle,
+        kind: HoldKind,
+        eligible: &NodeSet,
+    ) -> bool {
         let holds = || self.holds.iter().filter(|hold| hold.kind == kind);
-        let owners = holds().map(|hold| model.state.tenant(hold.group.tenant).name.as_str());
-        let counted = holds().filter(|hold| !hold.is_stalled || hold.top_level_tenant == top);
+        let overlapping = || holds().filter(|hold| hold.eligible.intersects(eligible));
+        let owners = overlapping().map(|hold| model.state.tenant(hold.group.tenant).name.as_str());
 
-        holds().count() < HOLDS_MAX
-            && counted.count() < RESERVATIONS_MAX
+        // A tenant holds back its quota for one step at a time.
+        let holds_quota = kind == HoldKind::Quota
+            && overlapping().any(|hold| hold.group.tenant == tenant && !hold.is_stalled);
+        !holds_quota
+            && holds().count() < HOLDS_MAX
             && berth_shares::has_room(&model.state.tenant(tenant).name, owners, TENANT_HOLDS_MAX)
     }
 
-    /// Returns whether another reservation would keep the idle capacity within bounds: one reservation per
-    /// tenant, and the fraction of the cluster given by `RESERVED_PARTS`.
+    /// Returns those of the `eligible` nodes that a step may reserve.
     ///
-    /// Two kinds of hold are ignored, because they keep nothing idle and could otherwise starve this step:
-    /// stalled ones, and those that do not keep their turn and wait for none of the `eligible` nodes.
-    fn is_within_bounds(&self, model: &ClusterModel<'_>, group: &Group, eligible: &NodeSet) -> bool {
-        let counts =
-            |hold: &&Hold<'_>| !hold.is_stalled && (hold.keeps_turn || hold.eligible.intersects(eligible));
-
-        let mut reserved = Resources::NONE;
-        for hold in self.holds.iter().filter(counts) {
-            if hold.group.tenant == group.tenant {
-                return false;
+    /// In each pool, one reservation for borrowed and one for guaranteed work keep capacity idle. The only others are
+    /// those of further tenants, on nodes that the first cannot use.
+    fn unclaimed(&self, tenant: TenantHandle, is_guaranteed: bool, eligible: &NodeSet) -> NodeSet {
+        let mut nodes = eligible.clone();
+        for hold in
+            self.holds.iter().filter(|hold| !hold.is_stalled && (hold.is_guaranteed || !is_guaranteed))
+        {
+            let mut claimed = hold.pool_nodes.clone();
+            if hold.group.tenant != tenant || !hold.keeps_turn {
+                claimed.intersect(&hold.eligible);
             }
-            if hold.kind == HoldKind::Nodes {
-                reserved.add(&hold.group.request.times(hold.group.gang_size));
-            }
+            nodes.remove(&claimed);
         }
-
-        // The first reservation may be of any size.
-        if reserved.is_empty() {
-            return true;
-        }
-
-        group.request.times(group.gang_size).iter().all(|(resource, amount)| {
-            let reservable = model.hosts.total().get(resource) / RESERVED_PARTS;
-            reserved.get(resource).saturating_add(amount) <= reservable
-        })
+        nodes
     }
 
     /// Makes a reservation for a blocked step. Returns `None` if the pass may make no more for it, or if waiting for running
@@ -355,24 +390,31 @@ impl<'a> Backfill<'a> {
         blocked: &Blocked<'a>,
         grants: &[Grant],
     ) -> Option<Hold<'a>> {
-        let &Blocked { step, group, recorded } = blocked;
+        let &Blocked { step, group, recorded, pool } = blocked;
+        if self.holds.iter().any(|hold| hold.step == step) {
+            return None;
+        }
+        self.turns.extend(pool.map(|pool| (step, pool)));
+
         let pending = PendingStep::new(model.state, step, group);
-        let excess = model.excess(&pending);
-        let kind = if excess.is_some() { HoldKind::Quota } else { HoldKind::Nodes };
-        let limit_owner = excess.map(|excess| excess.owner);
-        if self.holds.iter().any(|hold| hold.step == step) || !self.has_room(model, group.tenant, kind) {
-            return None;
-        }
-
+        let limit_owner = model.limit_owner(group);
+        let kind = if limit_owner.is_some() { HoldKind::Quota } else { HoldKind::Nodes };
         let eligible = still_eligible(model, &pending, grants);
-        if eligible.is_empty() || !self.is_within_bounds(model, group, &eligible) {
+        let first = eligible.iter().next()?;
+
+        let is_guaranteed = model.has_guarantee_in(pool.unwrap_or(model.hosts.pools().of(first)), group);
+        let nodes = match kind {
+            HoldKind::Nodes => self.unclaimed(group.tenant, is_guaranteed, &eligible),
+            HoldKind::Quota => eligible.clone(),
+        };
+        if nodes.is_empty() || !self.has_room(model, group.tenant, kind, &eligible) {
             return None;
         }
 
-        if recorded.is_none() && !self.spend_on_examination(group.tenant) {
+        if recorded.is_none() && !self.spend_on_examination(group.tenant, pool) {
             return None;
         }
-        if !self.can_ever_start(model, &pending, &eligible) {
+        if !self.can_ever_start(model, &pending, &nodes) {
             return None;
         }
 
@@ -387,7 +429,6 @@ impl<'a> Backfill<'a> {
             (forecast, is_stalled)
         } else {
             let forecaster = Forecaster::new(model, self.now, recorded, grants);
-            let nodes = self.unreserved(&eligible);
             let forecast = if self.spend_on_search(blocked) {
                 forecaster.choose_nodes(model, &pending, &nodes)?
             } else {
@@ -397,37 +438,42 @@ impl<'a> Backfill<'a> {
             (forecast, is_stalled)
         };
 
-        // Recorded reservations are served first, so record this one only if no earlier, unrecorded step needs its nodes.
-        let is_first = !self.has_unrecorded_hold_on(&eligible);
-        let keeps_turn = recorded.is_some() || (is_first && forecast.accumulates);
+        // A new reservation has to wait for the step's turn in the pool that it would be in.
+        let pools = model.hosts.pools().containing(forecast.nodes.iter().copied().collect());
+        let has_had_turn = pools.iter().any(|pool| self.turns.contains(&(step, *pool)));
+        if kind == HoldKind::Nodes && recorded.is_none() && !has_had_turn {
+            return None;
+        }
+
+        let mut pool_nodes = NodeSet::default();
+        for pool in pools {
+            pool_nodes.add(&model.hosts.pools().all()[pool].nodes);
+        }
 
         let nodes = forecast.nodes.iter().map(|node| model.hosts.handle(*node)).collect();
-        let reservation =
-            Reservation { kind: ReservationKind::Waits, nodes, since, free_at: forecast.free_at };
-        let top_level_tenant = model.quotas.top(group.tenant);
         Some(Hold {
             kind,
-            top_level_tenant,
             limit_owner,
             step,
             group,
-            reservation,
-            keeps_turn,
+            reservation: Reservation {
+                kind: ReservationKind::Waits,
+                nodes,
+                since,
+                free_at: forecast.free_at,
+            },
+            keeps_turn: recorded.is_some() || forecast.accumulates,
             is_stalled,
+            is_guaranteed,
             eligible,
+            pool_nodes,
             forecast,
         })
     }
 
-    /// Returns whether a step that does not keep its turn is waiting for one of these nodes.
-    fn has_unrecorded_hold_on(&self, nodes: &NodeSet) -> bool {
-        let mut unrecorded = self.holds.iter().filter(|hold| !hold.keeps_turn);
-        unrecorded.any(|hold| hold.kind == HoldKind::Nodes && hold.eligible.intersects(nodes))
-    }
-
-    /// Charges a tenant for examining one of its groups. Returns false if its budget for this pass is used up.
-    fn spend_on_examination(&mut self, tenant: TenantHandle) -> bool {
-        let examined = self.examined.entry(tenant).or_default();
+    /// Charges a tenant for examining one of its groups. Returns false if its budget for the pool is used up.
+    fn spend_on_examination(&mut self, tenant: TenantHandle, pool: Option<PoolId>) -> bool {
+        let examined = self.examined.entry((tenant, pool)).or_default();
         if *examined == GROUPS_EXAMINED {
             return false;
         }
@@ -458,18 +504,6 @@ impl<'a> Backfill<'a> {
     fn is_stalled(&self, model: &ClusterModel<'_>, forecast: &Forecast, waited: Millis) -> bool {
         may_stall(forecast.free_at, waited, self.now)
             && forecast.expected_wait >= *self.patience.get_or_init(|| patience(model.state))
-    }
-
-    /// Returns `nodes` without those that earlier holds have reserved. The nodes of stalled holds stay
-    /// available.
-    fn unreserved(&self, nodes: &NodeSet) -> NodeSet {
-        let mut nodes = nodes.clone();
-        for hold in self.holds.iter().filter(|hold| !hold.is_stalled) {
-            for node in &hold.forecast.nodes {
-                nodes.set(*node, false);
-            }
-        }
-        nodes
     }
 
     /// Returns whether a recorded reservation would block a higher-priority task of the same tenant.
@@ -525,17 +559,11 @@ impl<'a> Backfill<'a> {
     /// Returns whether the next task or gang would fit on these nodes if only services were running.
     fn ever_fits(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>, nodes: &NodeSet) -> bool {
         let services = self.services.get_or_init(|| held_by_services(model.state));
-        let max_tasks = if pending.group.one_per_node { 1 } else { pending.group.gang_size };
-
-        let slots_on = |node| {
+        has_room(pending.group, nodes, |node| {
             let mut capacity = model.hosts.node(node).capacity.clone();
             capacity.saturating_sub(services.get(&model.hosts.handle(node)).unwrap_or(&Resources::NONE));
-            (1..=max_tasks).take_while(move |tasks| pending.request.times(*tasks).fits_into(&capacity))
-        };
-
-        // Stop counting as soon as the last task has a slot.
-        let last_task = pending.group.gang_size as usize - 1;
-        nodes.iter().flat_map(slots_on).nth(last_task).is_some()
+            capacity
+        })
     }
 }
 

@@ -19,6 +19,7 @@ pub(super) mod hosts;
 mod instances;
 pub(super) mod node_set;
 mod permits;
+pub(super) mod pools;
 mod spread;
 
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ use hosts::{Hosts, Requirement};
 use instances::InstanceNodes;
 use node_set::{NodeSet, Slot};
 use permits::FreePermits;
+use pools::{PoolId, PoolUsage};
 use spread::Spreader;
 
 /// The cluster as it would be after the decisions made so far in this pass.
@@ -45,8 +47,10 @@ pub(super) struct ClusterModel<'a> {
     pub(super) hosts: &'a mut Hosts,
     pub(super) quotas: QuotaTree,
     pub(super) permits: FreePermits<'a>,
-    /// Steps that were considered ahead of their queue position because they have reserved or kept capacity.
-    pub(super) served_early: BTreeMap<StepHandle, PendingStep<'a>>,
+    /// The usage of each pool, or nothing if there is only one.
+    usage: Vec<PoolUsage>,
+    /// The steps that this pass has considered before. A step can have a turn in each pool, and one for its reservation.
+    pub(super) served: BTreeMap<StepHandle, PendingStep<'a>>,
     /// For each run, the location chosen for its files in this pass, and the step whose placement determined
     /// it.
     pins: BTreeMap<RunHandle, (Affinity, StepHandle)>,
@@ -138,10 +142,11 @@ impl<'a> ClusterModel<'a> {
         ClusterModel {
             state,
             demand,
+            usage: hosts.pool_usage(state),
             hosts,
             quotas,
             permits: FreePermits::new(state),
-            served_early: BTreeMap::new(),
+            served: BTreeMap::new(),
             pins: BTreeMap::new(),
             instances: BTreeMap::new(),
             packs_only: false,
@@ -160,6 +165,81 @@ impl<'a> ClusterModel<'a> {
         short.is_within_guarantee(self.state, self.quotas.balance(party), group.claim(), group.gang_size)
     }
 
+    /// Returns whether a group's next task or gang is within a party's guarantee, for the resources that will run out
+    /// first in a pool or under the limits that the party shares with others.
+    pub(super) fn is_guaranteed_in(&self, pool: PoolId, party: Party, group: &Group) -> bool {
+        if self.quotas.balance(party).guarantee.is_empty() {
+            return false;
+        }
+
+        let capacity = &self.hosts.pools().all()[pool].capacity;
+        let used = self.usage.get(pool).map_or(self.quotas.used(), |usage| &usage.total);
+        let shares_own_limit =
+            matches!(party, Party::Own(tenant) if self.quotas.children(tenant).next().is_some());
+
+        let short = Shortage::first_to_run_out(&group.request.times(group.gang_size), |resource| {
+            let above = self.quotas.path(party.tenant()).skip(usize::from(!shares_own_limit));
+            let left = above.filter(|(_, account)| account.has_limits).filter_map(|(owner, account)| {
+                let limit = self.quota(owner).limit(self.state.resource_name(resource))?;
+                Some(limit.saturating_sub(account.tree.used.get(resource)))
+            });
+            left.fold(capacity.get(resource).saturating_sub(used.get(resource)), u64::min)
+        });
+        self.is_within_guarantee(party, group, &short)
+    }
+
+    /// Returns whether a group's next task or gang is within the guarantee of its tenant or of any ancestor.
+    pub(super) fn has_guarantee_in(&self, pool: PoolId, group: &Group) -> bool {
+        self.quotas.parties(group.tenant).any(|party| self.is_guaranteed_in(pool, party, group))
+    }
+
+    /// Returns what a party uses in a pool.
+    pub(super) fn used_in(&self, pool: PoolId, party: Party) -> &Resources {
+        static NOTHING: Resources = Resources::NONE;
+        match self.usage.get(pool) {
+            Some(usage) => usage.by_party.get(&party).unwrap_or(&NOTHING),
+            None => &self.quotas.balance(party).used,
+        }
+    }
+
+    /// Returns the parties that run something in a pool.
+    pub(super) fn parties_in(&self, pool: PoolId) -> Vec<Party> {
+        if let Some(usage) = self.usage.get(pool) {
+            return usage.by_party.keys().copied().collect();
+        }
+
+        let running = self.quotas.accounts().filter(|(_, account)| account.tree.running > 0);
+        running.flat_map(|(tenant, _)| [Party::Tree(tenant), Party::Own(tenant)]).collect()
+    }
+
+    /// Returns the pools that could run a step's next task or gang if they were empty.
+    pub(super) fn pools_for(&mut self, step: StepHandle, group: &Group) -> Vec<PoolId> {
+        let pending = PendingStep::new(self.state, step, group);
+        let nodes = self.eligible(&pending);
+        if group.gang_size > 1 && !has_room(group, &nodes, |node| self.hosts.node(node).capacity.clone()) {
+            return Vec::new();
+        }
+        self.hosts.pools().containing(nodes)
+    }
+
+    /// Returns whether [`ClusterModel::pools_for`] has a result. That takes one lookup in the common case.
+    pub(super) fn has_nodes_for(&mut self, step: StepHandle, group: &Group) -> bool {
+        let is_plain = group.gang_size == 1 && group.affinity == Affinity::Any && group.excluded.is_none();
+        (is_plain && self.hosts.is_open_to_all(group.class)) || !self.pools_for(step, group).is_empty()
+    }
+
+    /// Returns whether this pass has left a step nothing to place.
+    pub(super) fn is_exhausted(&self, step: StepHandle) -> bool {
+        self.served.get(&step).is_some_and(|pending| pending.remaining < pending.group.gang_size)
+    }
+
+    /// Returns whether a step replaces an instance that its service has had, instead of adding one.
+    pub(super) fn restores_service(&self, step: StepHandle, group: &Group) -> bool {
+        let Some(service) = group.service.and_then(|job| self.state.service(job)) else { return false };
+        let step = self.state.step(step);
+        step.attempts > 0 || (service.stable.is_some() && self.state.run(step.run).created > service.scaled)
+    }
+
     /// Returns whether some tasks would be within a guarantee if the right one of their resources were short.
     pub(super) fn may_be_guaranteed(&self, tenant: TenantHandle, claim: Claim<'_>, tasks: u32) -> bool {
         // A task may set `memory_max` without requesting memory.
@@ -171,10 +251,10 @@ impl<'a> ClusterModel<'a> {
         })
     }
 
-    /// Returns a step's pending tasks, continuing from its entry in `served_early` if it has one. That entry
-    /// is removed, so a caller that serves the step out of order must put it back.
+    /// Returns a step's pending tasks, continuing from its entry in `served` if it has one. That entry
+    /// is removed, so the caller must put it back.
     pub(super) fn pending(&mut self, handle: StepHandle, group: &'a Group) -> PendingStep<'a> {
-        self.served_early.remove(&handle).unwrap_or_else(|| PendingStep::new(self.state, handle, group))
+        self.served.remove(&handle).unwrap_or_else(|| PendingStep::new(self.state, handle, group))
     }
 
     /// Returns the step's pending tasks, or `None` if the step lacks permits or is no longer pending. It may then
@@ -185,7 +265,7 @@ impl<'a> ClusterModel<'a> {
         if pending.remaining >= pending.group.gang_size && self.permits.allows(pending.group) {
             return Some(pending);
         }
-        self.served_early.insert(handle, pending);
+        self.served.insert(handle, pending);
         None
     }
 
@@ -231,7 +311,7 @@ impl<'a> ClusterModel<'a> {
                 self.charge(&pending, 1);
                 grants.push(Grant { step: handle, node });
             }
-            self.served_early.insert(handle, pending);
+            self.served.insert(handle, pending);
         }
         grants
     }
@@ -269,6 +349,11 @@ impl<'a> ClusterModel<'a> {
     /// Returns the first limit that the next task or gang would exceed.
     pub(super) fn excess(&self, pending: &PendingStep<'_>) -> Option<Excess<'_>> {
         self.quota(pending.group.tenant).excess(pending.group.claim(), pending.group.gang_size)
+    }
+
+    /// Returns the lowest tenant whose limit a group's next task or gang would exceed.
+    pub(super) fn limit_owner(&self, group: &Group) -> Option<TenantHandle> {
+        self.quota(group.tenant).excess(group.claim(), group.gang_size).map(|excess| excess.owner)
     }
 
     pub(super) fn quota(&self, tenant: TenantHandle) -> Quota<'_> {
@@ -443,6 +528,9 @@ impl<'a> ClusterModel<'a> {
     /// [`ClusterModel::charge`].
     pub(super) fn assign(&mut self, pending: &mut PendingStep<'_>, node: Slot) {
         self.hosts.allocate(node, pending.request);
+        if let Some(usage) = self.usage.get_mut(self.hosts.pools().of(node)) {
+            usage.change(&self.quotas, pending.group.tenant, |sum| sum.add(pending.request));
+        }
         pending.assigned.push(node);
         pending.remaining -= 1;
 
@@ -459,6 +547,9 @@ impl<'a> ClusterModel<'a> {
     pub(super) fn unassign(&mut self, pending: &mut PendingStep<'_>, keep: usize) {
         for node in pending.assigned.split_off(keep) {
             self.hosts.release(node, pending.request);
+            if let Some(usage) = self.usage.get_mut(self.hosts.pools().of(node)) {
+                usage.change(&self.quotas, pending.group.tenant, |sum| sum.saturating_sub(pending.request));
+            }
             pending.remaining += 1;
             pending.spreading = None;
             if let Some((instances, index)) = self.instances_of(pending) {
@@ -477,6 +568,18 @@ impl<'a> ClusterModel<'a> {
         self.quotas.allocate(pending.group.tenant, pending.group.claim(), tasks);
         self.permits.acquire(pending.group, tasks);
     }
+}
+
+/// Returns whether a group's next task or gang fits on some nodes, given the `capacity` that it could have on each.
+pub(super) fn has_room(group: &Group, nodes: &NodeSet, capacity: impl Fn(Slot) -> Resources) -> bool {
+    let max_tasks = if group.one_per_node { 1 } else { group.gang_size };
+    let slots_on = |node| {
+        let capacity = capacity(node);
+        (1..=max_tasks).take_while(move |tasks| group.request.times(*tasks).fits_into(&capacity))
+    };
+
+    // Stop counting as soon as the last task has a slot.
+    nodes.iter().flat_map(slots_on).nth(group.gang_size as usize - 1).is_some()
 }
 
 /// Returns whether an attempt may hold its resources for more than a minute after the stop signal.

@@ -6,8 +6,9 @@
 //!
 //! 1. Preemptors: steps for which running tasks were stopped, and which are owed the freed capacity.
 //! 2. Restarting services, which have kept their capacity on a node.
-//! 3. Steps that did not fit in an earlier pass and have a recorded reservation, oldest first.
-//! 4. All others, in fair-share order between tenants.
+//! 3. Steps that did not fit in an earlier pass and have a recorded reservation, oldest first. If such a step borrows,
+//!    work within a guarantee and services that have lost an instance go before it.
+//! 4. All others, in the order of each pool.
 //!
 //! A step that does not fit may reserve capacity, so that smaller tasks cannot starve it. A later task may
 //! use reserved capacity only if it is expected to finish before the capacity is needed. `Backfill` keeps
@@ -22,7 +23,7 @@ use berth_types::model::{Reservation, ReservationKind};
 use super::backfill::{Backfill, Waiter};
 use super::cluster_model::node_set::Slot;
 use super::cluster_model::{ClusterModel, Grant, PendingStep};
-use super::fair_share::{self, ServeResult};
+use super::fair_share::{self, Idle, Order, ServeResult, Turn};
 
 /// One placement pass. Free capacity only shrinks during a pass, so a task that does not fit is not tried
 /// again.
@@ -36,28 +37,35 @@ pub(super) struct Pass<'a> {
 pub(super) struct Trial {
     pub(super) placed: BTreeSet<StepHandle>,
     pub(super) waiters: Vec<Waiter>,
+    pub(super) idle: Vec<Idle>,
 }
 
 impl<'a> Pass<'a> {
     /// Places up to `max` tasks, exceeding that only to avoid splitting a gang.
-    pub(super) fn run(model: &mut ClusterModel<'a>, max: usize, backfill: Backfill<'a>) -> Pass<'a> {
+    pub(super) fn run(
+        model: &mut ClusterModel<'a>,
+        order: Order<'a>,
+        max: usize,
+        backfill: Backfill<'a>,
+    ) -> Pass<'a> {
         let mut pass = Pass { grants: Vec::new(), backfill, max };
         pass.serve_preemptors(model);
         let kept = model.serve_kept_capacity(max.saturating_sub(pass.grants.len()), |_, _, _| true);
         pass.grants.extend(kept);
-        let waiting = pass.serve_waiting(model);
+        let waiting = pass.serve_waiting(model, order);
 
         fair_share::serve_all(
             model,
+            order,
             |_| true,
-            |model, _, pending| {
+            |model, turn, pending| {
                 if waiting.contains(&pending.handle) {
                     return ServeResult::Blocked;
                 }
 
-                let result = pass.serve(model, pending, &[]);
+                let result = pass.serve(model, pending, &[], Some(turn));
                 if let ServeResult::Blocked = result {
-                    pass.backfill.add_blocked(pending, None);
+                    pass.backfill.add_blocked(pending, turn.pool);
                 }
                 result
             },
@@ -69,6 +77,7 @@ impl<'a> Pass<'a> {
         self.backfill.reserve(model, &self.grants);
         Trial {
             placed: self.grants.iter().map(|grant| grant.step).collect(),
+            idle: self.backfill.idle(model),
             waiters: self.backfill.into_waiters(),
         }
     }
@@ -92,13 +101,14 @@ impl<'a> Pass<'a> {
 
             // An earlier preemptor may have taken the semaphore permits that this step needs.
             if !model.permits.allows(pending.group) {
-                model.served_early.insert(pending.handle, pending);
+                model.served.insert(pending.handle, pending);
                 continue;
             }
 
             let allowed = model.permits.tasks_allowed(pending.group).min(pending.remaining);
             let mut tasks = reservation.tasks(pending.group.gang_size).min(allowed);
-            while tasks > 0 && matches!(self.serve(model, &mut pending, &nodes), ServeResult::Assigned) {
+            while tasks > 0 && matches!(self.serve(model, &mut pending, &nodes, None), ServeResult::Assigned)
+            {
                 tasks = tasks.saturating_sub(pending.group.gang_size);
 
                 // The task uses up one reserved node, even if it was placed elsewhere.
@@ -116,37 +126,69 @@ impl<'a> Pass<'a> {
                 }
                 pending.remaining = 0;
             }
-            model.served_early.insert(pending.handle, pending);
+            model.served.insert(pending.handle, pending);
         }
     }
 
     /// Serves the steps that have a reservation from an earlier pass, oldest first. Returns those that do not
     /// fit yet.
     ///
-    /// A step gives up this head start if it would block a higher-priority task of its own tenant, or
-    /// displace a task within another tenant's guarantee. It then competes in the normal order.
-    fn serve_waiting(&mut self, model: &mut ClusterModel<'a>) -> BTreeSet<StepHandle> {
+    /// A step gives up this head start if it would block a higher-priority task of its own tenant. It then competes in
+    /// the normal order.
+    fn serve_waiting(&mut self, model: &mut ClusterModel<'a>, order: Order<'a>) -> BTreeSet<StepHandle> {
         let mut waiting = BTreeSet::new();
         for (step, reservation, nodes) in reservations(model, ReservationKind::Waits) {
-            let Some(mut pending) = model.try_pending(step) else { continue };
-            let yields_turn = self.backfill.blocks_higher_priority(model, &pending, &nodes)
-                || displaces_guaranteed_task(model, &mut pending);
+            self.serve_ahead_of(model, order, step, &nodes);
 
-            if !yields_turn && !matches!(self.serve(model, &mut pending, &[]), ServeResult::Assigned) {
-                self.backfill.add_blocked(&pending, Some(reservation));
+            let Some(mut pending) = model.try_pending(step) else { continue };
+            let yields_turn = self.backfill.blocks_higher_priority(model, &pending, &nodes);
+            if !yields_turn && !matches!(self.serve(model, &mut pending, &[], None), ServeResult::Assigned) {
+                self.backfill.add_recorded(&pending, reservation);
                 waiting.insert(step);
             }
-            model.served_early.insert(step, pending);
+            model.served.insert(step, pending);
         }
         waiting
     }
 
-    /// Places a step's next task or whole gang, trying the `preferred` nodes first.
+    /// Serves the work that goes before a borrower's reservation of `nodes`, if that is about to be met. Otherwise the
+    /// borrower would start only to be preempted.
+    fn serve_ahead_of(
+        &mut self,
+        model: &mut ClusterModel<'a>,
+        order: Order<'a>,
+        step: StepHandle,
+        nodes: &[Slot],
+    ) {
+        let Some(mut pending) = model.try_pending(step) else { return };
+        let borrower = pending.group;
+        let is_met = can_start(model, &mut pending);
+        model.served.insert(step, pending);
+
+        let pools = model.hosts.pools();
+        let pool =
+            nodes.iter().find(|node| model.hosts.is_schedulable(**node)).map_or(0, |node| pools.of(*node));
+        if !is_met || model.has_guarantee_in(pool, borrower) {
+            return;
+        }
+
+        let is_other = |tenant| tenant != borrower.tenant;
+        fair_share::serve_all(model, order, is_other, |model, turn, pending| {
+            let group = pending.group;
+            let is_guaranteed = |party| model.is_guaranteed_in(turn.pool, party, group);
+            let goes_first = model.restores_service(pending.handle, group)
+                || model.quotas.side(group.tenant, borrower.tenant).any(is_guaranteed);
+            if goes_first { self.serve(model, pending, &[], Some(turn)) } else { ServeResult::Blocked }
+        });
+    }
+
+    /// Places a step's next task or whole gang, trying the `preferred` nodes first. Without a `turn`, any pool will do.
     fn serve(
         &mut self,
         model: &mut ClusterModel<'a>,
         pending: &mut PendingStep<'a>,
         preferred: &[Slot],
+        turn: Option<Turn>,
     ) -> ServeResult {
         let gang_size = pending.group.gang_size;
         let before = pending.assigned.len();
@@ -167,6 +209,16 @@ impl<'a> Pass<'a> {
             return ServeResult::Blocked;
         }
 
+        let pool_of = |node: &Slot| model.hosts.pools().of(*node);
+        if let Some(Turn { pool, may_leave: false }) = turn
+            && pending.assigned[before..].iter().all(|node| pool_of(node) != pool)
+        {
+            let other = pool_of(&pending.assigned[before]);
+            model.unassign(pending, before);
+            return ServeResult::Elsewhere(other);
+        }
+
+        self.backfill.note_backfill(pending, before);
         model.charge(pending, gang_size);
         for &node in &pending.assigned[before..] {
             model.hosts.mark_busy(node);
@@ -219,7 +271,6 @@ impl<'a> Pass<'a> {
 
         // Try again without the capacity that is reserved. If that fails, take what yields to this task.
         if self.assign_around(model, pending, &closed) {
-            self.backfill.note_backfill(pending, before);
             return true;
         }
         let binding = self.backfill.binding(model, pending, &closed);
@@ -270,53 +321,14 @@ fn reservations<'a>(
     of_kind.map(|(step, reservation)| (step, reservation, slots(reservation))).collect()
 }
 
-/// Returns whether a step would borrow the last free capacity that fits the first task of another tenant, which is
-/// within its guarantee. Serving the step out of turn would cause a needless preemption.
-fn displaces_guaranteed_task(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>) -> bool {
-    if model.may_be_guaranteed(pending.group.tenant, pending.group.claim(), pending.group.gang_size)
-        || !fits_somewhere(model, pending)
-    {
-        return false;
-    }
-
-    // Collect the other tenants' first tasks that are within a guarantee and could start now.
-    let mut rivals = Vec::new();
-    for (&tenant, queue) in model.demand.queues() {
-        if tenant == pending.group.tenant || !model.quotas.is_guaranteed(tenant) {
-            continue;
-        }
-
-        let Some(((_, step), group)) = queue.heads.first_key_value() else { continue };
-        let rival = PendingStep::new(model.state, *step, group);
-        // A gang may be unable to start although one of its tasks fits, so the preemption pass decides for it.
-        if group.gang_size != 1 || model.served_early.contains_key(step) {
-            continue;
-        }
-
-        let may_start = model.may_be_guaranteed(tenant, group.claim(), 1)
-            && model.permits.allows(group)
-            && model.excess(&rival).is_none();
-        if may_start && fits_somewhere(model, &rival) {
-            rivals.push(rival);
-        }
-    }
-
+/// Returns whether a step's next task or gang could start now, if nothing were reserved.
+fn can_start(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>) -> bool {
     let before = pending.assigned.len();
-
-    // Assign the step tentatively, and see whether one of those tasks no longer fits.
-    if rivals.is_empty() || !assign(model, pending, &[]) {
-        return false;
+    let fits = model.excess(pending).is_none() && assign(model, pending, &[]);
+    if fits {
+        model.unassign(pending, before);
     }
-
-    let displaces = rivals.iter().any(|rival| !fits_somewhere(model, rival));
-    model.unassign(pending, before);
-    displaces
-}
-
-fn fits_somewhere(model: &mut ClusterModel<'_>, pending: &PendingStep<'_>) -> bool {
-    let mut nodes = model.eligible(pending);
-    model.hosts.retain_fitting(&mut nodes, pending.request);
-    !nodes.is_empty()
+    fits
 }
 
 /// Assigns a step's next task or whole gang to free capacity. Returns false and assigns nothing if it does not fit.

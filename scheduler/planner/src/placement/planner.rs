@@ -23,6 +23,7 @@ use super::backfill::Backfill;
 use super::cluster_model::ClusterModel;
 use super::cluster_model::demand::Demand;
 use super::cluster_model::hosts::Hosts;
+use super::fair_share::{Credits, Order};
 use super::pass::Pass;
 use super::preemption::{PreemptionPass, PreemptionState};
 
@@ -31,13 +32,14 @@ const PLACEMENT_SEARCHES: usize = 4;
 const PREEMPTION_SEARCHES: usize = 128;
 
 /// The leader's incremental index of pending tasks and free capacity. It is built from the state at the start
-/// of a term and then updated from events. A placement pass always gives the same result as it would with a
-/// freshly built planner.
+/// of a term and then updated from events. Apart from the tenants' credit, which starts at zero, a placement pass
+/// always gives the same result as it would with a freshly built planner.
 #[derive(Debug)]
 pub struct Planner {
     hosts: Hosts,
     pub(super) demand: Demand,
     preemption: PreemptionState,
+    pub(super) credits: Credits,
     /// Set in the autoscaler's simulations, which use as few nodes as possible and make no new reservations.
     packs_only: bool,
 }
@@ -57,8 +59,14 @@ impl Planner {
             hosts: Hosts::of(state),
             demand: Demand::of(state),
             preemption: PreemptionState::default(),
+            credits: Credits::default(),
             packs_only: false,
         }
+    }
+
+    /// Builds the indexes again after events were missed, and keeps the tenants' credit.
+    pub fn rebuild(&mut self, state: &State) {
+        *self = Planner { credits: std::mem::take(&mut self.credits), ..Planner::new(state) };
     }
 
     /// Builds a planner that packs the instances of a service like other tasks, to find out how few nodes they need.
@@ -154,7 +162,9 @@ impl Planner {
 
         // A new reservation of hypothetical nodes would hide the demand for them from the autoscaler.
         let searches = if self.packs_only { 0 } else { PLACEMENT_SEARCHES };
-        let pass = Pass::run(&mut model, max.min(TRANSITIONS_MAX), Backfill::new(state.time(), searches));
+        let order = Order { credits: &self.credits, now: state.time() };
+        let pass =
+            Pass::run(&mut model, order, max.min(TRANSITIONS_MAX), Backfill::new(state.time(), searches));
 
         // A grant names only a step, so choose one of its tasks for each.
         let mut cursors: BTreeMap<StepHandle, TaskCursor> = BTreeMap::new();
@@ -174,6 +184,7 @@ impl Planner {
     /// unmodified, and apply them before the next pass of either kind.
     pub fn preemption_pass(&mut self, state: &State, now: Timestamp) -> Vec<Reserve> {
         if state.index().queue().is_empty() && state.tables().reservations().is_empty() {
+            self.credits = self.credits.paused(now);
             return Vec::new();
         }
         self.refresh(state);
@@ -181,14 +192,19 @@ impl Planner {
         // A trial placement pass finds the reservations, so that the two kinds of pass cannot disagree.
         let size = self.min_pass_size();
         let mut model = ClusterModel::new(state, &self.demand, &mut self.hosts);
-        let pass = Pass::run(&mut model, size, Backfill::new(now, PREEMPTION_SEARCHES));
+        let order = Order { credits: &self.credits, now };
+        let pass = Pass::run(&mut model, order, size, Backfill::new(now, PREEMPTION_SEARCHES));
         let trial = pass.into_trial(&mut model);
+
+        // What the trial has left waiting determines how credit changes until the next preemption pass.
+        self.credits = self.credits.updated(&mut model, &trial.idle, now);
 
         // Undo the trial's allocations.
         self.hosts.refresh(state);
 
         let mut model = ClusterModel::after_stops(state, &self.demand, &mut self.hosts);
-        PreemptionPass::run(&mut model, &trial, &mut self.preemption, now)
+        let order = Order { credits: &self.credits, now };
+        PreemptionPass::run(&mut model, order, &trial, &mut self.preemption)
     }
 
     fn touch_task(&mut self, state: &State, task: TaskHandle) {

@@ -24,7 +24,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::cluster_model::node_set::Slot;
 use super::cluster_model::{ClusterModel, PendingStep};
-use super::fair_share::{self, ServeResult};
+use super::fair_share::{self, Order, ServeResult};
 use super::pass::Trial;
 use victims::{VictimSearch, overcommitted_on};
 
@@ -64,13 +64,13 @@ pub(super) struct PreemptionPass {
 }
 
 impl PreemptionPass {
-    pub(super) fn run(
-        model: &mut ClusterModel<'_>,
+    pub(super) fn run<'a>(
+        model: &mut ClusterModel<'a>,
+        order: Order<'a>,
         trial: &Trial,
         carried: &mut PreemptionState,
-        now: Timestamp,
     ) -> Vec<Reserve> {
-        let mut pass = PreemptionPass { now, changes: Vec::new() };
+        let mut pass = PreemptionPass { now: order.now, changes: Vec::new() };
 
         pass.check_preemptors(model);
         pass.record_waiting(model, trial);
@@ -79,7 +79,7 @@ impl PreemptionPass {
         model.serve_kept_capacity(usize::MAX, |model, tenant, claim| {
             model.may_be_guaranteed(tenant, claim, 1)
         });
-        pass.preempt(model, trial, carried);
+        pass.preempt(model, order, trial, carried);
         pass.changes
     }
 
@@ -98,7 +98,7 @@ impl PreemptionPass {
             if let Some(mut pending) = model.try_pending(step)
                 && reassign(model, &mut pending, reservation)
             {
-                model.served_early.insert(step, pending);
+                model.served.insert(step, pending);
             } else {
                 self.set_reservation(step, None);
             }
@@ -138,7 +138,13 @@ impl PreemptionPass {
     }
 
     /// Frees capacity for tenants that have a guarantee.
-    fn preempt(&mut self, model: &mut ClusterModel<'_>, trial: &Trial, carried: &mut PreemptionState) {
+    fn preempt<'a>(
+        &mut self,
+        model: &mut ClusterModel<'a>,
+        order: Order<'a>,
+        trial: &Trial,
+        carried: &mut PreemptionState,
+    ) {
         let mut search = VictimSearch::new(carried.start, self.now);
         let mut unsuccessful = BTreeSet::new();
         let mut found: Vec<Reserve> = Vec::new();
@@ -148,7 +154,7 @@ impl PreemptionPass {
             !state.index().stopping().is_empty() || !state.tables().kept_capacity().is_empty();
         let is_guaranteed = |tenant| quotas.is_guaranteed(tenant);
 
-        fair_share::serve_all(model, is_guaranteed, |model, _, pending| {
+        fair_share::serve_all(model, order, is_guaranteed, |model, _, pending| {
             if search.is_exhausted() {
                 return ServeResult::Stop;
             }

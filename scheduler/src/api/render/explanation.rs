@@ -61,15 +61,13 @@ pub(in crate::api) fn why(
         .retain(|step| state.queue_key(*step).is_some() || explain::step_wait_reason(state, *step).is_some());
     steps.sort_by_key(|step| state.queue_key(*step).is_none());
 
-    let tenant_order = placement::tenant_order(state);
-    let position = tenant_order.iter().position(|other| *other == tenant).unwrap_or(0);
-    let ahead = &tenant_order[..position];
+    let ahead = steps.first().map(|step| placement::tenants_ahead(state, *step)).unwrap_or_default();
 
     v1::WhyReply {
         steps: steps
             .iter()
             .take(STEPS_MAX)
-            .filter_map(|step| waiting(state, scope, providers, *step, ahead))
+            .filter_map(|step| waiting(state, scope, providers, *step, &ahead))
             .collect(),
         waiting_steps: u32::try_from(steps.len()).unwrap_or(u32::MAX),
         preemptions: last

@@ -35,7 +35,6 @@ pub(crate) fn rewind_cluster(cx: &mut Change<'_>, shift: Shift) {
             shift.move_event(&mut deletion.at);
         }
     });
-    tables::recent_usage::rewrite(cx.state, |usage| shift.move_event(&mut usage.updated));
 
     tables::pools::rewrite(cx.state, |pool| {
         shift.move_event(&mut pool.applied);

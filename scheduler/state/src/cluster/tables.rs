@@ -6,7 +6,7 @@ use berth_types::blob::{BlobKey, Digest};
 use berth_types::id::{JournalId, NodeHandle, ResourceHandle, TenantHandle, TokenHash};
 use berth_types::model::{
     AuditRecord, BlobHolder, BlobRecord, DataHost, Instance, Node, NodeIdentity, NodeState, Pool,
-    RecentUsage, RemovedNode, Secret, Tenant, Token,
+    RemovedNode, Secret, Tenant, Token,
 };
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -39,7 +39,6 @@ tables! {
     },
     /// The number of the last erasure that each host has carried out.
     79: confirmed_erasures: ColdTable<DataHost, u64>,
-    23: recent_usage: ColdTable<TenantHandle, RecentUsage>,
     /// The nodes. Wrapped in `Arc` because node records are large and every agent report modifies one.
     14: nodes: HotTable<NodeHandle, Arc<Node>> {
         /// Nodes by name, excluding those whose name was taken over by another host.

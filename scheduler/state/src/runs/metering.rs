@@ -7,7 +7,6 @@
 //! the second. The sums are stored in `usage_weeks`, with one record of seven days for each week, tenant and
 //! resource.
 
-mod contention;
 mod guarantees;
 mod report;
 #[cfg(test)]
@@ -29,7 +28,6 @@ use crate::{State, cluster};
 
 pub use self::report::{DailyUsage, UsageReport};
 
-pub(super) use self::contention::count_contended_usage;
 pub(super) use self::guarantees::count_preemption;
 
 const DAY: Millis = Millis::from_secs(86_400);
@@ -172,7 +170,7 @@ fn remove_week(state: &mut State, key: WeekKey) {
     cluster::release_resource(state, resource);
 }
 
-/// Meters idle reservations and unmet guarantees up to `now`, and deletes expired records. The first command
+/// Meters unmet guarantees up to `now`, and deletes expired records. The first command
 /// in each second does this, so no timer is needed.
 pub(crate) fn meter_until(state: &mut State, now: Timestamp) {
     let seconds = (now.0 / 1000).saturating_sub(state.time().0 / 1000);
@@ -180,7 +178,6 @@ pub(crate) fn meter_until(state: &mut State, now: Timestamp) {
         return;
     }
 
-    contention::count_idle_reservations(state, Millis::from_secs(seconds));
     guarantees::count_owed_until(state, now);
 
     let first_day = first_retained_day(state.retention_time(now));

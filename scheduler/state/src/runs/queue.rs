@@ -7,7 +7,6 @@ use berth_types::resources::{self, Resources};
 use super::index;
 use super::index::QueueKey;
 use crate::State;
-use crate::cluster::Quota;
 use crate::store::QuotaTree;
 
 const HEAD_STEPS: usize = 8;
@@ -54,16 +53,6 @@ impl State {
     /// Returns the steps at the head of a tenant's queue, which stand for what the tenant is waiting for.
     pub fn queue_head(&self, tenant: TenantHandle) -> impl Iterator<Item = &Step> {
         self.queue_of(tenant).take(HEAD_STEPS).map(|key| self.step(key.step))
-    }
-
-    /// Returns the steps with which a tenant competes for nodes. It does not with those that its own limits hold back.
-    pub fn contending_steps(&self, tenant: TenantHandle) -> impl Iterator<Item = &Step> {
-        let has_limits = self.index.quotas.account(tenant).has_limits;
-        let is_held_back = move |step: &Step| {
-            let excess = Quota::of(self, tenant).excess(self.claim_of(step), self.placed_together(step));
-            excess.is_some_and(|excess| excess.owner == tenant)
-        };
-        self.queue_head(tenant).filter(move |step| !(has_limits && is_held_back(step)))
     }
 
     /// Returns the tenants with queued steps in handle order, beginning at `from`.

@@ -322,7 +322,6 @@ fn close_attempt(
 
     let tenant = tenant_of(&cx.state.tables, attempt.task);
     cx.state.index.release(&cx.state.tables, handle, &attempt, tenant);
-    metering::count_contended_usage(cx.state, &attempt, tenant);
     let released = cx.state.task_spec(cx.state.step_of_attempt(handle)).placement.semaphores.clone();
     offer_permits_later(cx, tenant, released.into_keys());
 

@@ -9,8 +9,8 @@ use berth_types::command::{Command, DeleteScope, Reserve, TenantInTree};
 use berth_types::id::{AttemptHandle, NodeHandle, ResourceHandle, RunId, StepHandle, TenantHandle, TenantId};
 use berth_types::job_spec::{PlacementOptions, Spread};
 use berth_types::model::{
-    DataHost, Deletion, PostponedWork, Preemption, RecentUsage, Reservation, ReservationKind, Tenant,
-    TenantDay, TenantPolicy, Timer,
+    DataHost, Deletion, PostponedWork, Preemption, Reservation, ReservationKind, Tenant, TenantDay,
+    TenantPolicy, Timer,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -67,12 +67,6 @@ pub(crate) fn add(hashes: &mut Hashes) {
         },
     );
     hashes.add("timer stop gang", &Timer::StopGang(StepHandle(1)));
-    let recent = RecentUsage {
-        updated: Timestamp(1),
-        own: [(ResourceHandle(2), 3)].into(),
-        tree: [(ResourceHandle(4), 5)].into(),
-    };
-    hashes.add("recent usage", &recent);
     hashes.add("timer gang", &Timer::GangTimeout { step: StepHandle(1), attempts: 2, retried: 3 });
     hashes.add("timer postponed", &Timer::Postponed(PostponedWork::Batch(1)));
 }

@@ -28,7 +28,6 @@ use berth_types::time::{Millis, Timestamp};
 use super::history::runs_at_once;
 use crate::placement::cluster_model::node_set::{NodeSet, Slot};
 use crate::placement::cluster_model::{ClusterModel, Grant, PendingStep};
-use crate::placement::fair_share::Share;
 
 /// A search examines this many of the nodes that are closest to fitting, and as many others.
 const NODES_EXAMINED: usize = 16;
@@ -112,7 +111,7 @@ struct Opening {
     at: Timestamp,
     /// Whether the step has not reserved this room yet.
     is_new: bool,
-    shortfall: Share,
+    shortfall: u128,
     node: Slot,
 }
 
@@ -505,11 +504,11 @@ fn fits_after(model: &ClusterModel<'_>, node: Slot, needed: &Resources, released
     })
 }
 
-/// Returns the largest part of any requested resource that is not free on a node.
-fn shortfall(model: &ClusterModel<'_>, pending: &PendingStep<'_>, node: Slot) -> Share {
+/// Returns the largest part of any requested resource that is not free on a node, in fixed point.
+fn shortfall(model: &ClusterModel<'_>, pending: &PendingStep<'_>, node: Slot) -> u128 {
     let parts = pending.request.iter().map(|(resource, amount)| {
         let missing = u64::try_from(i128::from(amount) - model.hosts.free(node, resource)).unwrap_or(0);
-        Share::new(missing, amount)
+        (u128::from(missing) << u64::BITS) / u128::from(amount)
     });
-    parts.max().unwrap_or(Share::new(0, 1))
+    parts.max().unwrap_or(0)
 }

@@ -112,9 +112,14 @@ pub(in crate::placement) enum Affinity {
 impl Demand {
     /// Builds the index of pending steps from scratch.
     pub(in crate::placement) fn of(state: &State) -> Demand {
+        Demand::of_steps(state, state.index().queue().iter().copied())
+    }
+
+    /// Builds an index of only some of the pending steps.
+    pub(in crate::placement) fn of_steps(state: &State, keys: impl Iterator<Item = QueueKey>) -> Demand {
         let mut demand = Demand::default();
-        for key in state.index().queue() {
-            demand.insert(key.step, Queued::of(state, *key));
+        for key in keys {
+            demand.insert(key.step, Queued::of(state, key));
         }
         demand
     }
@@ -162,7 +167,7 @@ impl Demand {
     }
 
     /// Returns the step's group, or `None` if the step is not pending.
-    pub(super) fn group_of(&self, step: StepHandle) -> Option<&Group> {
+    pub(in crate::placement) fn group_of(&self, step: StepHandle) -> Option<&Group> {
         self.queued.get(&step).map(|queued| &*queued.group)
     }
 

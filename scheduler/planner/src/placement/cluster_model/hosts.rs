@@ -23,6 +23,7 @@ use berth_types::resources::{CPU, MEMORY, Resources};
 
 use super::capacity::FreeCapacity;
 use super::node_set::{Candidates, NodeSet, Slot};
+use super::pools::{PoolUsage, Pools};
 
 /// The maximum number of cached node sets of each kind. Beyond it, the caches are rebuilt on demand.
 const SETS_MAX: usize = 20_000;
@@ -52,15 +53,12 @@ pub(in crate::placement) struct Hosts {
     with_requirement: BTreeMap<Requirement, NodeSet>,
     /// The schedulable nodes that meet all requirements of a class.
     for_class: BTreeMap<ClassHandle, NodeSet>,
-    /// A cache of the total capacity of some sets of nodes.
-    capacity_of: BTreeMap<NodeSet, Resources>,
     /// A cache of the request classes that fit on no node. It is cleared when a node changes or gains free
     /// capacity.
     unfit_classes: BTreeSet<ClassHandle>,
     /// For each attribute, the nodes grouped by value.
     by_value: BTreeMap<String, Arc<Vec<(String, NodeSet)>>>,
-    /// A cache of what each tenant uses on a node.
-    usage_by_tenant: BTreeMap<Slot, BTreeMap<TenantHandle, Resources>>,
+    pools: Pools,
     /// Nodes to refresh before the next pass.
     dirty: BTreeSet<NodeHandle>,
     cpu: Option<ResourceHandle>,
@@ -108,8 +106,7 @@ impl Hosts {
         [self.cpu, self.memory] = [CPU, MEMORY].map(|name| state.index().resources().get(name).copied());
 
         // Only a rebuild frees the slots of removed nodes, and the cached sets that nothing uses anymore.
-        let cache_sizes =
-            [self.with_requirement.len(), self.for_class.len(), self.by_value.len(), self.capacity_of.len()];
+        let cache_sizes = [self.with_requirement.len(), self.for_class.len(), self.by_value.len()];
         let is_sparse = self.handles.len() > 2 * state.tables().nodes().len();
         let mut needs_rebuild = is_sparse || cache_sizes.iter().any(|sets| *sets > SETS_MAX);
 
@@ -140,7 +137,10 @@ impl Hosts {
             self.replace(state, slot, node);
         }
 
-        self.usage_by_tenant.remove(&slot);
+        if node.is_some() {
+            self.pools.touch(slot);
+        }
+
         let is_idle_instance = node.is_some_and(|node| state.tables().instances().get(&node.name).is_some())
             && state.index().attempts_on(handle).all(|attempt| state.is_per_node(attempt));
         self.idle_instances.set(slot, is_idle_instance);
@@ -160,12 +160,14 @@ impl Hosts {
     fn replace(&mut self, state: &State, slot: Slot, node: Option<&Arc<Node>>) {
         if let Some(before) = std::mem::replace(&mut self.records[slot], node.cloned()) {
             self.total.saturating_sub(&before.capacity);
+            self.pools.remove_node(slot, &before);
         }
 
         self.over_disk_quota.remove(&slot);
         self.tenant_bound.remove(&slot);
         if let Some(node) = node {
             self.total.add(&node.capacity);
+            self.pools.add_node(slot, node);
             for (resource, _) in node.capacity.iter() {
                 self.free_capacity.entry(resource).or_default();
                 self.when_empty.entry(resource).or_default();
@@ -189,7 +191,6 @@ impl Hosts {
         }
 
         self.for_class.clear();
-        self.capacity_of.clear();
         self.unfit_classes.clear();
         self.by_value.clear();
     }
@@ -211,31 +212,13 @@ impl Hosts {
         &self.total
     }
 
-    fn total_of(&self, nodes: &NodeSet) -> Resources {
-        let mut total = Resources::NONE;
-        for node in nodes.iter() {
-            total.add(&self.node(node).capacity);
-        }
-        total
+    pub(in crate::placement) fn pools(&self) -> &Pools {
+        &self.pools
     }
 
-    pub(in crate::placement) fn schedulable(&self) -> &NodeSet {
-        &self.schedulable
-    }
-
-    pub(in crate::placement) fn usage_by_tenant(
-        &mut self,
-        state: &State,
-        node: Slot,
-    ) -> &BTreeMap<TenantHandle, Resources> {
-        self.usage_by_tenant.entry(node).or_insert_with(|| {
-            let mut usage: BTreeMap<TenantHandle, Resources> = BTreeMap::new();
-            for attempt in state.index().attempts_on(self.handles[node]) {
-                let step = state.step_of_attempt(attempt);
-                usage.entry(state.tenant_of_step(step)).or_default().add(state.request_of(step));
-            }
-            usage
-        })
+    /// See [`Pools::usage`].
+    pub(super) fn pool_usage(&mut self, state: &State) -> Vec<PoolUsage> {
+        self.pools.usage(state, &self.handles)
     }
 
     pub(in crate::placement) fn is_schedulable(&self, node: Slot) -> bool {
@@ -315,27 +298,10 @@ impl Hosts {
         nodes
     }
 
-    /// Returns the total capacity of the nodes on which a tenant could run a class.
-    pub(in crate::placement) fn capacity_for(
-        &mut self,
-        state: &State,
-        tenant: TenantHandle,
-        class: ClassHandle,
-    ) -> Resources {
-        let mut nodes = self.for_class(state, class);
-        self.retain_admitting(&mut nodes, state, tenant);
-        self.capacity_of(&nodes)
-    }
-
-    /// Returns the total capacity of some nodes.
-    pub(in crate::placement) fn capacity_of(&mut self, nodes: &NodeSet) -> Resources {
-        if let Some(capacity) = self.capacity_of.get(nodes) {
-            return capacity.clone();
-        }
-
-        let capacity = self.total_of(nodes);
-        self.capacity_of.insert(nodes.clone(), capacity.clone());
-        capacity
+    /// Returns true if a class is known to have eligible nodes, whatever its tenant.
+    pub(super) fn is_open_to_all(&self, class: ClassHandle) -> bool {
+        self.tenant_bound.is_empty()
+            && self.for_class.get(&class).is_some_and(|nodes| nodes.iter().next().is_some())
     }
 
     /// Returns those of the nodes that meet all requirements of a class.

@@ -8,7 +8,6 @@ use berth_types::model::Node;
 
 use super::hosts::Hosts;
 use super::node_set::NodeSet;
-use crate::placement::fair_share::Share;
 
 /// Apportions a step's tasks among the values of an attribute, using the Sainte-Laguë method.
 pub(super) struct Spreader {
@@ -19,7 +18,8 @@ pub(super) struct Spreader {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ValueCount {
-    quotient: Share,
+    /// A fixed-point number with 64 fractional bits.
+    quotient: u128,
     /// An index into `values`.
     value: usize,
     tasks: u64,
@@ -28,7 +28,9 @@ struct ValueCount {
 
 impl ValueCount {
     fn new(value: usize, tasks: u64, share: u64) -> ValueCount {
-        ValueCount { quotient: Share::new(2 * tasks + 1, share), value, tasks, share }
+        let quotient =
+            (u128::from(2 * tasks + 1) << u64::BITS).checked_div(share.into()).unwrap_or(u128::MAX);
+        ValueCount { quotient, value, tasks, share }
     }
 }
 

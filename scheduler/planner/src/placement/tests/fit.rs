@@ -184,7 +184,7 @@ fn reserves_earliest_node_and_admits_only_short_tasks() {
 }
 
 /// A small task gets past the reservation by a guarantee, by a higher priority in the same tenant, or after
-/// ten minutes without progress. Only the priority takes effect in the first placement pass.
+/// ten minutes without progress. Only the wait takes more than one placement pass.
 #[test]
 fn reservation_yields_to_guarantee_priority_and_a_long_wait() {
     for (tenant, priority, wait_s) in [("sure", 50, 0), ("a", 90, 0), ("b", 50, 600)] {
@@ -193,7 +193,7 @@ fn reservation_yields_to_guarantee_priority_and_a_long_wait() {
         let large = leader.submit("a", tasks(1, "4"));
         leader.settle();
         let small = leader.run(JobSpec { priority, ..leader.job(tenant, tasks(1, "1")) });
-        assert_eq!(leader.pass(9).is_empty(), tenant != "a");
+        assert_eq!(leader.pass(9).is_empty(), tenant == "b");
         leader.cluster.sleep(Millis::from_secs(wait_s));
         leader.apply(Command::Advance);
         assert_eq!(leader.settle(), [""; 0]);
@@ -242,8 +242,7 @@ fn reservation_above_guarantee_preserves_guarantee() {
     leader.submit("a", tasks(1, "4"));
     leader.settle();
     let small = leader.submit("a", tasks(1, "1"));
-    assert!(leader.pass(9).is_empty());
-    leader.settle();
+    leader.pass(9);
     assert_eq!(leader.wait_reason(small), "");
 }
 

@@ -24,7 +24,10 @@ impl TestLeader {
         let steps =
             leader.planner.pass(state, 99).into_iter().map(|placed| state.step_of(placed.task).unwrap());
         let served: Vec<_> = steps.map(|step| state.tenant_of_step(state.step(step))).collect();
-        assert_eq!(served, crate::placement::tenant_order(state));
+        for (at, tenant) in served.iter().enumerate() {
+            let step = state.queue_of(*tenant).next().unwrap().step;
+            assert_eq!(crate::placement::tenants_ahead(state, step), served[..at]);
+        }
         served.iter().map(|tenant| &*state.tenant(*tenant).name).collect::<Vec<_>>().join(" ")
     }
 

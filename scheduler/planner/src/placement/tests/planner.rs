@@ -18,7 +18,10 @@ impl Planner {
     /// Asserts that this planner, once refreshed, equals a freshly built one.
     fn assert_matches_fresh(&mut self, state: &State) {
         let mut fresh = Planner::new(state);
-        assert_eq!(self.pass(state, 100), fresh.pass(state, 100));
+        fresh.credits = self.credits.clone();
+        for max in [7, 100] {
+            assert_eq!(self.pass(state, max), fresh.pass(state, max));
+        }
         assert!(self.demand.same_as(&fresh.demand), "{:#?}\n{:#?}", self.demand, fresh.demand);
     }
 }
@@ -199,6 +202,7 @@ fn apply_op(leader: &mut TestLeader, op: &Op) {
             let mut node = test_node(&node_name(name));
             node.facts.capacity.insert("cpu".into(), *cpu);
             node.facts.capacity.insert("gpu".into(), *gpu);
+            node.facts.attributes.insert("pool".into(), format!("p{gpu}"));
             node.facts.shared = shared.then(|| format!("d{}", name % 2));
             leader.node(node);
         }
@@ -286,8 +290,6 @@ proptest! {
         let mut leader = TestLeader::new();
         for op in &turns {
             apply_op(&mut leader, op);
-            let planned = leader.planner.pass(&leader.cluster.state, 7);
-            prop_assert_eq!(planned, Planner::new(&leader.cluster.state).pass(&leader.cluster.state, 7));
             leader.planner.assert_matches_fresh(&leader.cluster.state);
         }
     }

@@ -243,9 +243,9 @@ fn no_preemption_cycle_among_three_tenants() {
 #[test]
 fn redundant_victim_is_spared() {
     let mut leader = TestLeader::with(&["4"], &["a guarantee=2", "b"]);
-    for request in ["1", "2", "1"] {
-        leader.cluster.sleep(Millis(1));
+    for (request, then) in [("1", HOUR), ("2", SECOND), ("1", Millis(1))] {
         leader.start("b", tasks(1, request));
+        leader.cluster.sleep(then);
     }
     leader.expect("a", tasks(2, "1"), &["b"]);
 }

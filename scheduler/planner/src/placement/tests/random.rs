@@ -110,8 +110,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn planner_converges_and_places_everything_that_fits(tenants in vec(any_tenant(), 8), turns in vec(any_op(), 1..50)) {
+    fn planner_converges_and_places_everything_that_fits(tenants in vec(any_tenant(), 8), turns in vec(any_op(), 1..50), has_pools: bool) {
         let mut leader = TestLeader::with(&["4/4/3", "6/4", "5/8/6"], &["t0", "t1", "t2", "t3", "t4"]);
+        if has_pools {
+            leader.sized_node(1, "6/4", &[("pool", "other")]);
+        }
         (0..5).for_each(|tenant| apply_op(&mut leader, Op::Resize { tenant, permits: 3 }));
         for op in tenants.into_iter().map(Op::Tenant).chain(turns).chain([Op::Settle]) {
             apply_op(&mut leader, op);

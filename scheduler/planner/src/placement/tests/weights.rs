@@ -1,8 +1,8 @@
-//! Weights hold over time, and count only the usage that others could have had.
+//! Weights hold over time, in each pool.
 //!
-//! A tenant is charged "recent usage" for capacity that it holds while others wait for it. The charge halves
-//! every six hours, and moves the tenant back in the queue. In the tables, `is_bound` says whether the node
-//! `own` accepts only certain tenants, or whether the others avoid it by a constraint.
+//! A tenant runs into debt while it has more than the siblings that wait. Debt halves daily, and moves the tenant back
+//! in the queue. In the tables, `is_bound` says whether the node `own` accepts only certain tenants, or whether it is
+//! in a pool that the others avoid by a constraint.
 //!
 //! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
 //!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
@@ -12,16 +12,7 @@
 //! - `finish(run, n)` lets `n` running tasks succeed.
 //! - `running(tenants)` counts the running tasks of each tenant.
 
-use berth_state::Party;
-
 use super::*;
-
-impl TestLeader {
-    fn has_recent_usage(&self, tenant: &str) -> bool {
-        let tenant = self.state().tenant_named(tenant).unwrap();
-        self.state().recent_usage(Party::Tree(tenant)).next().is_some()
-    }
-}
 
 #[test]
 fn many_short_tasks_in_the_past_do_not_delay_a_tenant() {
@@ -76,6 +67,9 @@ fn a_dedicated_node_does_not_count_in_the_shared_pool() {
     for (is_bound, shared_cpus) in [(true, "1"), (true, "4"), (false, "1"), (false, "4")] {
         let mut leader = TestLeader::with(&[shared_cpus], &["a", "b"]);
         let mut node = test_node("own");
+        if !is_bound {
+            node.facts.attributes.insert("pool".into(), "own".into());
+        }
         node.facts.capacity = amounts("16");
         node.facts.tenants.extend(is_bound.then(|| "a".to_owned()));
         leader.node(node);
@@ -97,6 +91,9 @@ fn a_private_pool_of_two_tenants_does_not_starve_them_in_the_shared_pool() {
     {
         let mut leader = TestLeader::with(&["4"], &["a", "b", &format!("c weight={weight}")]);
         let mut node = test_node("own");
+        if !is_bound {
+            node.facts.attributes.insert("pool".into(), "own".into());
+        }
         node.facts.capacity = amounts("64");
         if is_bound {
             node.facts.tenants.extend(["a", "c"].map(str::to_owned));
@@ -124,6 +121,9 @@ fn the_members_of_a_private_pool_get_their_turns_in_a_shared_slot() {
     {
         let mut leader = TestLeader::with(&["1"], &["a", &format!("b weight={weight}"), "c"]);
         let mut node = test_node("own");
+        if !is_bound {
+            node.facts.attributes.insert("pool".into(), "own".into());
+        }
         node.facts.capacity = amounts("64");
         if is_bound {
             node.facts.tenants.extend(["a", "c"].map(str::to_owned));
@@ -144,7 +144,7 @@ fn the_members_of_a_private_pool_get_their_turns_in_a_shared_slot() {
     }
 }
 
-/// `a` runs for 10 s while `b` waits, so `b` then gets two turns in a row, unless 12 half-lives have passed.
+/// `a` runs for 10 s while `b` waits, so `b` then gets two turns in a row, unless three half-lives have passed.
 #[test]
 fn old_usage_is_forgotten() {
     for (hours, running) in [(0, [0, 1]), (72, [1, 0])] {
@@ -161,31 +161,29 @@ fn old_usage_is_forgotten() {
     }
 }
 
-/// `b` uses nothing, so it would normally get the freed CPU. A task of `a` goes first once it has waited 3
-/// hours, unless `a` has more than 16 queued, or already uses the part that its weight allows.
+/// `b` uses nothing, so it would get the freed CPU if only current shares counted. But `a` has had less than `c` while
+/// both waited, and its credit outweighs its share after some hours.
 #[test]
-fn an_overdue_step_goes_first_unless_its_tenant_has_its_part_or_a_backlog() {
-    for (hours, queued, rival, goes_first) in
-        [(3, 1, "b", true), (2, 1, "b", false), (3, 17, "b", false), (3, 1, "b weight=9", false)]
-    {
-        let mut leader = TestLeader::with(&["4"], &["a", rival, "c"]);
+fn a_tenant_that_has_waited_for_long_goes_first() {
+    for (hours, goes_first) in [(1, false), (9, true)] {
+        let mut leader = TestLeader::with(&["4"], &["a", "b", "c"]);
         leader.start("a", tasks(1, "1"));
         let running = leader.start("c", tasks(3, "1"));
-        for _ in 0..queued {
-            leader.submit("a", tasks(1, "1"));
+        for tenant in ["a", "c"] {
+            leader.submit(tenant, tasks(1, "1"));
         }
         leader.run_for(hours, HOUR, []);
 
         leader.submit("b", tasks(1, "1"));
         leader.finish(running, 1);
         leader.settle();
-        assert_eq!(leader.running(["b"]), [u64::from(!goes_first)], "{hours} {queued} {rival}");
+        assert_eq!(leader.running(["b"]), [u64::from(!goes_first)], "{hours}");
     }
 }
 
 /// With weights of 4:1, `a` is due 32 of the 40 hours, although the 16 runs of `b` are older.
 #[test]
-fn weights_hold_among_overdue_steps_in_a_small_pool() {
+fn weights_hold_among_old_steps_in_a_small_pool() {
     let mut leader = TestLeader::with(&["1", "99"], &["a weight=4", "b"]);
     let old = [(); 16].map(|()| leader.submit("b", on_node("n0", tasks(1, "1"))));
     let array = leader.submit("a", on_node("n0", tasks(99, "1")));
@@ -195,46 +193,49 @@ fn weights_hold_among_overdue_steps_in_a_small_pool() {
 }
 
 #[test]
-fn a_tenant_pays_for_holding_much_of_the_cluster_idle_while_others_could_use_it() {
-    // Columns: the CPUs in use, the tasks that wait behind the reservation, and whether `large` is charged.
-    // It is not if only a quarter of the cluster is idle, or if the waiting tasks could not run there anyway.
-    for (in_the_way, waiting, is_charged) in [
-        ("1", tasks(99, "1"), true),
-        ("3", tasks(99, "1"), false),
-        ("1", tasks(99, "3.5"), false),
-        ("1", on_node("absent", tasks(99, "1")), false),
-    ] {
+fn a_tenant_pays_for_the_capacity_that_it_holds_idle() {
+    // Columns: the CPUs in use, and whether `large` holds more than that idle, and thus loses its next turn.
+    for (in_the_way, is_in_debt) in [("1", true), ("3", false)] {
         for whole_cluster in [tasks(1, "4"), gang(tasks(4, "1"))] {
             let mut leader = TestLeader::with(&["4"], &["small", "large"]);
             let running = leader.start("small", tasks(1, in_the_way));
             let first = leader.submit("large", whole_cluster.clone());
             let second = leader.submit("large", whole_cluster);
-            leader.submit("small", waiting.clone());
+            leader.submit("small", tasks(99, "1"));
             leader.run_for(1, Millis::from_secs(60), [(running, 1)]);
-            assert_eq!(leader.has_recent_usage("large"), is_charged, "{in_the_way} {waiting:?}");
 
             leader.run_for(1, SECOND, [(first, 1)]);
-            assert_eq!(leader.attempts_of(second).is_empty(), is_charged, "{in_the_way} {waiting:?}");
+            assert_eq!(leader.attempts_of(second).is_empty(), is_in_debt, "{in_the_way}");
         }
     }
 }
 
-/// The last constraint keeps `b` off the node, so `a` should not be charged. But only 8 KiB of constraints
-/// are compared and the rest count as met, so 20 of 1,000 bytes hide the last one.
+/// `b` never waits while its task runs, and is due a tenth of the time all the same.
 #[test]
-fn metering_examines_a_bounded_amount_of_constraints() {
-    for (long_constraints, is_charged) in [(2, false), (20, true)] {
-        let mut leader = TestLeader::with(&["1"], &["a", "b"]);
-        let met = (0..long_constraints).map(|number| format!("a{number} != {}", "x".repeat(1000)));
-        let all = met.chain(["zone == absent".to_owned()]);
-        let constraints = all.map(|text| Constraint::parse(&text).unwrap()).collect();
-        let task = TaskSpec { constraints, ..tasks(1, "1") };
-        for _ in 0..8 {
-            leader.submit("b", task.clone());
+fn weights_hold_for_a_tenant_that_submits_one_task_at_a_time() {
+    let mut leader = TestLeader::with(&["1"], &["a weight=9", "b"]);
+    let a = leader.submit("a", tasks(999, "1"));
+    let mut b = leader.submit("b", tasks(1, "1"));
+    let mut turns = 0;
+    for _ in 0..100 {
+        leader.settle();
+        leader.cluster.sleep(SECOND);
+        if !leader.attempts_of(b).is_empty() {
+            turns += 1;
+            leader.finish(b, 1);
+            b = leader.submit("b", tasks(1, "1"));
         }
-
-        let run = leader.start("a", tasks(1, "1"));
-        leader.run_for(1, SECOND, [(run, 1)]);
-        assert_eq!(leader.has_recent_usage("a"), is_charged);
+        leader.finish(a, 1);
     }
+    assert!((7..=13).contains(&turns), "{turns}");
+}
+
+#[test]
+fn a_newcomer_gets_its_part_and_no_more() {
+    let mut leader = TestLeader::with(&["12"], &["a", "b", "c"]);
+    let [a, b] = ["a", "b"].map(|tenant| leader.submit(tenant, tasks(999, "1")));
+    leader.run_for(20, HOUR, [(a, 1), (b, 1)]);
+    let c = leader.submit("c", tasks(999, "1"));
+    let used = leader.run_for(20, Millis::from_secs(60), [(a, 1), (b, 1), (c, 1)]);
+    assert!(used.iter().all(|used| used.abs_diff(80) <= 8), "{used:?}");
 }

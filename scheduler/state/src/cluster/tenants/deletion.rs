@@ -62,7 +62,6 @@ pub(crate) fn mark_deleted(cx: &mut Change<'_>, handles: &[TenantHandle]) {
 /// Numbers the erasure of a tenant that has no records left, which makes servers and nodes delete its files.
 pub(crate) fn mark_erased(cx: &mut Change<'_>, handle: TenantHandle) {
     let number = cx.state.last_erasure() + 1;
-    tables::recent_usage::remove(cx.state, &handle);
     update_deletion(cx, handle, |deletion| Deletion { number: Some(number), ..deletion });
 }
 
