@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{
     ExecutorKind, ExecutorStatus, InstanceState, Isolation, JobHealth, JobView, MemberRole, NodeState,
-    NodeView, NotificationState, NotificationView, PoolView, ServiceInstanceState, ServiceView, StatusReply,
+    NodeView, NotificationState, NotificationView, PoolView, RunView, ServiceInstanceState, ServiceView,
+    StatusReply,
 };
 use berth_client::time;
 use berth_types::assignment::Discovery;
@@ -68,6 +69,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
     findings.extend(survey.pools.iter().filter_map(failed_termination));
     findings.extend(survey.leader_services.iter().filter_map(leaderless_service));
     unhealthy_jobs(&survey.unhealthy_jobs, &mut findings);
+    findings.extend(survey.preempted_runs.iter().map(|(run, loss)| repeated_preemption(run, loss)));
     findings.extend(survey.errors.iter().map(|(what, gap)| not_examined(what, gap)));
 
     findings.sort_by_key(|finding| finding.severity);
@@ -91,6 +93,14 @@ fn unhealthy_jobs(jobs: &[JobView], findings: &mut Vec<Finding>) {
         };
         findings.push(finding.with_cause(cause));
     }
+}
+
+fn repeated_preemption(run: &RunView, loss: &str) -> Finding {
+    let RunView { id, tenant, job, .. } = run;
+    let text = format!("run {id} of job {tenant}/{job} keeps losing its work to preemption");
+    let remedy =
+        format!("make it fit within the guarantee of tenant {tenant}, or let it resume from checkpoints");
+    Finding::problem("repeated_preemption", text, remedy).with_cause(loss)
 }
 
 /// Reports the erasures that take too long, with one finding for those that wait for the same thing.

@@ -4,14 +4,14 @@
 //! reads*, which any server answers from its own copy of the state. Most failed requests are recorded in
 //! `errors` instead of ending the survey, so that the doctor can say what it could not check.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_client::api::{
-    ErasureView, JobView, MemberView, NodeView, NotificationView, PoolView, ServiceStatus, ServiceView,
-    StatusReply, TokenView, UpgradeStatusReply,
+    ErasureView, JobView, MemberView, NodeView, NotificationView, PoolView, RunStatus, RunView,
+    ServiceStatus, ServiceView, StatusReply, TokenView, UpgradeStatusReply,
 };
-use berth_client::{Client, Config, Error, NotificationFilter, Pages};
+use berth_client::{Client, Config, Error, NotificationFilter, Pages, RunFilter, time};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
 
@@ -21,6 +21,8 @@ use crate::session::rights;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of items read from an unbounded list.
 const ITEMS_MAX: usize = 1_000;
+/// Maximum number of runs that are examined for repeated preemptions, each with a request.
+const PREEMPTED_RUNS_MAX: usize = 100;
 
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
@@ -36,6 +38,8 @@ pub(crate) struct Survey {
     pub(crate) leader_services: Vec<ServiceView>,
     /// The jobs that are stalled or blocked.
     pub(crate) unhealthy_jobs: Vec<JobView>,
+    /// The runs with a task that keeps being preempted, each with a description.
+    pub(crate) preempted_runs: Vec<(RunView, String)>,
     pub(crate) erasures: Vec<ErasureView>,
     pub(crate) upgrade: Option<UpgradeStatusReply>,
     pub(crate) failed_notifications: Vec<NotificationView>,
@@ -130,6 +134,7 @@ impl Survey {
         survey.erasures =
             survey.ok_or_record("the erasures", reader.erasures().collect().await).unwrap_or_default();
         Box::pin(survey.query_leader_services(&reader)).await;
+        Box::pin(survey.query_preempted_runs(&reader)).await;
         Ok(survey)
     }
 
@@ -153,6 +158,28 @@ impl Survey {
                 // The service may have been deleted since it was listed.
                 self.leader_services.extend(client.service(&service.tenant, &service.name).await.ok());
             }
+        }
+    }
+
+    /// Examines the oldest unfinished runs of the tenants that have had tasks preempted in the last week.
+    async fn query_preempted_runs(&mut self, client: &Client) {
+        let usage = self.ok_or_record("the preemptions", client.tenant_usage(None, None, None).await);
+        let rows = usage.unwrap_or_default().rows.into_iter().filter(|row| row.preempted > 0);
+        let tenants: BTreeSet<String> = rows.map(|row| row.tenant).collect();
+        if tenants.is_empty() {
+            return;
+        }
+
+        let running = client.runs(RunFilter { statuses: vec![RunStatus::Running], ..RunFilter::default() });
+        let mut runs = self.read_prefix("the runs", running).await;
+        runs.retain(|run| tenants.contains(&run.tenant));
+        runs.sort_by_key(|run| time::timestamp_ms(run.created_at));
+
+        for run in runs.into_iter().take(PREEMPTED_RUNS_MAX) {
+            let Some(why) = self.ok_or_record("the preemptions", client.why(&run.id, None).await) else {
+                return;
+            };
+            self.preempted_runs.extend(why.losses.into_iter().next().map(|loss| (run, loss)));
         }
     }
 

@@ -103,6 +103,12 @@ fn groups_identical_alarms_into_one_finding() {
 }
 
 #[test]
+fn a_run_that_keeps_being_preempted_is_a_problem() {
+    let runs = vec![(RunView::default(), "cause".to_owned())];
+    assert_eq!(checks(|survey| survey.preempted_runs = runs), "repeated_preemption");
+}
+
+#[test]
 fn jobs_that_have_stopped_running_are_grouped_by_cause() {
     let job = |status: JobHealth| JobView {
         health: Some(JobHealthView { status: status.into(), text: "cause".into() }),

@@ -164,9 +164,7 @@ pub(super) fn stuck_runs(trace: &mut Trace<'_>, obstacle: Obstacle) -> Vec<Stall
 
         let run = state.run(handle);
         trace.reads += if matches!(run.state, RunState::Waiting(_)) { 1 } else { usize::from(run.steps) };
-        let found = keeps_being_preempted(trace, run)
-            .or_else(|| unadmittable(trace, obstacle, handle))
-            .or_else(|| hung(trace, &durations, handle));
+        let found = unadmittable(trace, obstacle, handle).or_else(|| hung(trace, &durations, handle));
         let Some((cause, description)) = found else { continue };
 
         let stall = stalls.entry(cause).or_insert_with(|| new_stall(cause, Vec::new(), String::new()));
@@ -179,19 +177,6 @@ pub(super) fn stuck_runs(trace: &mut Trace<'_>, obstacle: Obstacle) -> Vec<Stall
         stall.dates.truncate(DATES_MAX);
     }
     stalls.into_values().collect()
-}
-
-/// Finds a task that restarts again and again, because it borrows capacity that other tenants keep reclaiming.
-fn keeps_being_preempted(trace: &Trace<'_>, run: &Run) -> Option<(StallCause, String)> {
-    let state = trace.state;
-    if state.tables.preemptions().is_empty() || matches!(run.state, RunState::Waiting(_)) {
-        return None;
-    }
-
-    let loss = run.step_handles().find_map(|step| state.repeated_preemption(state.step(step)))?;
-    let cause =
-        StallCause { key: hash::fingerprint(&"preempted".to_owned()), ..cause(trace.job, StallKind::Hung) };
-    Some((cause, format!("in run {}, {loss}", run.id)))
 }
 
 /// Returns when a run was meant to start, or was last retried.
