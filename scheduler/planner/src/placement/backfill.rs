@@ -22,10 +22,11 @@ mod quota;
 mod recorded;
 
 use std::cell::OnceCell;
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_state::quota::Quota;
-use berth_state::{Party, QuotaTree, Shortage, State};
+use berth_state::{Balance, Party, QuotaTree, Shortage, State};
 use berth_types::id::{NodeHandle, StepHandle, TenantHandle};
 use berth_types::model::{Reservation, ReservationKind};
 use berth_types::resources::Resources;
@@ -155,9 +156,19 @@ impl Hold<'_> {
             return model.is_guaranteed_against(group, self.group.tenant, short);
         }
 
+        // A step that fits the guarantee by itself waits only for its own tenant's tasks, which must not starve it.
+        let own = Party::Own(group.tenant);
+        let idle = Balance { guarantee: model.quotas.balance(own).guarantee.clone(), ..Balance::default() };
+        let fits_alone =
+            short.is_within_guarantee(model.state, &idle, self.group.claim(), self.group.gang_size);
+
         let rank = |step| model.state.queue_key(step).map(|key| key.rank);
-        rank(pending.handle) <= rank(self.step)
-            && model.is_within_guarantee(Party::Own(group.tenant), group, short)
+        let goes_first = match rank(pending.handle).cmp(&rank(self.step)) {
+            Ordering::Less => true,
+            Ordering::Equal => !fits_alone,
+            Ordering::Greater => false,
+        };
+        goes_first && model.is_within_guarantee(own, group, short)
     }
 }
 
@@ -359,9 +370,7 @@ impl<'a> Backfill<'a> {
         // A tenant holds back its quota for one step at a time.
         let holds_quota = kind == HoldKind::Quota
             && overlapping().any(|hold| hold.group.tenant == tenant && !hold.is_stalled);
-        !holds_quota
-            && holds().count() < HOLDS_MAX
-            && berth_shares::has_room(&model.state.tenant(tenant).name, owners, TENANT_HOLDS_MAX)
+        !holds_quota && berth_shares::has_room(&model.state.tenant(tenant).name, owners, TENANT_HOLDS_MAX)
     }
 
     /// Returns those of the `eligible` nodes that a step may reserve.
@@ -373,6 +382,14 @@ impl<'a> Backfill<'a> {
         for hold in
             self.holds.iter().filter(|hold| !hold.is_stalled && (hold.is_guaranteed || !is_guaranteed))
         {
+            if !hold.pool_nodes.intersects(&nodes) {
+                continue;
+            }
+            if hold.is_guaranteed != is_guaranteed {
+                hold.forecast.nodes.iter().for_each(|node| nodes.set(*node, false));
+                continue;
+            }
+
             let mut claimed = hold.pool_nodes.clone();
             if hold.group.tenant != tenant || !hold.keeps_turn {
                 claimed.intersect(&hold.eligible);
@@ -399,6 +416,10 @@ impl<'a> Backfill<'a> {
         let pending = PendingStep::new(model.state, step, group);
         let limit_owner = model.limit_owner(group);
         let kind = if limit_owner.is_some() { HoldKind::Quota } else { HoldKind::Nodes };
+        if self.holds.iter().filter(|hold| hold.kind == kind).count() >= HOLDS_MAX {
+            return None;
+        }
+
         let eligible = still_eligible(model, &pending, grants);
         let first = eligible.iter().next()?;
 
@@ -579,7 +600,7 @@ fn still_eligible<'a>(model: &mut ClusterModel<'a>, pending: &PendingStep<'a>, g
 }
 
 /// Sums the requests of the services on each node. The `health` table lists every live attempt of a service.
-fn held_by_services(state: &State) -> BTreeMap<NodeHandle, Resources> {
+pub(super) fn held_by_services(state: &State) -> BTreeMap<NodeHandle, Resources> {
     let mut held: BTreeMap<NodeHandle, Resources> = BTreeMap::new();
     for (attempt, _) in state.tables().health().iter() {
         let attempt = state.attempt(*attempt);

@@ -421,11 +421,12 @@ impl<'a> ClusterModel<'a> {
     /// requirements.
     ///
     /// That happens if this pass has pinned its run, or if it must avoid the nodes of its own sibling tasks.
+    /// A new instance of a service is kept off reserved nodes that a lost one may use.
     /// When such a step does not fit, the others may fit nonetheless.
     pub(super) fn is_narrowed(&self, pending: &PendingStep<'_>) -> bool {
         let group = pending.group;
-        let has_siblings = !pending.assigned.is_empty() || group.gang_size > 1 || group.service.is_some();
-        self.pin(pending).is_some() || (group.one_per_node && has_siblings)
+        let has_siblings = !pending.assigned.is_empty() || group.gang_size > 1;
+        self.pin(pending).is_some() || group.service.is_some() || (group.one_per_node && has_siblings)
     }
 
     /// Returns the shared directory that would hold all of the task's files if the task ran on this node.
@@ -572,14 +573,14 @@ impl<'a> ClusterModel<'a> {
 
 /// Returns whether a group's next task or gang fits on some nodes, given the `capacity` that it could have on each.
 pub(super) fn has_room(group: &Group, nodes: &NodeSet, capacity: impl Fn(Slot) -> Resources) -> bool {
-    let max_tasks = if group.one_per_node { 1 } else { group.gang_size };
-    let slots_on = |node| {
+    let tasks_max = if group.one_per_node { 1 } else { group.gang_size.into() };
+    let mut missing = u64::from(group.gang_size);
+    nodes.iter().any(|node| {
         let capacity = capacity(node);
-        (1..=max_tasks).take_while(move |tasks| group.request.times(*tasks).fits_into(&capacity))
-    };
-
-    // Stop counting as soon as the last task has a slot.
-    nodes.iter().flat_map(slots_on).nth(group.gang_size as usize - 1).is_some()
+        let counts = group.request.iter().map(|(resource, amount)| capacity.get(resource) / amount);
+        missing = missing.saturating_sub(counts.fold(tasks_max, u64::min));
+        missing == 0
+    })
 }
 
 /// Returns whether an attempt may hold its resources for more than a minute after the stop signal.

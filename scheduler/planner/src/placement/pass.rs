@@ -22,6 +22,7 @@ use berth_types::model::{Reservation, ReservationKind};
 
 use super::backfill::{Backfill, Waiter};
 use super::cluster_model::node_set::Slot;
+use super::cluster_model::pools::PoolId;
 use super::cluster_model::{ClusterModel, Grant, PendingStep};
 use super::fair_share::{self, Idle, Order, ServeResult, Turn};
 
@@ -151,8 +152,8 @@ impl<'a> Pass<'a> {
         waiting
     }
 
-    /// Serves the work that goes before a borrower's reservation of `nodes`, if that is about to be met. Otherwise the
-    /// borrower would start only to be preempted.
+    /// Places guaranteed work and lost service instances before a borrower's step starts on its reserved `nodes`. It
+    /// would otherwise be preempted at once.
     fn serve_ahead_of(
         &mut self,
         model: &mut ClusterModel<'a>,
@@ -172,8 +173,11 @@ impl<'a> Pass<'a> {
             return;
         }
 
-        let is_other = |tenant| tenant != borrower.tenant;
-        fair_share::serve_all(model, order, is_other, |model, turn, pending| {
+        let (quotas, queues) = (&model.state.index().quotas, model.demand.queues());
+        let has_service = |tenant| queues[&tenant].groups.keys().any(|group| group.service.is_some());
+        let may_go_first =
+            |tenant| tenant != borrower.tenant && (quotas.is_guaranteed(tenant) || has_service(tenant));
+        fair_share::serve_all(model, order, may_go_first, |model, turn, pending| {
             let group = pending.group;
             let is_guaranteed = |party| model.is_guaranteed_in(turn.pool, party, group);
             let goes_first = model.restores_service(pending.handle, group)
@@ -209,13 +213,12 @@ impl<'a> Pass<'a> {
             return ServeResult::Blocked;
         }
 
-        let pool_of = |node: &Slot| model.hosts.pools().of(*node);
-        if let Some(Turn { pool, may_leave: false }) = turn
-            && pending.assigned[before..].iter().all(|node| pool_of(node) != pool)
-        {
-            let other = pool_of(&pending.assigned[before]);
-            model.unassign(pending, before);
-            return ServeResult::Elsewhere(other);
+        if let Some(Turn { pool, may_leave: false }) = turn {
+            let chosen = main_pool(model, &pending.assigned[before..]);
+            if chosen != pool {
+                model.unassign(pending, before);
+                return ServeResult::Elsewhere(chosen);
+            }
         }
 
         self.backfill.note_backfill(pending, before);
@@ -269,7 +272,7 @@ impl<'a> Pass<'a> {
         let mut wanted = pending.assigned[before..].to_vec();
         model.unassign(pending, before);
 
-        // Try again without the capacity that is reserved. If that fails, take what yields to this task.
+        // Try again without the capacity that is reserved. If that fails, ignore the reservations that it outranks.
         if self.assign_around(model, pending, &closed) {
             return true;
         }
@@ -319,6 +322,18 @@ fn reservations<'a>(
     };
     let of_kind = model.state.reservations().into_iter().filter(|(_, reservation)| reservation.kind == kind);
     of_kind.map(|(step, reservation)| (step, reservation, slots(reservation))).collect()
+}
+
+/// Returns the pool that has most of a task's or gang's nodes.
+fn main_pool(model: &ClusterModel<'_>, nodes: &[Slot]) -> PoolId {
+    let pools = model.hosts.pools();
+    if let [node] = nodes {
+        return pools.of(*node);
+    }
+
+    let mut ids = Vec::from_iter(nodes.iter().map(|node| pools.of(*node)));
+    ids.sort_unstable();
+    ids.chunk_by(PoolId::eq).max_by_key(|same| same.len()).map_or(0, |same| same[0])
 }
 
 /// Returns whether a step's next task or gang could start now, if nothing were reserved.

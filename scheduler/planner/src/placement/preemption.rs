@@ -154,7 +154,7 @@ impl PreemptionPass {
             !state.index().stopping().is_empty() || !state.tables().kept_capacity().is_empty();
         let is_guaranteed = |tenant| quotas.is_guaranteed(tenant);
 
-        fair_share::serve_all(model, order, is_guaranteed, |model, _, pending| {
+        fair_share::serve_all(model, order, is_guaranteed, |model, turn, pending| {
             if search.is_exhausted() {
                 return ServeResult::Stop;
             }
@@ -165,6 +165,11 @@ impl PreemptionPass {
             {
                 return ServeResult::Blocked;
             }
+
+            // This is decided before the task counts as used. A task with victims is checked against each of them.
+            let may_wait_for_room = has_occupied_room
+                && !trial.placed.contains(&pending.handle)
+                && model.has_guarantee_in(turn.pool, group);
 
             let has_budget = !search.is_half_used();
             let Some(victims) = search.find_victims(model, pending) else {
@@ -180,10 +185,7 @@ impl PreemptionPass {
             // made. A task without victims also needs one if its room is still occupied, by an attempt that is
             // stopping or by a borrower's restarting service.
             let existing = found.iter().rposition(|change| change.step == pending.handle);
-            if existing.is_some()
-                || !victims.is_empty()
-                || (has_occupied_room && !trial.placed.contains(&pending.handle))
-            {
+            if existing.is_some() || !victims.is_empty() || may_wait_for_room {
                 let nodes = pending.assigned.iter().map(|node| model.hosts.handle(*node)).collect();
                 let reservation = Some(Reservation {
                     kind: ReservationKind::Preempts,

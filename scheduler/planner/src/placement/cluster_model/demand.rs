@@ -87,7 +87,7 @@ pub(in crate::placement) struct Group {
     pub(in crate::placement) one_per_node: bool,
     pub(super) spreads: bool,
     /// The service that the tasks are instances of, unless it is `per_node`.
-    pub(super) service: Option<JobHandle>,
+    pub(in crate::placement) service: Option<JobHandle>,
 }
 
 impl Group {

@@ -11,13 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_state::Party;
-use berth_types::id::TenantHandle;
+use berth_types::id::{NodeHandle, StepHandle, TenantHandle};
 use berth_types::resources::Resources;
 use berth_types::time::{Millis, Timestamp};
 
 use super::{Score, WHOLE, borrowed_share, competitors, weight_of};
-use crate::placement::cluster_model::ClusterModel;
+use crate::placement::backfill::held_by_services;
+use crate::placement::cluster_model::demand::Group;
 use crate::placement::cluster_model::pools::{PoolId, PoolKey};
+use crate::placement::cluster_model::{ClusterModel, PendingStep, has_room};
 
 /// Having had a share for this long counts as much as having it now.
 const HORIZON: Millis = Millis::from_secs(6 * 3600);
@@ -125,15 +127,16 @@ impl Credits {
     }
 }
 
-/// Returns the parties that wait for each pool's capacity. Work that waits for a semaphore or has no eligible node does
-/// not count. Work that waits for a limit counts only among those that share the limit.
+/// Returns the parties that wait for each pool's capacity. Work that waits for a semaphore or that no node will ever have room
+/// for does not count. Work that waits for a limit counts only among those that share the limit.
 fn waiting_parties(model: &mut ClusterModel<'_>) -> BTreeMap<PoolId, BTreeSet<Party>> {
     let mut waiting: BTreeMap<PoolId, BTreeSet<Party>> = BTreeMap::new();
+    let services = held_by_services(model.state);
     for (&tenant, queue) in model.demand.queues() {
         let parties = competitors(&model.quotas, tenant);
         for (group, steps) in &queue.groups {
             let Some((_, step)) = steps.iter().find(|(_, step)| !model.is_exhausted(*step)) else { continue };
-            if !model.permits.allows(group) {
+            if !model.permits.allows(group) || !fits_beside(model, *step, group, &services) {
                 continue;
             }
 
@@ -151,6 +154,25 @@ fn waiting_parties(model: &mut ClusterModel<'_>) -> BTreeMap<PoolId, BTreeSet<Pa
         }
     }
     waiting
+}
+
+/// Returns false if services hold the capacity that a step would need. `services` has their requests on each node.
+fn fits_beside(
+    model: &mut ClusterModel<'_>,
+    step: StepHandle,
+    group: &Group,
+    services: &BTreeMap<NodeHandle, Resources>,
+) -> bool {
+    if services.is_empty() {
+        return true;
+    }
+
+    let nodes = model.eligible(&PendingStep::new(model.state, step, group));
+    has_room(group, &nodes, |node| {
+        let mut capacity = model.hosts.node(node).capacity.clone();
+        capacity.saturating_sub(services.get(&model.hosts.handle(node)).unwrap_or(&Resources::NONE));
+        capacity
+    })
 }
 
 /// The sums over the siblings that wait for a pool.

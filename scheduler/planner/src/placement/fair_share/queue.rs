@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use berth_state::Party;
 use berth_types::id::{StepHandle, TenantHandle};
 use berth_types::resources::Resources;
-use berth_types::time::Millis;
+use berth_types::time::{Millis, Timestamp};
 
 use super::credit::Standing;
 use super::cursor::{Heads, QueueCursor};
@@ -18,8 +18,7 @@ use crate::placement::cluster_model::pools::PoolId;
 
 /// After waiting for this long, a task's own size no longer counts against it.
 const AGING_PERIOD: Millis = Millis::from_secs(24 * 3600);
-/// A debtor that runs something is ranked with all of its next task but one part in this many. It thus wins a tie if
-/// the task would merely let it draw level.
+/// A debtor that already runs something is charged 63/64 of its next task in advance, so that it wins an exact tie.
 const TIE_PARTS: Score = 64;
 
 /// The tenants with pending tasks, in the order of each pool. A pool's next tenant is found by following the first
@@ -63,8 +62,6 @@ enum Class {
     /// its tenant's other steps from their turns.
     HeldBack,
     Guaranteed,
-    /// The step borrows, and replaces an instance that a service has lost.
-    Restores,
     Borrows,
 }
 
@@ -305,16 +302,25 @@ impl Branch<'_> {
             share += if share > 0 { growth - growth / TIE_PARTS } else { growth };
         }
 
-        // The rest of an array that has begun waits for its own tasks, and does not age.
+        share - credit - self.aging(model, next, order.now)
+    }
+
+    /// Returns up to the share of the next task or gang for the heaviest waiting sibling, as its step waits.
+    fn aging(&self, model: &ClusterModel<'_>, next: Next<'_>, now: Timestamp) -> Score {
         let (_, step) = next.position;
         let times = model.state.step(step).times;
-        let mut aging = 0;
-        if let (Some(ready), None, 1..) = (times.ready(), times.placed(), heaviest) {
-            let size = dominant_share(capacity, heaviest, |resource| requested.get(resource));
-            let waited = order.now.since(ready).min(AGING_PERIOD);
-            aging = i128::from(size) * i128::from(waited.0) / i128::from(AGING_PERIOD.0);
+        let Some(ready) = times.ready() else { return 0 };
+
+        // The rest of an array that has begun waits for its own tasks.
+        if times.placed().is_some() {
+            return 0;
         }
-        share - credit - Score::try_from(aging).unwrap_or(0)
+
+        let capacity = &model.hosts.pools().all()[self.pool].capacity;
+        let requested = next.group.request.times(next.group.gang_size);
+        let size = dominant_share(capacity, self.standing.heaviest, |resource| requested.get(resource));
+        let waited = now.since(ready).min(AGING_PERIOD);
+        Score::try_from(i128::from(size) * i128::from(waited.0) / i128::from(AGING_PERIOD.0)).unwrap_or(0)
     }
 
     fn overall_share(&self, model: &ClusterModel<'_>) -> Score {
@@ -326,12 +332,8 @@ impl Branch<'_> {
 /// Returns the step at a tenant's cursor.
 fn first_of<'a>(model: &mut ClusterModel<'a>, cursor: &mut QueueCursor<'a>) -> Option<Next<'a>> {
     let (position, group) = cursor.first(model)?;
-    let (_, step) = position;
-
     let class = if !model.permits.allows(group) || !cursor.has_nodes(model) {
         Class::HeldBack
-    } else if model.restores_service(step, group) {
-        Class::Restores
     } else {
         Class::Borrows
     };

@@ -7,10 +7,10 @@
 //! The preemption pass calls `find_victims` for each pending task or gang. All steps change only the
 //! `ClusterModel`, a scratch copy of the cluster's free capacity and quotas:
 //!
-//! 1. `try_node` puts the task on a node, stops the attempts that `evaluate` allows until the task fits, and
+//! 1. `free_quota` stops attempts if the task would exceed a limit that it shares with other tenants.
+//! 2. `try_node` puts the task on a node, stops the attempts that `evaluate` allows until the task fits, and
 //!    undoes all that again.
-//! 2. `cheapest` picks one of the nodes on which this worked.
-//! 3. `free_quota` stops further attempts if the task would exceed a limit that it shares with other tenants.
+//! 3. `cheapest` picks one of the nodes on which this worked.
 //! 4. `restore_unneeded` spares the victims that later choices have made unnecessary. For example, a task
 //!    that needs 4 CPUs may first pick a victim with 1 CPU and then one with 4, so the first can keep
 //!    running.
@@ -117,10 +117,13 @@ impl<'a> VictimSearch<'a> {
 
         let before = pending.assigned.len();
         let mut victims = Vec::new();
-        let is_assigned = (1..=pending.group.gang_size)
-            .rev()
-            .all(|left| self.assign(model, pending, left, &mut victims).is_some());
-        if !is_assigned || self.free_quota(model, pending, &mut victims).is_none() {
+
+        // Quota comes first, because its victims may also leave room on a node.
+        let is_assigned = self.free_quota(model, pending, &mut victims).is_some()
+            && (1..=pending.group.gang_size)
+                .rev()
+                .all(|left| self.assign(model, pending, left, &mut victims).is_some());
+        if !is_assigned {
             for victim in &victims {
                 self.restore(model, victim);
             }
@@ -191,6 +194,23 @@ impl<'a> VictimSearch<'a> {
         pending: &PendingStep<'a>,
         node: Slot,
     ) -> Option<Vec<Victim<'a>>> {
+        match self.make_room(model, pending, node, false) {
+            Ok(victims) => Some(victims),
+            Err(tried) if tried.is_empty() => None,
+            // Small victims can use up all that their tenant borrows, although one large victim would be enough.
+            Err(_) => self.make_room(model, pending, node, true).ok(),
+        }
+    }
+
+    /// Chooses victims on a node one at a time. With `starts_large`, the first is larger than what its tenant borrows.
+    /// Fails with the victims so far if they are not enough.
+    fn make_room(
+        &mut self,
+        model: &mut ClusterModel<'a>,
+        pending: &PendingStep<'a>,
+        node: Slot,
+        starts_large: bool,
+    ) -> Result<Vec<Victim<'a>>, Vec<Victim<'a>>> {
         // Overcommit the node, and then stop attempts until it is no longer overcommitted.
         model.hosts.allocate(node, pending.request);
         let mut short = overcommitted_on(model, pending, node);
@@ -198,8 +218,11 @@ impl<'a> VictimSearch<'a> {
         let mut victims = Vec::new();
 
         while !short.is_empty()
-            && let Some(victim) =
-                self.best(&[node], |occupant| evaluate(model, pending, occupant, &shortage, &short))
+            && let Some(victim) = self.best(&[node], |occupant| {
+                let decision = evaluate(model, pending, occupant, &shortage, &short)?;
+                let is_too_small = starts_large && victims.is_empty() && !decision.breaks_guarantee;
+                (!is_too_small).then_some(decision)
+            })
         {
             self.stop(model, &victim);
             victims.push(victim);
@@ -216,7 +239,7 @@ impl<'a> VictimSearch<'a> {
             self.restore(model, victim);
         }
         model.hosts.release(node, pending.request);
-        short.is_empty().then_some(victims)
+        if short.is_empty() { Ok(victims) } else { Err(victims) }
     }
 
     /// Preempts attempts on any node until the tenant's ancestors are within their limits.
@@ -546,7 +569,7 @@ fn part(amount: u64, total: u64) -> u128 {
 /// started, and `short` the amounts that are still missing.
 ///
 /// The pending task must be within a guarantee that does not also contain the occupant, and the occupant must be
-/// borrowing a missing resource that this guarantee names.
+/// borrowing a missing resource that this guarantee names. Once those are free, borrowed CPU and memory come along.
 fn evaluate(
     model: &ClusterModel<'_>,
     pending: &PendingStep<'_>,
@@ -565,6 +588,7 @@ fn evaluate(
 
     let claim = model.state.class(occupant.class).claim();
     let mut decision = Decision { breaks_guarantee: false, covered: 0 };
+    let lacks_named = short.iter().any(|(resource, _)| ours.guarantee.get(resource) > 0);
     let mut is_reclaimed = false;
     for (resource, missing) in short.iter() {
         let held = shortage.claimed(claim, resource);
@@ -572,15 +596,14 @@ fn evaluate(
             continue;
         }
 
-        // A missing resource that the occupant is guaranteed is never taken along with one that it borrows, except by a
-        // tenant that is guaranteed it too.
+        // Do not take what the victim holds within its guarantee, unless the preemptor has a guarantee for it too.
         let borrowed = shortage.borrowed(quotas, occupant.tenant, tenant, resource);
         let is_ours = ours.guarantee.get(resource) > 0;
         if borrowed == 0 && !is_ours {
             return None;
         }
 
-        is_reclaimed |= borrowed > 0 && is_ours;
+        is_reclaimed |= borrowed > 0 && (is_ours || !lacks_named);
         decision.breaks_guarantee |= held.saturating_mul(occupant.attempts.into()) > borrowed;
         decision.covered += part(held, missing);
     }

@@ -174,3 +174,61 @@ fn a_reservation_yields_to_a_guarantee() {
         assert_eq!(leader.running(["a"]), [running]);
     }
 }
+
+#[test]
+fn a_gpu_guarantee_also_reclaims_the_cpus_that_its_task_needs() {
+    let mut leader = TestLeader::with(&["8/0/1"], &["a guarantee=0/0/1", "b"]);
+    leader.start("b", tasks(1, "1/0/1"));
+    leader.start("b", tasks(7, "1"));
+    leader.submit("a", tasks(1, "4/0/1"));
+    assert_eq!((leader.settle().len(), leader.running(["a"])), (4, [1]));
+}
+
+/// Stopping the small task first would leave `b` borrowing nothing, with too little room.
+#[test]
+fn one_large_victim_is_found_where_small_ones_are_not_enough() {
+    let mut leader = TestLeader::with(&["5", "3"], &["a guarantee=4", "b guarantee=4"]);
+    for request in ["1", "4"] {
+        leader.start("b", on_node("n0", tasks(1, request)));
+    }
+    leader.submit("a", tasks(1, "4"));
+    assert_eq!((leader.settle().len(), leader.running(["a", "b"])), (1, [1, 1]));
+}
+
+#[test]
+fn victims_under_a_shared_limit_also_make_room() {
+    let tenants = ["p limit=4", "a parent=p guarantee=2", "b parent=p guarantee=2", "outsider"];
+    let mut leader = TestLeader::with(&["4", "4"], &tenants);
+    leader.start("b", tasks(4, "1"));
+    leader.cluster.sleep(HOUR);
+    leader.start("outsider", tasks(4, "1"));
+    leader.submit("a", tasks(1, "2"));
+    assert_eq!(leader.settle(), ["b"; 2]);
+}
+
+#[test]
+fn small_tasks_within_a_guarantee_do_not_starve_their_tenants_large_one() {
+    for (node, tenant) in [("4", "a guarantee=4"), ("9", "a guarantee=4 limit=4")] {
+        let mut leader = TestLeader::with(&[node], &[tenant]);
+        let first = leader.start("a", tasks(2, "1"));
+        let large = leader.submit("a", tasks(1, "4"));
+        let stream = leader.submit("a", tasks(999, "1"));
+        leader.run_for(6, SECOND, [(first, 3), (stream, 2)]);
+        assert_eq!(leader.wait_reason(large), "", "{tenant}");
+    }
+}
+
+/// The GPUs are held idle for `b`, while an unrelated task is stopping.
+#[test]
+fn a_cpu_guarantee_does_not_take_reserved_gpus() {
+    let mut leader = TestLeader::with(&["64/0/8"], &["a guarantee=8", "b"]);
+    leader.start("b", tasks(2, "1/0/1"));
+    let unrelated = leader.start("b", tasks(1, "1"));
+    leader.submit("b", tasks(1, "1/0/8"));
+    leader.settle();
+
+    leader.submit("a", tasks(8, "1/0/1"));
+    leader.apply(Command::CancelRun { run: leader.state().run(unrelated).id, skip_finally: false });
+    leader.settle();
+    assert_eq!(leader.running(["a"]), [0]);
+}

@@ -142,3 +142,20 @@ fn a_service_that_has_lost_an_instance_goes_before_a_reservation_that_borrows() 
         assert_eq!(leader.running(["a"]), [running], "{large} {is_lost}");
     }
 }
+
+#[test]
+fn a_task_that_a_service_blocks_forever_earns_no_credit() {
+    let mut leader = TestLeader::with(&["9"], &["a", "b", "c"]);
+    leader.apply(web("c", ""));
+    leader.settle();
+    for report in health_reports(leader.state()) {
+        leader.apply(report);
+    }
+    leader.submit("a", tasks(1, "9"));
+    let b = leader.submit("b", tasks(999, "1"));
+    leader.run_for(12, HOUR, [(b, 1)]);
+
+    let a = leader.submit("a", tasks(999, "1"));
+    leader.run_for(2, SECOND, [(a, 1), (b, 1)]);
+    assert_eq!(leader.running(["a", "b"]), [4, 4]);
+}
