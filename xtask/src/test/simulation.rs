@@ -42,6 +42,13 @@ pub(super) fn test_histories() -> Result<()> {
     run(histories.env("BERTH_TEST_SIZE", size()))
 }
 
+/// Reruns the generated clusters with a hundred times as many seeds as the crate tests.
+pub(super) fn test_clusters() -> Result<()> {
+    let executables = executables::build(&[&SIMULATION_PROFILE[..], &["--test", "clusters"]].concat())?;
+    let mut clusters = executables::find(&executables, "clusters")?.run_tests();
+    run(clusters.env("BERTH_TEST_SIZE", size()))
+}
+
 pub(super) fn test_fixed_seeds() -> Result<()> {
     run_optimized(&["--skip", "injected_bugs::"])
 }

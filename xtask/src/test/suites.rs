@@ -412,6 +412,7 @@ pub(super) const SUITES: &[Suite] = &[
             custom("simulation: Raft seeds", 3, &[], simulation::test_raft_seeds),
             custom("simulation: random commands", 10, &[], simulation::test_random_commands),
             standalone("simulation: generated years", 5, &[], simulation::test_histories).exclusive(),
+            standalone("simulation: generated clusters", 5, &[], simulation::test_clusters).exclusive(),
             standalone("simulation: fixed seeds", 30, &[], simulation::test_fixed_seeds).exclusive(),
             standalone("simulation: injected bugs", 5, &[], simulation::test_injected_bugs).exclusive(),
             standalone("simulation: fresh seeds", 4, &[], simulation::test_fresh_seeds).exclusive(),
