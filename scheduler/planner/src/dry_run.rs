@@ -59,34 +59,45 @@ pub fn simulate_run(
     };
     let run = run.ok_or(Rejection::KeyReused)?;
 
-    let mut planner = Planner::new(&state);
-    for _ in 0..PASSES_MAX {
-        let is_queued = state.run(run).step_handles().any(|step| state.queue_key(step).is_some());
-        if state.is_frozen() || !is_queued {
-            break;
+    let is_placed = |state: &State| state.run(run).step_handles().all(|step| state.queue_key(step).is_none());
+    run_passes(&mut state, now, PASSES_MAX, TRANSITIONS_MAX, is_placed);
+    Ok((state, run))
+}
+
+/// Places and preempts until `is_done` holds, nothing changes, or `passes` passes of about `size` placements have run.
+pub(crate) fn run_passes(
+    state: &mut State,
+    now: Timestamp,
+    passes: usize,
+    size: usize,
+    is_done: impl Fn(&State) -> bool,
+) {
+    let mut planner = Planner::new(state);
+    for _ in 0..passes {
+        if state.is_frozen() || is_done(state) {
+            return;
         }
 
-        let placements = planner.pass(&state, TRANSITIONS_MAX);
+        let placements = planner.pass(state, size);
         let command = if placements.is_empty() {
-            Command::Reserve(planner.preemption_pass(&state, now))
+            Command::Reserve(planner.preemption_pass(state, now))
         } else {
             Command::Place(placements)
         };
         let is_last = command == Command::Reserve(Vec::new());
-        let mut events = simulate(&mut state, command, now).events;
+        let mut events = simulate(state, command, now).events;
 
         // Pretend that the agents stop the victims at once.
         for attempt in state.index().stopping().clone() {
-            let report = stopped_report(&state, attempt, now);
-            events.extend(simulate(&mut state, report, now).events);
+            let report = stopped_report(state, attempt, now);
+            events.extend(simulate(state, report, now).events);
         }
 
         if is_last && events.is_empty() {
-            break;
+            return;
         }
-        planner.observe(&state, &events);
+        planner.observe(state, &events);
     }
-    Ok((state, run))
 }
 
 /// Simulates registering `spec` and returns the resulting state.

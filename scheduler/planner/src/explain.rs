@@ -17,6 +17,7 @@ mod nodes;
 mod disconnection;
 mod size;
 mod summary;
+mod trials;
 #[cfg(test)]
 mod tests;
 
@@ -29,7 +30,8 @@ use berth_types::time::Timestamp;
 
 pub use disconnection::{Disconnection, attempt_disconnection, step_disconnection};
 pub use nodes::ExcludedNodes;
-pub use summary::{Explanation, explain_step};
+pub use summary::{Explanation, explain_step, explain_step_with};
+pub use trials::Trials;
 pub use unschedulable::{
     Obstacle, UnschedulableTask, lasting_obstacle, tasks_over_limit, unknown_names, unmatched_constraints,
     unschedulable_tasks,

@@ -5,8 +5,8 @@
 //!
 //! A *pool* is a group of nodes. It grows by asking its *provider* for *instances*, which are machines that
 //! then register as nodes. The leader calls `decide` repeatedly. It adds hypothetical instances to a
-//! simulation of the cluster, requests those on which pending tasks were placed, and releases real ones that
-//! are idle or broken. `due_call` then says which call to the provider each instance needs.
+//! simulation of the cluster, requests those on which the planner places tasks (`docs/adr/0224`), and releases real ones
+//! that are idle or broken. `due_call` then says which call to the provider each instance needs.
 
 mod idleness;
 mod offers;
@@ -22,7 +22,7 @@ use berth_types::command::{ProviderCall, Scale};
 use berth_types::model::{Instance, InstanceState, NodeState, PoolFailureCause, Scaling};
 use berth_types::time::Timestamp;
 
-use simulation::Simulation;
+use simulation::{Counts, Mode, Simulation};
 
 pub use idleness::IdleTracker;
 pub use offers::outlook;
@@ -31,6 +31,10 @@ pub(crate) use offers::{offers, offers_for};
 /// The number of trial simulations after which a decision stops ranking the pools again. Ranking all
 /// remaining pools each time that one has grown takes quadratic time.
 const TRIALS_MAX: usize = 32;
+/// The maximum number of placements per simulation. The rest of the queue is considered once these tasks are running.
+const PLACEMENTS_MAX: usize = 100_000;
+/// The maximum number of times that a decision adds instances, and that it drops empty ones each time.
+const ROUNDS_MAX: usize = 4;
 
 /// Returns the scaling changes that the leader should propose now. This runs the scheduler on a copy of the
 /// state and may take seconds.
@@ -38,29 +42,116 @@ const TRIALS_MAX: usize = 32;
 /// A pool grows only if its provider is listed in `known`, because a request to a misspelled provider could
 /// never be cancelled.
 pub fn decide(state: &State, known: &[String], idleness: &IdleTracker, now: Timestamp) -> Vec<Scale> {
-    let mut changes = Vec::new();
     if state.is_frozen() {
-        return changes;
+        return Vec::new();
     }
 
-    let mut simulation = Simulation::new(state, now);
-    let pools =
-        || state.tables().pools().iter().filter_map(|(name, pool)| Some((name, pool.spec.scaling.as_ref()?)));
-    let available =
-        pools().filter(|(pool, scaling)| known.contains(&scaling.provider) && !is_failing(state, pool, now));
-    let candidates: Vec<_> = available.map(|(pool, scaling)| Candidate::new(state, pool, scaling)).collect();
-
-    let is_falling_back = pools().any(|(pool, _)| is_failing(state, pool, now));
-    changes.extend(grow(&mut simulation, candidates, is_falling_back));
+    let mut candidates = candidates(state, now);
+    candidates.retain(|candidate| known.contains(&candidate.scaling.provider));
+    let plan = Plan::new(state, &candidates, now, PLACEMENTS_MAX);
+    let mut changes: Vec<_> = candidates.iter().filter_map(|candidate| candidate.request(&plan)).collect();
 
     // Release instances only after growing the pools. By then the simulation has identified every node that
     // pending tasks need.
-    for (pool, scaling) in pools() {
+    for (pool, scaling) in pools(state) {
         let is_idle =
-            |name: &str| idleness.idle_for(name, now) >= scaling.cool_down && !simulation.needs(name);
+            |name: &str| idleness.idle_for(name, now) >= scaling.cool_down && !plan.packed.needs(name);
         changes.extend(releases(state, pool, scaling, is_idle, now));
     }
     changes
+}
+
+/// Returns the state once the instances that the autoscaler would request have joined, and have received about
+/// `placements_max` tasks at most. Returns `None` if no pool can grow.
+pub(crate) fn simulate_growth(state: &State, placements_max: usize) -> Option<State> {
+    let now = state.time();
+    let candidates = candidates(state, now);
+    if candidates.is_empty() {
+        return None;
+    }
+
+    let plan = Plan::new(state, &candidates, now, placements_max);
+    let exact = Simulation::new(state, now, Mode::Exact, placements_max);
+    Some(exact.with_instances(&plan.counts).state().clone())
+}
+
+fn pools(state: &State) -> impl Iterator<Item = (&String, &Scaling)> {
+    state.tables().pools().iter().filter_map(|(name, pool)| Some((name, pool.spec.scaling.as_ref()?)))
+}
+
+fn candidates(state: &State, now: Timestamp) -> Vec<Candidate<'_>> {
+    let working = pools(state).filter(|(pool, _)| !is_failing(state, pool, now));
+    working.map(|(pool, scaling)| Candidate::new(state, pool, scaling)).collect()
+}
+
+/// The instances that the pools should request.
+struct Plan<'a> {
+    counts: Counts<'a>,
+    /// The simulation from which the counts were derived.
+    packed: Simulation,
+}
+
+impl<'a> Plan<'a> {
+    fn new(state: &State, candidates: &[Candidate<'a>], now: Timestamp, placements_max: usize) -> Plan<'a> {
+        let is_falling_back = pools(state).any(|(pool, _)| is_failing(state, pool, now));
+        let existing = Simulation::new(state, now, Mode::Packed, placements_max);
+
+        // The instances that bring a pool to its minimum size start regardless of demand, so fill them first.
+        let minimums: Counts<'a> =
+            candidates.iter().map(|candidate| (candidate.pool, candidate.below_min)).collect();
+        let mut plan = Plan { packed: existing.with_instances(&minimums), counts: minimums.clone() };
+
+        // Pools are tried one after another, with all the instances that they may add. With only the used ones, and all of
+        // them at once, the tasks can end up elsewhere, so that some instances stay empty and some tasks are left over.
+        for _ in 0..ROUNDS_MAX {
+            grow(&mut plan.packed, candidates, &plan.counts, is_falling_back);
+            let wanted = used_instances(&plan.packed, candidates);
+            if wanted == plan.counts {
+                break;
+            }
+
+            let (counts, packed) = drop_empty_instances(&existing, candidates, wanted);
+            let has_changed = counts != plan.counts;
+            plan = Plan { counts, packed };
+            if !has_changed {
+                break;
+            }
+        }
+
+        // The real planner has the last word. It can only lower the counts, so a preference adds nothing.
+        if plan.counts != minimums {
+            let existing = Simulation::new(state, now, Mode::Exact, placements_max);
+            (plan.counts, _) = drop_empty_instances(&existing, candidates, plan.counts);
+        }
+        plan
+    }
+}
+
+/// Counts the added instances that a simulation has used, or that the minimum sizes call for.
+fn used_instances<'a>(simulation: &Simulation, candidates: &[Candidate<'a>]) -> Counts<'a> {
+    let used = |candidate: &Candidate<'a>| {
+        let (instances, _) = simulation.demand_for(candidate.pool);
+        (candidate.pool, instances.max(candidate.below_min))
+    };
+    candidates.iter().map(used).collect()
+}
+
+/// Lowers the counts until every instance is used if exactly those are added. Also returns that simulation.
+fn drop_empty_instances<'a>(
+    existing: &Simulation,
+    candidates: &[Candidate<'a>],
+    mut counts: Counts<'a>,
+) -> (Counts<'a>, Simulation) {
+    let mut simulation = existing.with_instances(&counts);
+    for _ in 0..ROUNDS_MAX {
+        let used = used_instances(&simulation, candidates);
+        if used == counts {
+            break;
+        }
+        counts = used;
+        simulation = existing.with_instances(&counts);
+    }
+    (counts, simulation)
 }
 
 /// Returns whether a pool is not expected to deliver nodes now, so that its demand goes to other pools.
@@ -98,35 +189,33 @@ impl<'a> Candidate<'a> {
         }
     }
 
-    /// Returns how many instances the pool may add once it has reached its minimum size.
-    fn room_above_min(&self) -> u32 {
-        self.headroom - self.below_min
+    /// Returns how many instances the pool may add beyond those in `planned`.
+    fn room(&self, planned: &Counts<'_>) -> u32 {
+        self.headroom - planned[self.pool]
     }
 
-    /// Returns the request for the instances that the simulation has used, or for those that the minimum size calls for.
-    fn request(&self, simulation: &Simulation) -> Option<Scale> {
-        let (count, reason) = match simulation.demand_for(self.pool) {
-            (instances, _) if instances <= self.below_min => {
-                (self.below_min, format!("the pool's minimum size is {}", self.scaling.min))
-            }
-            (instances, 1) => (instances, "1 task was pending".to_owned()),
-            (instances, tasks) => (instances, format!("{tasks} tasks were pending")),
+    fn request(&self, plan: &Plan<'_>) -> Option<Scale> {
+        let count = plan.counts[self.pool];
+        let reason = match plan.packed.demand_for(self.pool) {
+            _ if count <= self.below_min => format!("the pool's minimum size is {}", self.scaling.min),
+            (_, 1) => "1 task was pending".to_owned(),
+            (_, tasks) => format!("{tasks} tasks were pending"),
         };
         (count > 0).then(|| Scale::Grow { pool: self.pool.to_owned(), expected: self.size, count, reason })
     }
 }
 
-/// Decides how many instances each pool requests (`docs/adr/0173`).
+/// Adds instances beyond the `planned` ones for the tasks that are still pending (`docs/adr/0173`).
 ///
 /// Each round tries the pending tasks on every remaining pool, and grows the pool that would leave the least
 /// capacity unused. The next round does the same for the tasks that are left. `is_falling_back` means that
 /// some pool is failing, so that its demand goes to these candidates.
-fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_back: bool) -> Vec<Scale> {
-    // The instances that bring a pool to its minimum size start regardless of demand, so fill them first.
-    for candidate in &candidates {
-        simulation.grow(candidate.pool, candidate.below_min);
-    }
-
+fn grow(
+    simulation: &mut Simulation,
+    candidates: &[Candidate<'_>],
+    planned: &Counts<'_>,
+    is_falling_back: bool,
+) {
     let mut remaining: Vec<_> = candidates.iter().collect();
     let mut unused = Vec::new();
     let mut trials = 0;
@@ -138,7 +227,7 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
         let mut by_size = BTreeMap::new();
         let mut ranked = Vec::new();
         for candidate in remaining {
-            let count = candidate.room_above_min();
+            let count = candidate.room(planned);
             let Some(waste) = simulation.try_growth(candidate.pool, count) else {
                 unused.push(candidate);
                 continue;
@@ -155,7 +244,7 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
         });
         let mut ranked = ranked.into_iter().map(|(candidate, _)| candidate);
         if let Some(best) = ranked.next() {
-            simulation.grow(best.pool, best.room_above_min());
+            simulation.grow(best.pool, best.room(planned));
         }
         remaining = ranked.collect();
     }
@@ -163,9 +252,8 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
     // Finally grow all other pools, even those that received no task in their trial. A gang, whose tasks must
     // all start together, may fit only on several pools combined. Unused instances are not requested.
     for candidate in remaining.into_iter().chain(unused) {
-        simulation.grow(candidate.pool, candidate.room_above_min());
+        simulation.grow(candidate.pool, candidate.room(planned));
     }
-    candidates.iter().filter_map(|candidate| candidate.request(simulation)).collect()
 }
 
 /// Chooses the instances that a pool releases, starting with the emptiest and then the newest.

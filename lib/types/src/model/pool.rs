@@ -126,8 +126,9 @@ canonical!(Shape { 1: resources, 2: attributes, 3: executors });
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pool {
     pub spec: PoolSpec,
+    /// When the provider or the shape was last changed, or the pool was applied without a change.
     pub applied: Timestamp,
-    /// The actual inventory of the latest instance requested since these settings were applied.
+    /// The actual inventory of the latest instance requested since then, with the binding that it joined with.
     pub observed: Option<NodeFacts>,
     /// Set from a failure to deliver the [`Shape`] until the next success.
     pub failure: Option<PoolFailure>,

@@ -2,7 +2,8 @@
 //!
 //! They are shown to the user with the explanation of why a *step*, a set of identical tasks, is waiting.
 //! `for_capacity` handles a step that fits on no node, starting from a `Survey` of what blocks each node.
-//! `for_excess` handles a step that would exceed a tenant's limit.
+//! `for_excess` handles a step that would exceed a tenant's limit. A command that changes a quota or a pool is shown only
+//! if it has started the task in a trial.
 //!
 //! A *gang* is a step whose tasks must all start together. A tenant's *guarantee* is capacity that it can
 //! take back by preempting *borrowers*, the tenants that use more than their own guarantees.
@@ -10,31 +11,44 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_state::State;
-use berth_state::forecast::simulate;
 use berth_state::quota::{Excess, Rule};
-use berth_types::command::Command;
-use berth_types::command::reply::Reply;
+use berth_types::command::{Command, UpdateMask};
 use berth_types::id::{NodeHandle, StepHandle};
-use berth_types::model::{Step, Timer};
+use berth_types::model::{PoolSpec, Scaling, Timer};
 use berth_types::resources::{self, NamedResources};
 
-use super::nodes::Survey;
-use super::reserved::holders;
+use super::nodes::{self, Survey};
+use super::reserved::{ReservedCapacity, holders};
 use super::size;
+use super::trials::{self, Trials};
 use crate::scaling;
 
+/// The maximum number of changes to limits that one suggestion combines.
+const RAISES_MAX: usize = 6;
+
 /// Suggests ways to get node capacity. Returns nothing if there is already enough.
-pub(super) fn for_capacity(state: &State, handle: StepHandle, survey: &Survey<'_>) -> Vec<String> {
+pub(super) fn for_capacity(
+    state: &State,
+    handle: StepHandle,
+    survey: &Survey<'_>,
+    trials: &mut Trials,
+) -> Vec<String> {
     let step = state.step(handle);
+    if nodes::is_torn_apart(state, step) {
+        return vec![
+            "remove `distinct` or `gang` from the spec: tasks that share files run on one node".to_owned(),
+        ];
+    }
+
     let missing = u64::from(state.placed_together(step)).saturating_sub(survey.capacity());
     if missing == 0 {
         return Vec::new();
     }
 
-    let mut advice = from_pools(state, step, missing);
+    let mut advice = from_pools(state, handle, missing, trials);
     advice.extend(survey.advice(state, step, !advice.is_empty()));
     // Without an eligible node, a smaller gang would not start either.
     if state.placed_together(step) > 1 && !survey.full.is_empty() {
@@ -44,44 +58,58 @@ pub(super) fn for_capacity(state: &State, handle: StepHandle, survey: &Survey<'_
     if advice.is_empty() && state.tables().nodes().is_empty() {
         advice.push("add a node".to_owned());
     }
-    advice.extend(guarantee(state, step, &survey.full));
+    advice.extend(guarantee(state, handle, &survey.full, trials));
     advice
 }
 
 /// Says for each autoscaling pool how it could make room for the `missing` tasks.
-fn from_pools(state: &State, step: &Step, missing: u64) -> Vec<String> {
-    // A new node cannot help a task whose files are on an existing one.
-    if state.affinities(step).iter().any(|tie| tie.home().is_some()) {
+fn from_pools(state: &State, handle: StepHandle, missing: u64, trials: &mut Trials) -> Vec<String> {
+    let step = state.step(handle);
+    if nodes::only_node(state, step).is_some() {
         return Vec::new();
     }
 
-    let advice = scaling::offers_for(state, state.step_class(step)).map(|offer| {
+    let advice = scaling::offers_for(state, step).filter_map(|offer| {
         let pool = offer.pool;
         if state.scale_up_error(pool).is_some() {
-            return format!("fix pool `{pool}`; see `berth pool show {pool}` for the cause");
+            return Some(format!("fix pool `{pool}`; see `berth pool show {pool}` for the cause"));
         }
 
         let instances = missing.div_ceil(size::node_fits(&offer.facts, state.task_spec(step)).max(1));
         match instances.saturating_sub(offer.headroom.into()) {
-            0 if instances == 1 => format!("wait for a new instance in pool `{pool}`"),
-            0 => format!("wait for {instances} new instances in pool `{pool}`"),
-            over => format!("run `berth pool apply {pool} --max {}`", u64::from(offer.scaling.max) + over),
+            0 if instances == 1 => Some(format!("wait for a new instance in pool `{pool}`")),
+            0 => Some(format!("wait for {instances} new instances in pool `{pool}`")),
+            over => {
+                let max = offer.scaling.max.checked_add(over.try_into().ok()?)?;
+                let helps = trials.starts_after(state, resize(pool, max), handle);
+                helps.then(|| format!("run `berth pool apply {pool} --max {max}`"))
+            }
         }
     });
     advice.collect()
 }
 
-/// Returns two suggestions for a gang that lacks room for `missing` tasks: add capacity, or shrink the gang.
-fn for_gang(state: &State, handle: StepHandle, nodes: &[NodeHandle], missing: u64) -> [String; 2] {
+/// Returns the command that `berth pool apply POOL --max MAX` proposes.
+fn resize(pool: &str, max: u32) -> Command {
+    let spec = PoolSpec { scaling: Some(Scaling { max, ..Scaling::default() }), ..PoolSpec::new(pool) };
+    Command::ApplyPool { spec, mask: UpdateMask::of(&["scaling.max"]) }
+}
+
+/// Suggests how to start a gang that lacks room for `missing` tasks: get capacity if that is possible, or shrink the gang.
+fn for_gang(state: &State, handle: StepHandle, nodes: &[NodeHandle], missing: u64) -> Vec<String> {
     let step = state.step(handle);
     let max_tasks: u64 =
         nodes.iter().map(|node| size::node_fits(&state.node(*node).facts, state.task_spec(step))).sum();
-    let capacity = if max_tasks < state.placed_together(step).into() {
-        format!(
+    let could_fit = max_tasks >= state.placed_together(step).into();
+    let capacity = match nodes::only_node(state, step).map(|node| state.node_name(node)) {
+        Some(node) if could_fit => {
+            Some(format!("free up capacity on node {node} for {missing} more of the gang's tasks"))
+        }
+        Some(_) => None,
+        None if could_fit => Some(format!("free up or add capacity for {missing} more of the gang's tasks")),
+        None => Some(format!(
             "add nodes: even when empty, the eligible nodes can hold only {max_tasks} of the gang's tasks"
-        )
-    } else {
-        format!("free up or add capacity for {missing} more of the gang's tasks")
+        )),
     };
 
     let retried = state.run(step.run).times_retried();
@@ -91,12 +119,13 @@ fn for_gang(state: &State, handle: StepHandle, nodes: &[NodeHandle], missing: u6
         None => String::new(),
     };
 
-    [capacity, format!("lower `count`, or remove `gang` from the spec{deadline}")]
+    capacity.into_iter().chain([format!("lower `count`, or remove `gang` from the spec{deadline}")]).collect()
 }
 
 /// Suggests a guarantee for the step's tenant, if other tenants are using enough capacity above their own
 /// guarantees on these nodes for preemption to help.
-fn guarantee(state: &State, step: &Step, nodes: &[NodeHandle]) -> Option<String> {
+fn guarantee(state: &State, handle: StepHandle, nodes: &[NodeHandle], trials: &mut Trials) -> Option<String> {
+    let step = state.step(handle);
     let quotas = &state.index().quotas;
     let tenant = state.tenant_of_step(step);
     let request = state.request_of(step);
@@ -146,18 +175,24 @@ fn guarantee(state: &State, step: &Step, nodes: &[NodeHandle]) -> Option<String>
     let needed = |&resource| {
         (state.resource_name(resource).to_owned(), balance.used.get(resource) + requested.get(resource))
     };
-    guarantee_command(state, &state.tenant(tenant).name, short.iter().map(needed).collect())
+    guarantee_command(state, handle, short.iter().map(needed).collect(), trials)
 }
 
-/// Suggests the command that sets a guarantee, unless the state machine would reject it.
-fn guarantee_command(state: &State, tenant: &str, amounts: NamedResources) -> Option<String> {
+/// Suggests the command that sets a guarantee, if it starts a task of the step.
+fn guarantee_command(
+    state: &State,
+    step: StepHandle,
+    amounts: NamedResources,
+    trials: &mut Trials,
+) -> Option<String> {
+    let tenant = &state.tenant(state.tenant_of_step(state.step(step))).name;
     let texts: Vec<_> =
         amounts.iter().map(|(name, amount)| format!("{name}={}", exact(name, *amount))).collect();
     let mut settings = state.tenant_in_tree(tenant);
     settings.policy.guarantee.extend(amounts);
 
     let command = Command::replace_tenants(vec![settings], false);
-    if let Reply::Rejected(_) = simulate(&mut state.clone(), command, state.time()).reply {
+    if !trials.starts_after(state, command, step) {
         return None;
     }
     Some(format!(
@@ -185,21 +220,66 @@ pub(super) fn is_paused(excess: &Excess<'_>) -> bool {
 }
 
 /// Suggests how to get a task within the limit that it exceeds.
-pub(super) fn for_excess(excess: &Excess<'_>) -> String {
-    let Excess { tenant, resource, .. } = excess;
-    let needed = excess.used.saturating_add(excess.requested);
-    let display = |amount| exact(resource, amount);
+pub(super) fn for_excess(
+    state: &State,
+    handle: StepHandle,
+    excess: &Excess<'_>,
+    survey: &Survey<'_>,
+    trials: &mut Trials,
+) -> Vec<String> {
+    // Waiting cannot help if the request alone exceeds the limit, or if nothing is running.
+    let can_wait = excess.requested <= excess.limit && excess.used > 0;
+    let wait = "wait for running tasks to finish";
 
-    let change = match excess.rule {
-        Rule::Limit => format!("run `berth tenant apply {tenant} --limit {resource}={}`", display(needed)),
-        Rule::Running if is_paused(excess) => format!("run `berth tenant apply {tenant} --max-running none`"),
-        Rule::Running => format!("run `berth tenant apply {tenant} --max-running {needed}`"),
+    if let Some((copy, commands)) = raise_limits(state, handle)
+        && trials.starts_in(copy, handle)
+    {
+        let change = format!("run {}", commands.join(" and "));
+        return vec![if can_wait { format!("{wait}, or {change}") } else { change }];
+    }
+
+    let Excess { tenant, resource, .. } = excess;
+    let first = match excess.rule {
+        _ if can_wait => wait.to_owned(),
+        Rule::Running => format!("raise the `max_running` of tenant {tenant}"),
+        Rule::Limit => format!("raise the {resource} limit of tenant {tenant}"),
     };
 
-    // Waiting cannot help if the request alone exceeds the limit, or if nothing is running.
-    if excess.requested > excess.limit || excess.used == 0 {
-        change
-    } else {
-        format!("wait for running tasks to finish, or {change}")
+    // The nodes may be full too. No command for them starts the task while it exceeds a limit.
+    let capacity = for_capacity(state, handle, survey, &mut Trials::none());
+    [first].into_iter().chain(capacity.first().map(|text| format!("and also {text}"))).collect()
+}
+
+/// Raises each limit that a step's next task exceeds, on a copy of the state. Returns the copy and the commands.
+fn raise_limits(state: &State, handle: StepHandle) -> Option<(State, Vec<String>)> {
+    let mut copy = state.clone();
+    let mut commands = BTreeMap::new();
+    for _ in 0..=RAISES_MAX {
+        let reserved = ReservedCapacity::for_step(&copy, handle);
+        let Some(excess) = reserved.excess(&copy, copy.step(handle)) else {
+            return Some((copy, commands.into_values().collect()));
+        };
+
+        let Excess { tenant, resource, .. } = excess;
+        let needed = excess.used.saturating_add(excess.requested);
+        let mut settings = copy.tenant_in_tree(tenant);
+        let flag = if is_paused(&excess) {
+            settings.policy.running_max = None;
+            "--max-running none".to_owned()
+        } else if excess.rule == Rule::Running {
+            settings.policy.running_max = Some(needed.try_into().ok()?);
+            format!("--max-running {needed}")
+        } else {
+            settings.spec.limit.insert(resource.to_owned(), needed);
+            format!("--limit {resource}={}", exact(resource, needed))
+        };
+
+        // A memory limit can be exceeded twice, by the requests and by `memory_max`. The later command replaces the first.
+        commands.insert(
+            (tenant.to_owned(), resource.to_owned()),
+            format!("`berth tenant apply {tenant} {flag}`"),
+        );
+        copy = trials::changed(&copy, Command::replace_tenants(vec![settings], false))?;
     }
+    None
 }

@@ -247,6 +247,11 @@ pub(super) fn explain(state: &State, step: &Step, reserved: &ReservedCapacity) -
         return format!("never fits: {never}");
     }
 
+    if is_torn_apart(state, step) {
+        return "never fits: the gang's tasks share files on one node, but `distinct` keeps them apart"
+            .to_owned();
+    }
+
     let survey = Survey::of(state, step, reserved);
     let gang_size = state.placed_together(step);
     let capacity = survey.capacity();
@@ -505,8 +510,20 @@ fn describe_group(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &S
     }
 }
 
-/// Returns the node to which a step is tied by its files or by name. No change to another node helps such a step.
-fn only_node(state: &State, step: &Step) -> Option<NodeHandle> {
+/// Returns whether a gang needs a node for each task, although its files are or will be on a single one.
+pub(super) fn is_torn_apart(state: &State, step: &Step) -> bool {
+    let task = state.task_spec(step);
+    if !task.one_per_node || state.placed_together(step) <= 1 {
+        return false;
+    }
+    !task.volumes.is_empty() || state.affinities(step).iter().any(|tie| tie.home().is_some())
+}
+
+/// Returns the node to which a step is tied by its files, by name or by `per_node`. No other node helps such a step.
+pub(super) fn only_node(state: &State, step: &Step) -> Option<NodeHandle> {
+    if let Some(node) = state.pinned_node(step.run) {
+        return Some(node);
+    }
     if let Some(home) = state.affinities(step).into_iter().find_map(Affinity::home) {
         return Some(home);
     }
@@ -529,9 +546,13 @@ fn is_held_by_services(state: &State, node: &str, resource: ResourceHandle, requ
 fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> String {
     let class = state.class(state.step_class(step));
     let node = nodes.names[0];
-    let or_add_node = if only_node(state, step).is_some() { "" } else { ", or add a node" };
+    let is_tied = only_node(state, step).is_some();
+    let or_add_node = if is_tied { "" } else { ", or add a node" };
 
     match blocker {
+        Blocker::OtherTenants if is_tied => {
+            format!("ask an operator to bind node {node} to your tenant with `berth node bind`")
+        }
         Blocker::OtherTenants => {
             "ask an operator to bind a node to your tenant with `berth node bind`".to_owned()
         }
@@ -548,17 +569,29 @@ fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> 
         Blocker::Unhealthy | Blocker::ExecutorDown => {
             format!("fix node {node}; see `berth node show {node}` for the cause")
         }
+        Blocker::NoExecutor if is_tied => {
+            format!("enable the {} executor on node {node}", class.executor.as_str())
+        }
         Blocker::NoExecutor => format!("add a node with the {} executor", class.executor.as_str()),
         Blocker::Unmet(position) if class.constraints[position].op == ConstraintOp::Grants => {
             format!("ask an operator to grant this to your tenant in the policy of node {node}")
         }
+        Blocker::Unmet(position) if is_tied => {
+            format!(
+                "remove the constraint `{}`: the task can run only on node {node}",
+                class.constraints[position]
+            )
+        }
         Blocker::Unmet(position) => {
             format!("add a node that meets `{}`, or remove the constraint", class.constraints[position])
         }
+        Blocker::MissingProgram if is_tied => format!("install the binary or image on node {node}"),
         Blocker::MissingProgram => "install the binary or image on a node".to_owned(),
+        Blocker::Distinct if is_tied => "remove `distinct` from the spec".to_owned(),
         Blocker::Distinct => "add a node, or remove `distinct` from the spec".to_owned(),
         Blocker::FilesElsewhere => "configure a shared run directory on the nodes".to_owned(),
         Blocker::OverDiskQuota => "delete a volume, or raise `agent.tenant_disk_quota`".to_owned(),
+        Blocker::Small(resource) if is_tied => format!("request less {}", state.resource_name(resource)),
         Blocker::Small(resource) => {
             format!("request less {}, or add a larger node", state.resource_name(resource))
         }

@@ -9,6 +9,7 @@ use berth_types::resources::Resources;
 use super::advice;
 use super::nodes::{ExcludedNodes, Survey};
 use super::reserved::{ReservedCapacity, holders};
+use super::trials::Trials;
 
 /// The full explanation of why a step's tasks are not placed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +26,11 @@ pub struct Explanation {
 
 /// Explains a step, or returns `None` if it is not waiting for placement.
 pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
+    explain_step_with(state, handle, &mut Trials::default())
+}
+
+/// Like [`explain_step`], for one of several steps that share a budget of trials.
+pub fn explain_step_with(state: &State, handle: StepHandle, trials: &mut Trials) -> Option<Explanation> {
     let key = state.queue_key(handle)?;
     let step = state.step(handle);
     if state.permit_wait_reason(step).is_some() {
@@ -47,16 +53,11 @@ pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
             .map(|(tenant, account)| (tenant, (account.own.running, account.own.used.clone())))
             .collect();
 
-        // Raising the limit is not enough if the nodes are full too.
-        let mut advice = vec![advice::for_excess(&excess)];
-        if let Some(text) = advice::for_capacity(state, handle, &survey).first() {
-            advice.push(format!("and also {text}"));
-        }
-
+        let advice = advice::for_excess(state, handle, &excess, &survey, trials);
         return Some(Explanation { tasks_ahead, excluded, holders, advice });
     }
 
     let holders = holders(state, &survey.full);
-    let advice = advice::for_capacity(state, handle, &survey);
+    let advice = advice::for_capacity(state, handle, &survey, trials);
     Some(Explanation { tasks_ahead, excluded, holders, advice })
 }

@@ -59,7 +59,7 @@ pub fn lasting_obstacle(state: &State, step: &Step, now: Timestamp) -> Option<St
     if let Some(text) = describe_over_limit(state, state.tenant_of_step(step), task) {
         return Some(text);
     }
-    if scaling::offers_for(state, state.step_class(step)).any(|offer| offer.headroom > 0) {
+    if scaling::offers_for(state, step).any(|offer| offer.headroom > 0) {
         return None;
     }
 

@@ -56,8 +56,7 @@ pub(super) struct ClusterModel<'a> {
     pins: BTreeMap<RunHandle, (Affinity, StepHandle)>,
     /// The nodes of each service that this pass has considered.
     instances: BTreeMap<JobHandle, InstanceNodes>,
-    /// Whether to use as few nodes as possible, instead of separating the instances of a service and avoiding idle
-    /// autoscaled nodes.
+    /// Whether to use as few nodes as possible, instead of following `spread` and separating the instances of a service.
     pub(super) packs_only: bool,
 }
 
@@ -465,17 +464,18 @@ impl<'a> ClusterModel<'a> {
             nodes.avoid(&self.hosts.slot(home).into_iter().collect());
         }
         if pending.group.spreads
+            && !self.packs_only
             && let Some(spread) = &self.state.task_spec(pending.step).placement.spread
         {
             let spreader = pending.spreading.take().unwrap_or_else(|| self.spreader(pending, spread));
             pending.spreading.insert(spreader).narrow(&mut nodes);
         }
-        if !self.packs_only {
-            if let Some((instances, index)) = self.instances_of(pending) {
-                nodes = instances.least_occupied(&nodes, index);
-            }
-            self.hosts.avoid_idle_instances(&mut nodes);
+        if !self.packs_only
+            && let Some((instances, index)) = self.instances_of(pending)
+        {
+            nodes = instances.least_occupied(&nodes, index);
         }
+        self.hosts.avoid_idle_instances(&mut nodes);
 
         self.hosts.best(nodes, pending.request)
     }

@@ -69,7 +69,7 @@ impl Planner {
         *self = Planner { credits: std::mem::take(&mut self.credits), ..Planner::new(state) };
     }
 
-    /// Builds a planner that packs the instances of a service like other tasks, to find out how few nodes they need.
+    /// Builds a planner that ignores all preferences for spreading, to find out how few nodes the tasks need.
     pub(crate) fn packing(state: &State) -> Planner {
         Planner { packs_only: true, ..Planner::new(state) }
     }

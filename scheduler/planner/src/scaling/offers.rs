@@ -2,12 +2,11 @@
 //!
 //! A pool is a group of nodes that grows by requesting machines, called instances, from a provider. Its
 //! *offer* is what its next instance is expected to have, and how many more it may add. Offers are matched
-//! against a *class*: the resources, executor and constraints that a task requests. Nothing here changes a
-//! pool's size.
+//! against a *step*, a set of identical tasks: its tenant, its files, and the resources, executor and constraints that it
+//! requests. Nothing here changes a pool's size.
 
 use berth_state::State;
-use berth_types::id::ClassHandle;
-use berth_types::model::{InstanceState, NodeFacts, POOL_ATTRIBUTE, Scaling};
+use berth_types::model::{InstanceState, NodeFacts, POOL_ATTRIBUTE, Scaling, Step};
 
 use super::simulation;
 
@@ -35,26 +34,26 @@ pub(crate) fn offers(state: &State) -> impl Iterator<Item = PoolCapacity<'_>> {
     all(state).filter(|offer| offer.scaling.max > 0)
 }
 
-/// Returns the pools whose instances could run the tasks of a class. A pool with a maximum of 0 is included
-/// only if the class has a pool constraint.
-pub(crate) fn offers_for(state: &State, class: ClassHandle) -> impl Iterator<Item = PoolCapacity<'_>> {
-    let selects_pool =
-        state.class(class).constraints.iter().any(|constraint| constraint.attribute == POOL_ATTRIBUTE);
+/// Returns the pools whose new instances could run the tasks of a step. A pool with a maximum of 0 is included
+/// only if the step has a pool constraint.
+pub(crate) fn offers_for<'a>(state: &'a State, step: &'a Step) -> impl Iterator<Item = PoolCapacity<'a>> {
+    let constraints = &state.class(state.step_class(step)).constraints;
+    let selects_pool = constraints.iter().any(|constraint| constraint.attribute == POOL_ATTRIBUTE);
     all(state).filter(move |offer| {
-        (selects_pool || offer.scaling.max > 0) && unmet_requirement(state, class, &offer.facts).is_none()
+        (selects_pool || offer.scaling.max > 0) && unmet_requirement(state, step, &offer.facts).is_none()
     })
 }
 
-/// Summarizes what autoscaling is doing for a request class that fits on no node. Returns `None` if no pool
+/// Summarizes what autoscaling is doing for a step that fits on no node. Returns `None` if no pool
 /// autoscales. Providers that are not listed in `known` are reported as failing.
-pub fn outlook(state: &State, known: &[String], class: ClassHandle) -> Option<String> {
+pub fn outlook(state: &State, known: &[String], step: &Step) -> Option<String> {
     let mut parts: Vec<String> =
-        offers_for(state, class).map(|offer| progress(state, known, &offer)).collect();
+        offers_for(state, step).map(|offer| progress(state, known, &offer)).collect();
 
     // If no pool can help, say why not.
     if parts.is_empty() {
         for PoolCapacity { pool, facts, .. } in offers(state) {
-            if let Some(requirement) = unmet_requirement(state, class, &facts) {
+            if let Some(requirement) = unmet_requirement(state, step, &facts) {
                 parts.push(format!("a new instance in pool `{pool}` would not {requirement}"));
             }
         }
@@ -81,10 +80,17 @@ fn progress(
     }
 }
 
-/// Returns the requirement of a class that an empty instance would not meet. The text completes the phrase "a
+/// Returns the requirement of a step that an empty instance would not meet. The text completes the phrase "a
 /// new instance would not".
-fn unmet_requirement(state: &State, class: ClassHandle, facts: &NodeFacts) -> Option<String> {
-    let class = state.class(class);
+fn unmet_requirement(state: &State, step: &Step, facts: &NodeFacts) -> Option<String> {
+    if !facts.admits_tenant(state.tenant_path(state.tenant_of_step(step))) {
+        return Some("be open to the task's tenant".to_owned());
+    }
+    if let Some(tie) = state.affinities(step).into_iter().find(|tie| tie.home().is_some()) {
+        return Some(format!("have the task's {}", tie.describe()));
+    }
+
+    let class = state.class(state.step_class(step));
     if let Some(unmet) =
         class.constraints.iter().find(|constraint| !constraint.matches("", &facts.attributes))
     {

@@ -2,20 +2,20 @@
 //! hypothetical nodes. Tasks that are blocked by a quota, by their files or by the node type therefore
 //! trigger no scale-up.
 //!
-//! The autoscaler builds one `Simulation` per decision. A *pool* is a group of nodes, and an *instance* is a
-//! machine that a pool requests from its provider.
+//! A *pool* is a group of nodes, and an *instance* is a machine that a pool requests from its provider.
 //!
-//! 1. `new` places the pending tasks on the capacity that exists or is already starting.
-//! 2. `try_growth` measures, on a throwaway copy, how well a pool's instances would suit the remaining tasks.
-//! 3. `grow` adds instances to a pool and packs tasks onto them.
-//! 4. `demand_for` counts the added instances that were used. If ten were added and the tasks fit on three,
+//! 1. `new` places the pending tasks on the nodes that exist.
+//! 2. `with_instances` adds those that are starting and a given number of new ones, all at once.
+//! 3. `try_growth` measures, on a throwaway copy, how well a pool's instances would suit the remaining tasks.
+//! 4. `grow` adds further instances to a pool and places tasks on them.
+//! 5. `demand_for` counts the added instances that were used. If ten were added and the tasks fit on three,
 //!    the pool needs three.
 
 use std::collections::BTreeMap;
 
 use berth_state::State;
 use berth_state::forecast::{assume_packing, assume_recovered, simulate};
-use berth_types::command::{Command, Registration, TRANSITIONS_MAX};
+use berth_types::command::{Command, Registration, Scale, TRANSITIONS_MAX};
 use berth_types::encoding::level;
 use berth_types::id::{JournalId, NodeHandle};
 use berth_types::model::{NodeFacts, Packing, Pool, PoolFailureCause};
@@ -24,9 +24,6 @@ use berth_types::time::Timestamp;
 
 use crate::placement::Planner;
 
-/// The maximum number of placements per simulation. The rest of the queue is considered once these tasks are
-/// running.
-const PLACEMENTS_MAX: usize = 100_000;
 /// The maximum number of placement passes after each addition of nodes. Tasks that fail as they are placed free their
 /// capacity at once, and could otherwise take one pass each.
 const PASSES_MAX: usize = 64;
@@ -42,56 +39,78 @@ pub(super) struct Waste {
     unused: u128,
 }
 
+/// A number of new instances for each pool.
+pub(super) type Counts<'a> = BTreeMap<&'a str, u32>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// Uses as few nodes as possible, because spreading would put a task on every hypothetical node.
+    Packed,
+    /// Places and reserves exactly as the leader does.
+    Exact,
+}
+
 #[derive(Clone)]
 pub(super) struct Simulation {
     copy: State,
     now: Timestamp,
-    /// The number of tasks that each node received, if any.
+    mode: Mode,
+    /// The number of tasks that each node received, if it received any or is reserved for some.
     needed: BTreeMap<NodeHandle, usize>,
     /// The instances that each pool could request.
     added: BTreeMap<String, Vec<NodeHandle>>,
-    placed: usize,
+    placements_left: usize,
     passes_max: usize,
 }
 
 impl Simulation {
-    /// Starts a simulation by placing the pending tasks on the existing nodes, and then on the instances that
-    /// are still starting.
-    pub(super) fn new(state: &State, now: Timestamp) -> Simulation {
+    /// Starts a simulation of about `placements_max` placements at most, by filling the existing nodes.
+    pub(super) fn new(state: &State, now: Timestamp, mode: Mode, placements_max: usize) -> Simulation {
         let mut simulation = Simulation {
             copy: state.clone(),
             now,
+            mode,
             needed: BTreeMap::new(),
             added: BTreeMap::new(),
-            placed: 0,
+            placements_left: placements_max,
             passes_max: PASSES_MAX,
         };
 
-        // Simulate bin packing, because a `spread` pool would put a task on every hypothetical node.
-        for (name, _) in state.tables().pools().iter().filter(|(_, pool)| pool.spec.scaling.is_some()) {
-            assume_packing(&mut simulation.copy, name, Packing::BinPack);
-        }
-        simulation.place();
-
-        let mut has_added = false;
-        for (_, instance) in state.tables().instances().iter() {
-            if instance.state.is_pending() && instance.error.is_none() {
-                has_added |= simulation.add_node(&instance.pool).is_some();
+        if mode == Mode::Packed {
+            for (name, _) in state.tables().pools().iter().filter(|(_, pool)| pool.spec.scaling.is_some()) {
+                assume_packing(&mut simulation.copy, name, Packing::BinPack);
             }
         }
-        if has_added {
+        simulation.place();
+        simulation
+    }
+
+    pub(super) fn state(&self) -> &State {
+        &self.copy
+    }
+
+    /// Returns a copy in which the starting instances and exactly these new ones have joined, and received their tasks.
+    pub(super) fn with_instances(&self, counts: &Counts<'_>) -> Simulation {
+        let mut simulation = self.clone();
+        for (pool, _) in self.copy.tables().pools().iter() {
+            simulation.register_starting(pool);
+            simulation.add_instances(pool, counts.get(pool.as_str()).copied().unwrap_or(0));
+        }
+
+        if simulation.copy.tables().nodes().len() > self.copy.tables().nodes().len() {
             simulation.place();
+        }
+        if self.mode == Mode::Exact {
+            simulation.note_reservations();
         }
         simulation
     }
 
     /// Adds up to `count` instances to a pool, and places tasks on them.
     pub(super) fn grow(&mut self, pool: &str, count: u32) {
-        let nodes: Vec<NodeHandle> = (0..count).map_while(|_| self.add_node(pool)).collect();
-        if !nodes.is_empty() {
+        if self.add_instances(pool, count) > 0 {
             self.place();
         }
-        self.added.entry(pool.to_owned()).or_default().extend(nodes);
     }
 
     /// Returns what [`Simulation::grow`] would waste, or `None` if no new instance would receive a task.
@@ -139,25 +158,62 @@ impl Simulation {
     }
 
     fn is_finished(&self) -> bool {
-        self.copy.index().queue().is_empty() || self.placed >= PLACEMENTS_MAX
+        self.copy.index().queue().is_empty() || self.placements_left == 0
     }
 
-    /// Adds a hypothetical node to a pool. Returns `None` if the simulation is finished or the cluster would
-    /// reject the node.
-    fn add_node(&mut self, pool: &str) -> Option<NodeHandle> {
-        if self.is_finished() {
-            return None;
+    /// Requests up to `count` instances and lets them join. Returns how many did.
+    fn add_instances(&mut self, pool: &str, count: u32) -> usize {
+        if count == 0 || self.is_finished() {
+            return 0;
         }
 
-        let facts = expected(self.copy.pool(pool)?, self.now)?;
-        // The space in the name avoids collisions with real node names.
-        let name = format!("{pool} {}", self.copy.tables().header.next.node);
-        let registration = Registration { name: name.clone(), journal: JournalId(0), facts };
-        simulate(&mut self.copy, Command::RegisterNode(registration), self.now);
+        let expected = self.copy.pool_size(pool);
+        let count = count.min(u32::try_from(self.placements_left).unwrap_or(u32::MAX));
+        let grow = Scale::Grow { pool: pool.to_owned(), expected, count, reason: String::new() };
+        simulate(&mut self.copy, Command::Scale(vec![grow]), self.now);
 
-        let node = self.copy.node_named(&name)?;
-        assume_recovered(&mut self.copy, node);
-        Some(node)
+        let nodes = self.register_starting(pool);
+        self.added.entry(pool.to_owned()).or_default().extend(&nodes);
+        nodes.len()
+    }
+
+    /// Registers a hypothetical node for each instance that a pool is waiting for, and returns those that are accepted.
+    fn register_starting(&mut self, pool: &str) -> Vec<NodeHandle> {
+        if self.is_finished() {
+            return Vec::new();
+        }
+        let Some(facts) = self.copy.pool(pool).and_then(|pool| expected(pool, self.now)) else {
+            return Vec::new();
+        };
+
+        let instances = self.copy.pool_instances(pool);
+        let starting =
+            instances.filter(|(_, instance)| instance.state.is_pending() && instance.error.is_none());
+        let names: Vec<String> = starting.map(|(name, _)| name.clone()).collect();
+
+        let mut nodes = Vec::new();
+        for name in names {
+            let registration =
+                Registration { name: name.clone(), journal: JournalId(0), facts: facts.clone() };
+            simulate(&mut self.copy, Command::RegisterNode(registration), self.now);
+
+            let Some(node) = self.copy.node_named(&name) else { break };
+            assume_recovered(&mut self.copy, node);
+            nodes.push(node);
+        }
+        nodes
+    }
+
+    /// Marks the instances as needed that stay empty only because a gang is waiting for them together with busy nodes.
+    fn note_reservations(&mut self) {
+        if self.added.values().flatten().all(|node| self.needed.contains_key(node)) {
+            return;
+        }
+
+        let changes = Planner::new(&self.copy).preemption_pass(&self.copy, self.now);
+        for node in changes.into_iter().filter_map(|change| change.reservation).flat_map(|held| held.nodes) {
+            self.needed.entry(node).or_default();
+        }
     }
 
     fn place(&mut self) {
@@ -165,9 +221,12 @@ impl Simulation {
             return;
         }
 
-        let mut planner = Planner::packing(&self.copy);
+        let mut planner = match self.mode {
+            Mode::Packed => Planner::packing(&self.copy),
+            Mode::Exact => Planner::new(&self.copy),
+        };
         for _ in 0..self.passes_max {
-            let placements = planner.pass(&self.copy, TRANSITIONS_MAX);
+            let placements = planner.pass(&self.copy, self.placements_left.min(TRANSITIONS_MAX));
             if placements.is_empty() {
                 return;
             }
@@ -181,7 +240,7 @@ impl Simulation {
                 }
             }
 
-            self.placed += placements.len();
+            self.placements_left = self.placements_left.saturating_sub(placements.len());
             let applied = simulate(&mut self.copy, Command::Place(placements), self.now);
             planner.observe(&self.copy, &applied.events);
             if self.is_finished() {

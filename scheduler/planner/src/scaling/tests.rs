@@ -8,11 +8,11 @@
 use berth_state::testing::Cluster;
 use berth_state::testing::Fixture;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{Command, ProviderResponse, UpdateMask};
+use berth_types::command::{Command, IdentityChange, NodeJoin, ProviderResponse, TenantInTree, UpdateMask};
 use berth_types::fixtures::{test_job, test_node, test_task};
-use berth_types::id::{ClassHandle, NodeHandle, RunHandle, TenantHandle};
-use berth_types::job_spec::{Count, ExecutorKind, OnDisconnect, TaskSpec};
-use berth_types::model::{FileLocation, POOL_ATTRIBUTE, Packing, PoolSpec, Shape, Volume};
+use berth_types::id::{NodeHandle, RunHandle, TenantHandle};
+use berth_types::job_spec::{Constraint, Count, ExecutorKind, JobSpec, OnDisconnect, Spread, TaskSpec};
+use berth_types::model::{FileLocation, NodeBinding, POOL_ATTRIBUTE, Packing, PoolSpec, Shape, Volume};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
@@ -110,6 +110,7 @@ impl TestPool {
         let mut node = test_node(&self.first());
         node.facts.capacity.insert("cpu".into(), cores * 1000);
         node.facts.attributes.insert(POOL_ATTRIBUTE.into(), "p".into());
+        node.facts.attributes.insert("kernel.version".into(), "6.1".into());
         self.cluster.execute(Command::RegisterNode(node));
         self.cluster.state.node_named(&self.first()).unwrap()
     }
@@ -132,7 +133,17 @@ impl TestPool {
     }
 
     fn outlook(&self) -> String {
-        outlook(&self.cluster.state, &["cloud".into()], ClassHandle(0)).unwrap()
+        self.outlook_with(&["cloud".into()]).unwrap()
+    }
+
+    /// Returns the outlook of the first step in the queue.
+    fn outlook_with(&self, known: &[String]) -> Option<String> {
+        let state = &self.cluster.state;
+        outlook(state, known, state.step(state.index().queue().iter().next().unwrap().step))
+    }
+
+    fn advice(&self, run: RunHandle) -> Vec<String> {
+        explain::explain_step(&self.cluster.state, self.cluster.step(run, 0)).unwrap().advice
     }
 }
 
@@ -332,13 +343,13 @@ fn task_fits_if_new_instance_would() {
     assert_eq!(explain::unschedulable_tasks(&pool.cluster.state, &spec), []);
     let why = explain::explain_step(&pool.cluster.state, pool.cluster.step(run, 0)).unwrap();
     assert_eq!(why.advice, ["wait for a new instance in pool `p`"]);
-    assert!(outlook(&pool.cluster.state, &[], ClassHandle(0)).unwrap().contains("failing"));
+    assert!(pool.outlook_with(&[]).unwrap().contains("failing"));
 
     assert_eq!(pool.after(Millis(0)), [Requested]);
 
     pool.cluster.execute(apply_pool("p", 0, 0));
     assert_eq!(explain::unschedulable_tasks(&pool.cluster.state, &spec).len(), 1);
-    assert_eq!(outlook(&pool.cluster.state, &[], ClassHandle(0)), None);
+    assert_eq!(pool.outlook_with(&[]), None);
 }
 
 #[test]
@@ -606,4 +617,134 @@ fn an_unhealthy_instance_does_not_fail_a_pool_that_delivers() {
         }
         assert_eq!(pool.cluster.state.scale_up_error("p").is_some(), fails, "{reports:?}");
     }
+}
+
+#[test]
+fn spreading_requests_no_instances_but_distinct_does() {
+    for (is_distinct, instances) in [(false, 5), (true, 50)] {
+        let mut pool = TestPool::new(0, 50);
+        let resources = [("cpu".into(), 100)].into();
+        let mut task = TaskSpec {
+            count: Count::Fixed(200),
+            resources,
+            one_per_node: is_distinct,
+            ..test_task("work", &[])
+        };
+        task.placement.spread = Some(Spread { over: "name".into(), shares: [].into() });
+        pool.cluster.run(test_job("job", vec![task]));
+        assert_eq!(pool.starting_after(Millis(1)).len(), instances);
+    }
+}
+
+/// The small pool wastes least for the small task. But the large one has to grow too, and then has room for both.
+#[test]
+fn an_instance_that_the_planner_would_leave_empty_is_not_requested() {
+    let mut pool = TestPool::new(0, 9);
+    pool.add_pool("large", 16, 0);
+    pool.submit(1, 10);
+    pool.submit(1, 4);
+    assert_eq!(pool.starting_after(Millis(1)), ["large"]);
+}
+
+/// The task ahead has reserved the rest of the tenant's limit, so the small ones would not start on a new instance.
+#[test]
+fn tasks_behind_reserved_quota_request_nothing() {
+    let mut pool = TestPool::new(0, 9);
+    let mut tenant = TenantInTree::new("default");
+    tenant.spec.limit = [("cpu".into(), 6000)].into();
+    pool.cluster.execute(Command::replace_tenants(vec![tenant], false));
+
+    let node = pool.cluster.node("own");
+    let run = pool.submit(1, 4);
+    pool.cluster.place(pool.cluster.task(run, 0, 0), node).unwrap();
+    pool.submit(1, 4);
+    pool.submit(2, 1);
+    assert_eq!(pool.after(Millis(1)), []);
+}
+
+impl TestPool {
+    fn submit_constrained(&mut self, constraint: &str) -> RunHandle {
+        let task =
+            TaskSpec { constraints: vec![Constraint::parse(constraint).unwrap()], ..test_task("work", &[]) };
+        self.cluster.run(test_job("constrained", vec![task]))
+    }
+
+    fn change_identity(&mut self, change: IdentityChange) {
+        let reply = self.cluster.execute(Command::ChangeIdentity { node: self.first(), change });
+        assert!(!matches!(reply, Reply::Rejected(_)), "{reply:?}");
+    }
+}
+
+#[test]
+fn only_the_binding_of_the_join_token_applies_to_the_whole_pool() {
+    for is_from_token in [false, true] {
+        let mut pool = TestPool::new(1, 9);
+        pool.cluster.execute(Command::replace_tenants(vec![TenantInTree::new("a")], false));
+        pool.after(Millis(1));
+
+        let attributes = [("class".into(), "db".into())].into();
+        let binding = Some(NodeBinding { pool: "p".into(), attributes, tenants: ["a".into()].into() });
+        if is_from_token {
+            let join = NodeJoin {
+                expires: Timestamp::LATEST,
+                authority: 0,
+                may_replace: false,
+                binding,
+                token: None,
+            };
+            pool.change_identity(IdentityChange::Join(join));
+            pool.register(4);
+        } else {
+            pool.register(4);
+            pool.change_identity(IdentityChange::Bind { binding, mask: UpdateMask::all() });
+        }
+
+        // Another tenant's task gets an instance only if that will be open to it, and `why` and `doctor` agree.
+        let run = pool.submit(1, 1);
+        assert_eq!(pool.advice(run)[0].contains("new instance"), !is_from_token);
+        assert_eq!(pool.outlook().ends_with("would not be open to the task's tenant"), is_from_token);
+        let step = pool.cluster.state.step(pool.cluster.step(run, 0));
+        assert_eq!(
+            explain::lasting_obstacle(&pool.cluster.state, step, pool.cluster.now).is_some(),
+            is_from_token
+        );
+        assert_eq!(pool.starting_after(Millis(1)).len(), usize::from(!is_from_token));
+
+        // The same holds for the attribute. Eight tasks need a second instance that has it.
+        let constraints = vec![Constraint::parse("class == db").unwrap()];
+        let task = TaskSpec { count: Count::Fixed(8), constraints, ..test_task("work", &[]) };
+        pool.cluster.run(JobSpec { tenant: "a".into(), ..test_job("db", vec![task]) });
+        assert_eq!(pool.starting_after(Millis(1)).len(), 1);
+    }
+}
+
+#[test]
+fn a_resized_pool_remembers_what_its_instances_have() {
+    let mut pool = TestPool::new(1, 1);
+    pool.after(Millis(1));
+    let node = pool.register(4);
+    let run = pool.submit(1, 4);
+    pool.cluster.place(pool.cluster.task(run, 0, 0), node).unwrap();
+
+    let run = pool.submit_constrained("kernel.version >= 4");
+    assert_eq!(pool.advice(run)[0], "run `berth pool apply p --max 2`");
+
+    // Repeating the command changes nothing.
+    for _ in 0..2 {
+        let mask = UpdateMask::of(&["scaling.max"]);
+        pool.cluster.execute(Command::ApplyPool { spec: pool_spec("p", 0, 2), mask });
+    }
+    assert_eq!(pool.after(Millis(1)), [Up, Requested]);
+
+    // Instances of another shape may have another kernel.
+    pool.add_pool("p", 8, 0);
+    assert_eq!(pool.cluster.state.pool("p").unwrap().observed, None);
+}
+
+#[test]
+fn a_higher_max_is_not_suggested_if_earlier_tasks_would_take_the_instance() {
+    let (mut pool, node, run) = TestPool::with_instance();
+    pool.cluster.place(pool.cluster.task(run, 0, 0), node).unwrap();
+    let runs = [pool.submit(1, 4), pool.submit(1, 4)];
+    assert_eq!(runs.map(|run| pool.advice(run).concat().contains("--max")), [true, false]);
 }

@@ -63,11 +63,12 @@ pub(in crate::api) fn why(
 
     let ahead = steps.first().map(|step| placement::tenants_ahead(state, *step)).unwrap_or_default();
 
+    let mut trials = explain::Trials::default();
     v1::WhyReply {
         steps: steps
             .iter()
             .take(STEPS_MAX)
-            .filter_map(|step| waiting(state, scope, providers, *step, &ahead))
+            .filter_map(|step| waiting(state, scope, providers, *step, &ahead, &mut trials))
             .collect(),
         waiting_steps: u32::try_from(steps.len()).unwrap_or(u32::MAX),
         preemptions: last
@@ -118,6 +119,7 @@ fn waiting(
     providers: &[String],
     handle: StepHandle,
     ahead: &[TenantHandle],
+    trials: &mut explain::Trials,
 ) -> Option<v1::WaitingStep> {
     let step = state.step(handle);
     let reason = explain::step_wait_reason(state, handle)?;
@@ -129,7 +131,7 @@ fn waiting(
         ..Default::default()
     };
 
-    let Some(why) = explain::explain_step(state, handle) else { return Some(short) };
+    let Some(why) = explain::explain_step_with(state, handle, trials) else { return Some(short) };
     let excluded = why.excluded.into_iter().map(|out| v1::ExcludedNodes {
         text: out.text,
         count: out.count as u64,
@@ -137,7 +139,7 @@ fn waiting(
     });
 
     let lacks_nodes = matches!(reason, berth_types::reason::WaitReason::Placement { .. });
-    let pools = if lacks_nodes { scaling::outlook(state, providers, state.step_class(step)) } else { None };
+    let pools = if lacks_nodes { scaling::outlook(state, providers, step) } else { None };
 
     Some(v1::WaitingStep {
         ready: state.placeable(step),

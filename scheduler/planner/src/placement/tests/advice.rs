@@ -128,3 +128,31 @@ fn capacity_that_a_reservation_does_not_need_counts_as_free() {
         assert_eq!([first, last].map(|run| leader.suggestion(run, "on top of").is_some()), [false, true]);
     }
 }
+
+/// The task of 8 CPUs is ahead. A higher limit helps the last task only if the node has room beside that reservation.
+#[test]
+fn a_limit_is_suggested_only_if_it_starts_the_task() {
+    for (node, helps) in [("8", false), ("11", true)] {
+        let mut leader = TestLeader::with(&[node], &["a limit=8"]);
+        leader.start("a", tasks(1, "1"));
+        leader.submit("a", tasks(1, "8"));
+        let last = leader.submit("a", tasks(1, "2"));
+        leader.settle();
+
+        assert_eq!(leader.suggestion(last, "--limit cpu=").as_deref(), helps.then_some("11"));
+        assert!(leader.suggestion(last, "wait for running tasks").is_some());
+        leader.set(&["a limit=11"], false);
+        leader.settle();
+        assert_eq!(leader.wait_reason(last).is_empty(), helps);
+    }
+}
+
+#[test]
+fn all_limits_in_the_way_are_raised_together() {
+    let mut leader = TestLeader::with(&["8"], &["p limit=2", "a parent=p limit=1"]);
+    let run = leader.submit("a", gang(tasks(3, "1")));
+    assert_eq!(
+        leader.suggestion(run, "run ").unwrap(),
+        "`berth tenant apply a --limit cpu=3` and `berth tenant apply p --limit cpu=3"
+    );
+}

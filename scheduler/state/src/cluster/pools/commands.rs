@@ -18,7 +18,8 @@ use berth_types::command::{DrainRequest, ProviderCall, ProviderResponse, Scale, 
 use berth_types::encoding::{hash, stored};
 use berth_types::id::NodeHandle;
 use berth_types::model::{
-    Instance, InstanceState, NodeFacts, NodeState, Pool, PoolFailure, PoolFailureCause, PoolSpec, Scaling,
+    Instance, InstanceState, NodeBinding, NodeFacts, NodeState, Pool, PoolFailure, PoolFailureCause,
+    PoolSpec, Scaling,
 };
 use berth_types::name::NameKind;
 use berth_types::resources::{CPU, MEMORY, RESOURCES_MAX};
@@ -55,10 +56,24 @@ pub(crate) fn apply_pool(
         None => check_no_instances(cx, &spec.name)?,
     }
 
-    let pool = Pool { spec, applied: cx.now, observed: None, failure: None };
+    let pool = match cx.state.pool(&spec.name) {
+        Some(pool) if keeps_instances_alike(&pool.spec, &spec, mask) => {
+            Pool { spec, applied: pool.applied, observed: pool.observed.clone(), failure: None }
+        }
+        Some(_) | None => Pool { spec, applied: cx.now, observed: None, failure: None },
+    };
     tables::pools::insert(cx.state, pool.spec.name.clone(), pool);
     cx.emit(StateEvent::PoolApplied);
     Ok(Reply::Done)
+}
+
+/// Returns whether new instances will be like the earlier ones after an update, such as one of the pool's size.
+fn keeps_instances_alike(before: &PoolSpec, after: &PoolSpec, mask: &UpdateMask) -> bool {
+    let (Some(old), Some(new)) = (&before.scaling, &after.scaling) else { return false };
+
+    // Applying a pool as it is tells Berth that its provider, image or join token has been fixed.
+    let is_retry = before == after && (mask.is_all() || mask.paths.is_empty());
+    !is_retry && old.provider == new.provider && old.shape == new.shape
 }
 
 /// Rejects a path that would only clear a resource that nothing has, because it is usually a typo.
@@ -318,8 +333,14 @@ fn observe_node(cx: &mut Change<'_>, node: NodeHandle, instance: &Instance) {
         if instance.requested < pool.applied {
             return;
         }
-        pool.observed =
-            Some(NodeFacts { unhealthy: None, shutting_down: false, over_disk_quota: [].into(), ..facts });
+
+        let mut facts =
+            NodeFacts { unhealthy: None, shutting_down: false, over_disk_quota: [].into(), ..facts };
+        if instance.registered.is_some() {
+            let Some(earlier) = &pool.observed else { return };
+            keep_binding(earlier, &mut facts);
+        }
+        pool.observed = Some(facts);
 
         // An agent that only reconnects says nothing about new instances, unless it came up unhealthy and has recovered.
         let has_recovered = is_healthy && came_up_unhealthy(pool, instance);
@@ -336,6 +357,15 @@ fn observe_node(cx: &mut Change<'_>, node: NodeHandle, instance: &Instance) {
             pool.failure = None;
         }
     });
+}
+
+/// Undoes what an operator may have bound to one instance since it first registered. Only the binding with which it
+/// joined comes from the pool's join token, and thus applies to other instances.
+fn keep_binding(earlier: &NodeFacts, facts: &mut NodeFacts) {
+    let bindable = earlier.attributes.iter().filter(|(name, _)| !NodeBinding::is_agent_attribute(name));
+    facts.attributes.retain(|name, _| NodeBinding::is_agent_attribute(name));
+    facts.attributes.extend(bindable.map(|(name, value)| (name.clone(), value.clone())));
+    facts.tenants.clone_from(&earlier.tenants);
 }
 
 /// Fails if the node's instance is being removed and may be terminated at any moment.
