@@ -26,6 +26,8 @@ pub(crate) struct Moment<'a> {
     pub(crate) model: &'a Model,
     pub(crate) running: Vec<Running>,
     pub(crate) waiting: Vec<Waiting>,
+    /// The work that has lost a task to preemption.
+    pub(crate) preempted: &'a BTreeSet<usize>,
 }
 
 impl<'a> Moment<'a> {
@@ -259,6 +261,19 @@ impl<'a> Moment<'a> {
     ) -> bool {
         let tenant = self.work(waiting.work).tenant;
         let demand = self.demand(waiting);
+
+        // The guide's one exception, without which preemption might not end: a task that was preempted before is never
+        // preempted for another such task that would borrow a resource guaranteed to others.
+        let guaranteed = sum(self.model.tenants.iter().map(|tenant| tenant.guarantee));
+        let may_cause_cycle = |party| {
+            let takes_from_others = |&resource: &usize| {
+                demand[resource] > 0
+                    && !self.covers(party, demand, resource)
+                    && guaranteed[resource] > self.model.guarantee(party)[resource]
+            };
+            self.preempted.contains(&waiting.work) && ON_NODES.iter().any(takes_from_others)
+        };
+
         let is_victim = |task: &Running| {
             let lost = self.work(task.work);
             let Some(&party) = self.model.side(tenant, lost.tenant).last() else { return false };
@@ -267,7 +282,8 @@ impl<'a> Moment<'a> {
                     && self.covers(party, demand, resource)
                     && after.borrows(lost.tenant, tenant, resource)
             };
-            helps(task) && self.covers_named(party, demand) && short.iter().all(is_claimed)
+            let is_spared = may_cause_cycle(party) && self.preempted.contains(&task.work);
+            helps(task) && !is_spared && self.covers_named(party, demand) && short.iter().all(is_claimed)
         };
         let Some(at) = after.running.iter().position(is_victim) else { return false };
 

@@ -15,7 +15,9 @@ use berth_types::command::{
 use berth_types::fixtures::{service, test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, NodeHandle, RequestId, StepHandle};
 use berth_types::job_spec::{Constraint, Count, ExecutorKind, JobSpec, Spread};
-use berth_types::model::{HealthStatus, NodeBinding, Packing, PoolSpec, Scaling, Shape, Step};
+use berth_types::model::{
+    HealthStatus, NodeBinding, Packing, PoolSpec, ReservationKind, Scaling, Shape, Step,
+};
 use berth_types::reason::EndReason;
 use berth_types::resources::NamedResources;
 use berth_types::time::{Millis, Timestamp};
@@ -43,6 +45,7 @@ pub(crate) struct Cluster {
     planner: Planner,
     nodes: Vec<NodeHandle>,
     running: BTreeMap<AttemptHandle, Running>,
+    preempted: BTreeSet<usize>,
 }
 
 /// Converts amounts, and leaves out those that equal `unset`.
@@ -122,6 +125,7 @@ impl Cluster {
             log,
             nodes: Vec::new(),
             running: BTreeMap::new(),
+            preempted: BTreeSet::new(),
         };
 
         for (position, tenant) in model.tenants.iter().enumerate() {
@@ -148,6 +152,7 @@ impl Cluster {
             planner: Planner::new(self.state()),
             nodes: self.nodes.clone(),
             running: self.running.clone(),
+            preempted: self.preempted.clone(),
             ..*self
         }
     }
@@ -164,6 +169,10 @@ impl Cluster {
 
     fn note(&mut self, text: &str) {
         self.report.log.push(format!("{:3} {text}", self.tick));
+    }
+
+    fn position_of(&self, node: NodeHandle) -> usize {
+        self.nodes.iter().position(|known| *known == node).unwrap()
     }
 
     fn work_of(&self, step: &Step) -> usize {
@@ -200,7 +209,7 @@ impl Cluster {
             Kind::Array | Kind::Gang => work.ticks,
         };
 
-        let node = self.nodes.iter().position(|known| *known == node).unwrap();
+        let node = self.position_of(node);
         let task = Running { work: position, node, ends: self.tick + ticks };
         self.note(&format!("w{position} starts on node {node} until {}", task.ends));
         self.running.insert(attempt, task);
@@ -218,7 +227,12 @@ impl Cluster {
 
     pub(crate) fn moment(&self) -> Moment<'_> {
         let waiting = self.state().index().queue().iter().map(|key| self.waiting_step(key.step)).collect();
-        Moment { model: &self.model, running: self.running.values().copied().collect(), waiting }
+        Moment {
+            model: &self.model,
+            running: self.running.values().copied().collect(),
+            waiting,
+            preempted: &self.preempted,
+        }
     }
 
     /// Lets the checker judge the present moment.
@@ -302,8 +316,28 @@ impl Cluster {
         true
     }
 
+    /// Returns the tasks for which victims are making room. They already count toward what their tenants borrow.
+    fn promised_tasks(&self, changes: &[Reserve]) -> Vec<Running> {
+        let mut reservations: BTreeMap<_, _> = self.state().reservations().into_iter().collect();
+        reservations
+            .extend(changes.iter().filter_map(|change| Some((change.step, change.reservation.as_ref()?))));
+        reservations.retain(|_, reservation| reservation.kind == ReservationKind::Preempts);
+
+        let mut tasks = Vec::new();
+        for (step, reservation) in reservations {
+            let work = self.work_of(self.state().step(step));
+            tasks.extend(reservation.nodes.iter().map(|node| Running {
+                work,
+                node: self.position_of(*node),
+                ends: 0,
+            }));
+        }
+        tasks
+    }
+
     fn check_victims(&mut self, changes: &[Reserve]) {
         let mut preemptions = Vec::new();
+        let mut promised = self.promised_tasks(changes);
         let mut leaving: BTreeSet<AttemptHandle> = self.state().index().stopping().iter().copied().collect();
         for change in changes {
             let waiting = self.waiting_step(change.step);
@@ -316,6 +350,7 @@ impl Cluster {
             }
         }
         self.victims += preemptions.len();
+        self.preempted.extend(preemptions.iter().map(|(_, lost)| *lost));
 
         let is_lost_gang = |work: usize| {
             self.model.work[work].kind == Kind::Gang && preemptions.iter().any(|(_, lost)| *lost == work)
@@ -325,8 +360,10 @@ impl Cluster {
             .iter()
             .filter(|(attempt, task)| !leaving.contains(attempt) && !is_lost_gang(task.work));
         let staying = staying.map(|(_, task)| *task).collect();
-        self.judge(|before, report| {
-            let after = Moment { running: staying, ..before.clone() };
+        self.judge(|moment, report| {
+            promised.extend(&moment.running);
+            let before = Moment { running: promised, ..moment.clone() };
+            let after = Moment { running: staying, ..moment.clone() };
             for (waiting, victim) in preemptions {
                 before.check_preemption(&after, waiting, victim, report);
             }

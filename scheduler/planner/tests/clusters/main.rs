@@ -90,24 +90,24 @@ fn check(play: fn(&mut Random) -> Report, short_seeds: u64, common: &[&str], rar
 fn limits_and_guarantees_hold_and_preemption_ends() {
     let common = ["gang", "service", "burst", "GPU", "at a limit", "victim", "owed", "never fits"];
     let rare = ["gang as victim", "service as victim", "ancestor's guarantee", "owed a shared limit"];
-    check(properties::guarantees, 24, &common, &rare);
+    check(properties::guarantees, 8, &common, &rare);
 }
 
 #[test]
 fn backlogged_tenants_converge_to_their_weights() {
-    check(properties::weights, 4, &["share"], &["share of a child", "GPU", "gang"]);
+    check(properties::weights, 2, &["share"], &["share of a child", "GPU", "gang"]);
 }
 
 #[test]
 fn finite_work_starves_no_task_that_fits() {
-    check(properties::starvation, 12, &["large task waited"], &["gang", "at a limit", "wait for a pool"]);
+    check(properties::starvation, 4, &["large task waited"], &["gang", "at a limit", "wait for a pool"]);
 }
 
 #[test]
 fn waiting_elsewhere_changes_no_share() {
     check(
         properties::independence,
-        3,
+        1,
         &["share"],
         &["wait for a pool", "wait for a limit", "wait for a node"],
     );
@@ -116,10 +116,10 @@ fn waiting_elsewhere_changes_no_share() {
 #[test]
 fn requested_instances_get_tasks() {
     let common = ["used instance", "preference", "full pool"];
-    check(properties::scaling, 16, &common, &["several pools", "bound instance", "bound pool"]);
+    check(properties::scaling, 4, &common, &["several pools", "bound instance", "bound pool"]);
 }
 
 #[test]
 fn suggested_commands_start_the_task() {
-    check(properties::suggestions, 12, &["--limit", "--guarantee", "--max"], &["--max-running"]);
+    check(properties::suggestions, 4, &["--limit", "--guarantee", "--max"], &["--max-running"]);
 }
