@@ -320,13 +320,14 @@ impl<'a> Backfill<'a> {
         // nothing outside the subtree of that limit.
         let limited = model.quotas.path(tenant).filter(|(_, account)| account.has_limits);
         let Some((highest, _)) = limited.last() else { return false };
+        let assumed = || *self.patience.get_or_init(|| patience(model.state));
         let mut holds: Vec<_> = self
             .holds
             .iter_mut()
             .filter(|hold| {
                 model.quotas.is_within(hold.group.tenant, Some(highest))
                     && model.quotas.is_within(tenant, hold.limit_owner)
-                    && withholds_quota(&hold.reservation, self.now, pending.group.timeout)
+                    && withholds_quota(&hold.reservation, self.now, pending.group.timeout, assumed)
             })
             .collect();
 
@@ -424,10 +425,16 @@ impl<'a> Backfill<'a> {
         let first = eligible.iter().next()?;
 
         let is_guaranteed = model.has_guarantee_in(pool.unwrap_or(model.hosts.pools().of(first)), group);
-        let nodes = match kind {
+        let mut nodes = match kind {
             HoldKind::Nodes => self.unclaimed(group.tenant, is_guaranteed, &eligible),
             HoldKind::Quota => eligible.clone(),
         };
+        if let Some(recorded) = recorded
+            && kind == HoldKind::Nodes
+            && !recorded.nodes.is_empty()
+        {
+            self.avoid_higher_priorities(model, &pending, recorded, &mut nodes);
+        }
         if nodes.is_empty() || !self.has_room(model, group.tenant, kind, &eligible) {
             return None;
         }
@@ -534,21 +541,48 @@ impl<'a> Backfill<'a> {
         pending: &PendingStep<'_>,
         reserved: &[Slot],
     ) -> bool {
+        self.higher_priorities(model, pending).iter().any(|(step, eligible)| {
+            let competes = reserved.is_empty() || reserved.iter().any(|node| eligible.contains(*node));
+            competes && model.state.tables().reservations().get(step).is_none()
+        })
+    }
+
+    /// Keeps a recorded reservation from moving to nodes that its tenant's higher priorities wait for. It would have to
+    /// yield them in the next pass, and would then move back and forth forever.
+    fn avoid_higher_priorities(
+        &self,
+        model: &mut ClusterModel<'a>,
+        pending: &PendingStep<'_>,
+        recorded: &Reservation,
+        nodes: &mut NodeSet,
+    ) {
+        for (_, mut wanted) in self.higher_priorities(model, pending) {
+            for node in recorded.nodes.iter().filter_map(|node| model.hosts.slot(*node)) {
+                wanted.set(node, false);
+            }
+            nodes.remove(&wanted);
+        }
+    }
+
+    /// Returns the tenant's pending steps that have a higher priority and can start some day, with their eligible nodes.
+    fn higher_priorities(
+        &self,
+        model: &mut ClusterModel<'a>,
+        pending: &PendingStep<'_>,
+    ) -> Vec<(StepHandle, NodeSet)> {
         let run = model.state.run(pending.step.run);
         let rank = run.queue_rank(model.state.spec(run.spec).priority);
 
         let heads = model.demand.queues()[&pending.group.tenant].heads.iter();
-        let mut higher = heads.take_while(|((other, _), _)| *other < rank).take(GROUPS_EXAMINED);
-        higher.any(|((_, step), group)| {
+        let mut higher = Vec::new();
+        for ((_, step), group) in heads.take_while(|((other, _), _)| *other < rank).take(GROUPS_EXAMINED) {
             let other = PendingStep::new(model.state, *step, group);
             let eligible = model.eligible(&other);
-            let competes = reserved.is_empty() || reserved.iter().any(|node| eligible.contains(*node));
-
-            competes
-                && other.remaining >= group.gang_size
-                && model.state.tables().reservations().get(step).is_none()
-                && self.can_ever_start(model, &other, &eligible)
-        })
+            if other.remaining >= group.gang_size && self.can_ever_start(model, &other, &eligible) {
+                higher.push((*step, eligible));
+            }
+        }
+        higher
     }
 
     /// Returns whether the step has its semaphore permits, and could start once all batch tasks have
@@ -624,7 +658,18 @@ fn patience(state: &State) -> Millis {
 }
 
 /// Returns whether a reservation counts toward the limits for a task with this timeout.
-fn withholds_quota(reservation: &Reservation, now: Timestamp, timeout: Option<Millis>) -> bool {
-    let is_in_time = timeout.zip(reservation.free_at).is_some_and(|(timeout, at)| now + timeout <= at);
+///
+/// A step that waits for nodes has no use for its quota until then. A task without a timeout may have it meanwhile if
+/// its `assumed` duration is shorter, or a long wait in one pool would hold back the tenant's work in all others.
+fn withholds_quota(
+    reservation: &Reservation,
+    now: Timestamp,
+    timeout: Option<Millis>,
+    assumed: impl FnOnce() -> Millis,
+) -> bool {
+    let is_in_time = reservation.free_at.is_some_and(|at| match timeout {
+        Some(timeout) => now + timeout <= at,
+        None => !reservation.nodes.is_empty() && now + assumed() < at,
+    });
     !is_in_time && (ends_soon(reservation.free_at, now) || quota::is_held_at(now.since(reservation.since)))
 }

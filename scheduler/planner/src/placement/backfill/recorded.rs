@@ -23,8 +23,9 @@ impl<'a> Withholding<'a> {
     }
 
     pub(crate) fn holds_quota(&self, reservation: &Reservation) -> bool {
+        let assumed = || *self.patience.get_or_init(|| patience(self.state));
         reservation.kind == ReservationKind::Preempts
-            || withholds_quota(reservation, self.state.time(), self.timeout)
+            || withholds_quota(reservation, self.state.time(), self.timeout, assumed)
     }
 
     /// Returns what the reservation of `holder` withholds on its nodes. A node may be listed more than once.

@@ -295,3 +295,15 @@ proptest! {
         prop_assert_eq!(leader.wait_reason(large), "");
     }
 }
+
+#[test]
+fn a_long_wait_for_nodes_leaves_the_limit_to_tasks_elsewhere() {
+    for (wait_s, starts) in [(60, false), (23 * 3600, true)] {
+        let mut leader = TestLeader::with(&["4", "8"], &["a limit=9"]);
+        leader.start("a", on_node("n0", timeout(wait_s, tasks(1, "1"))));
+        leader.submit("a", on_node("n0", tasks(1, "4")));
+        let elsewhere = leader.submit("a", on_node("n1", tasks(1, "8")));
+        leader.settle();
+        assert_eq!(leader.wait_reason(elsewhere).is_empty(), starts);
+    }
+}
