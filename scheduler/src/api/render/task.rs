@@ -9,7 +9,7 @@
 //! - A compact `DoneTask`, if it succeeded on its first attempt and its run has finished.
 
 use berth_planner::explain::{self, Disconnection};
-use berth_proto::convert::{ProtoEnum, progress, reason};
+use berth_proto::convert::{progress, reason};
 use berth_proto::{time, v1};
 use berth_state::State;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};

@@ -6,7 +6,7 @@
 //! another name.
 
 use berth_types::command::{Command, DeleteScope, Reserve, TenantInTree};
-use berth_types::id::{AttemptHandle, NodeHandle, ResourceHandle, RunId, StepHandle, TenantHandle, TenantId};
+use berth_types::id::{AttemptHandle, NodeHandle, RunId, StepHandle, TenantHandle, TenantId};
 use berth_types::job_spec::{PlacementOptions, Spread};
 use berth_types::model::{
     DataHost, Deletion, PostponedWork, Preemption, Reservation, ReservationKind, Tenant, TenantDay,
