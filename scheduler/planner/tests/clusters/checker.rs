@@ -225,18 +225,17 @@ impl<'a> Moment<'a> {
     fn claim_node(&self, before: &Moment<'a>, waiting: Waiting, node: usize) -> Option<Moment<'a>> {
         let work = self.work(waiting.work);
 
-        // A resource that is not guaranteed must be plentiful, which it is if all waiting work could have it at once.
+        // A resource that is not guaranteed must be plentiful, which it is if all waiting work could have it at once, and no limit is in the way.
         let wanted = sum(self.waiting.iter().map(|other| self.demand(*other)));
         let parties = self.model.parties(work.tenant);
         let is_named = |resource: usize| {
             let mut guarantees = parties.iter().map(|party| self.model.guarantee(*party));
             guarantees.all(|guarantee| guarantee == [0; 5] || guarantee[resource] > 0)
         };
-        if self
-            .short_on(node, wanted)
-            .iter()
-            .any(|&resource| work.request[resource] > 0 && !is_named(resource))
-        {
+        let over_limits =
+            self.model.path(work.tenant).flat_map(|owner| self.over_limit(owner, self.demand(waiting)));
+        let mut scarce = self.short_on(node, wanted).into_iter().chain(over_limits);
+        if scarce.any(|resource| work.request[resource] > 0 && !is_named(resource)) {
             return None;
         }
 

@@ -238,7 +238,17 @@ impl Cluster {
     /// Lets the checker judge the present moment.
     pub(crate) fn judge(&mut self, check: impl FnOnce(&Moment<'_>, &mut Report)) {
         let mut report = std::mem::take(&mut self.report);
+        let was_clean = report.violations.is_empty();
         check(&self.moment(), &mut report);
+
+        if was_clean && !report.violations.is_empty() {
+            for key in self.state().index().queue() {
+                let reason = explain::step_wait_reason(self.state(), key.step);
+                report
+                    .log
+                    .push(format!("    w{} waits: {reason:?}", self.work_of(self.state().step(key.step))));
+            }
+        }
         self.report = report;
     }
 

@@ -121,5 +121,5 @@ fn requested_instances_get_tasks() {
 
 #[test]
 fn suggested_commands_start_the_task() {
-    check(properties::suggestions, 4, &["--limit", "--guarantee", "--max"], &["--max-running"]);
+    check(properties::suggestions, 20, &["--limit", "--guarantee", "--max"], &["--max-running"]);
 }
