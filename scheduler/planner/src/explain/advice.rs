@@ -23,7 +23,7 @@ use berth_types::resources::{self, NamedResources};
 use super::nodes::{self, Survey};
 use super::reserved::{ReservedCapacity, holders};
 use super::size;
-use super::trials::{self, Trials};
+use super::trials::{self, Nodes, Trials};
 use crate::scaling;
 
 /// The maximum number of changes to limits that one suggestion combines.
@@ -81,7 +81,8 @@ fn from_pools(state: &State, handle: StepHandle, missing: u64, trials: &mut Tria
             0 => Some(format!("wait for {instances} new instances in pool `{pool}`")),
             over => {
                 let max = offer.scaling.max.checked_add(over.try_into().ok()?)?;
-                let helps = trials.starts_after(state, resize(pool, max), handle);
+                let helps = trials
+                    .starts_after(handle, Nodes::ExistingOrNew, || trials::changed(state, resize(pool, max)));
                 helps.then(|| format!("run `berth pool apply {pool} --max {max}`"))
             }
         }
@@ -192,7 +193,8 @@ fn guarantee_command(
     settings.policy.guarantee.extend(amounts);
 
     let command = Command::replace_tenants(vec![settings], false);
-    if !trials.starts_after(state, command, step) {
+    // A new instance would start the task without the guarantee too.
+    if !trials.starts_after(step, Nodes::Existing, || trials::changed(state, command)) {
         return None;
     }
     Some(format!(
@@ -231,9 +233,13 @@ pub(super) fn for_excess(
     let can_wait = excess.requested <= excess.limit && excess.used > 0;
     let wait = "wait for running tasks to finish";
 
-    if let Some((copy, commands)) = raise_limits(state, handle)
-        && trials.starts_in(copy, handle)
-    {
+    let mut commands = Vec::new();
+    let raise = || {
+        let (copy, raises) = raise_limits(state, handle)?;
+        commands = raises;
+        Some(copy)
+    };
+    if trials.starts_after(handle, Nodes::ExistingOrNew, raise) {
         let change = format!("run {}", commands.join(" and "));
         return vec![if can_wait { format!("{wait}, or {change}") } else { change }];
     }

@@ -33,27 +33,49 @@ impl Trials {
         Trials { left: 0 }
     }
 
-    /// Returns whether the cluster accepts a command, and a task of the step then starts.
-    pub(super) fn starts_after(&mut self, state: &State, command: Command, step: StepHandle) -> bool {
-        self.left > 0 && changed(state, command).is_some_and(|copy| self.starts_in(copy, step))
+    /// Uses up one trial, and returns false if none was left.
+    fn take(&mut self) -> bool {
+        let has_one = self.left > 0;
+        self.left = self.left.saturating_sub(1);
+        has_one
     }
 
-    /// Returns whether a task of the step starts without waiting for others to finish, if need be on a new instance.
-    pub(super) fn starts_in(&mut self, mut copy: State, step: StepHandle) -> bool {
-        if self.left == 0 || copy.is_frozen() {
+    /// Returns whether a task of the step starts without waiting for others to finish, in the copy of the state that
+    /// `change` makes. That function runs only if a trial is left, and returns `None` if the change is rejected.
+    pub(super) fn starts_after(
+        &mut self,
+        step: StepHandle,
+        nodes: Nodes,
+        change: impl FnOnce() -> Option<State>,
+    ) -> bool {
+        if !self.take() {
             return false;
         }
-        self.left -= 1;
+        let Some(mut copy) = change().filter(|copy| !copy.is_frozen()) else { return false };
 
         let now = copy.time();
         let live = copy.step(step).live;
         let has_started =
             |state: &State| state.tables().steps().get(step).is_some_and(|step| step.live > live);
+        let can_grow = scaling::offers_for(&copy, copy.step(step)).any(|offer| offer.headroom > 0);
 
         dry_run::run_passes(&mut copy, now, PASSES_MAX, PLACEMENTS_MAX, has_started);
-        has_started(&copy)
-            || scaling::simulate_growth(&copy, PLACEMENTS_MAX).is_some_and(|grown| has_started(&grown))
+        if has_started(&copy) {
+            return true;
+        }
+        if nodes == Nodes::Existing || !can_grow {
+            return false;
+        }
+        scaling::simulate_growth(&copy, PLACEMENTS_MAX).is_some_and(|grown| has_started(&grown))
     }
+}
+
+/// The nodes on which a task may start in a trial.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Nodes {
+    Existing,
+    /// Also the instances that the autoscaler would request.
+    ExistingOrNew,
 }
 
 /// Returns a copy of the state after a command, or `None` if the command would be rejected.

@@ -107,7 +107,7 @@ fn finite_work_starves_no_task_that_fits() {
 fn waiting_elsewhere_changes_no_share() {
     check(
         properties::independence,
-        1,
+        3,
         &["share"],
         &["wait for a pool", "wait for a limit", "wait for a node"],
     );
