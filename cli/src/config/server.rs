@@ -65,6 +65,8 @@ pub(crate) struct Server {
     pub(crate) ui_listen: Option<SocketAddr>,
     /// External URL of the web UI, also used for links in notifications, such as `https://berth.example.org`.
     pub(crate) ui_url: Option<String>,
+    /// Serves the web UI without TLS on any address, because a proxy terminates TLS for `ui_url`.
+    pub(crate) ui_behind_proxy: bool,
     /// TLS certificate chain for the web UI (PEM).
     pub(crate) ui_certificate: Option<PathBuf>,
     /// Private key for `ui_certificate` (PEM).
@@ -160,6 +162,7 @@ impl Default for Server {
             providers: None,
             ui_listen: None,
             ui_url: None,
+            ui_behind_proxy: false,
             ui_certificate: None,
             ui_key: None,
             grpc_certificate: None,

@@ -31,8 +31,13 @@ impl ServerUi<'_> {
             _ => return Err(startup_error(&"--ui-certificate and --ui-key must be used together")),
         };
         let listen = server.ui_listen.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT)));
-        let config =
-            berth_web::Config { listen, url: server.ui_url.clone(), certificate, insecure: server.insecure };
+        let config = berth_web::Config {
+            listen,
+            url: server.ui_url.clone(),
+            certificate,
+            insecure: server.insecure,
+            behind_proxy: server.ui_behind_proxy,
+        };
         config.validate().map_err(|error| startup_error(&error))?;
         Ok(ServerUi { server, config, socket_is_taken: local_socket::is_live(&server.socket) })
     }

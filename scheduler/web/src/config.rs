@@ -17,6 +17,8 @@ pub struct Config {
     pub certificate: Option<CertificateFiles>,
     /// Allows plain HTTP on a non-loopback address.
     pub insecure: bool,
+    /// Allows the same, because a proxy terminates TLS for `url`, or a container's port is published on its host.
+    pub behind_proxy: bool,
 }
 
 /// An error opening a listener.
@@ -28,9 +30,14 @@ pub enum Error {
     Url(String),
     #[error(
         "cannot serve the web UI on {0} without TLS: tokens would cross the network in plain text; \
-         set --ui-certificate and --ui-key, or listen on 127.0.0.1 and use `berth ui`"
+         set --ui-certificate and --ui-key, or --ui-behind-proxy if a proxy terminates TLS"
     )]
     TlsRequired(SocketAddr),
+    #[error(
+        "--ui-behind-proxy requires a --ui-url that starts with https://, or with http://localhost for a port \
+         that is published on one host"
+    )]
+    ProxyUrlRequired,
     #[error("cannot derive the web UI's URL from the wildcard address {0}; set --ui-url")]
     UrlRequired(SocketAddr),
     #[error(transparent)]
@@ -45,13 +52,20 @@ impl Config {
     /// # Errors
     /// Returns an error for the first invalid setting.
     pub fn validate(&self) -> Result<(), Error> {
-        let allow_remote = self.insecure || self.read_certificate()?.is_some();
-        listen::check("the web UI", self.listen, allow_remote)
+        self.read_certificate()?;
+        listen::check("the web UI", self.listen, self.may_be_public())
             .map_err(|_| Error::TlsRequired(self.listen))?;
+        if self.behind_proxy && !self.origin()?.is_some_and(|origin| origin.is_trustworthy()) {
+            return Err(Error::ProxyUrlRequired);
+        }
         if self.origin()?.is_none() && self.listen.ip().is_unspecified() {
             return Err(Error::UrlRequired(self.listen));
         }
         Ok(())
+    }
+
+    pub(crate) fn may_be_public(&self) -> bool {
+        self.certificate.is_some() || self.behind_proxy || self.insecure
     }
 
     pub(crate) fn origin(&self) -> Result<Option<Origin>, Error> {
@@ -67,11 +81,31 @@ impl Config {
 mod tests {
     use super::*;
 
+    fn open() -> Config {
+        let listen = "0.0.0.0:7080".parse().unwrap();
+        Config { listen, url: None, certificate: None, insecure: false, behind_proxy: false }
+    }
+
     #[test]
     fn public_address_requires_certificate_and_url() {
-        let open =
-            Config { listen: "0.0.0.0:7080".parse().unwrap(), url: None, certificate: None, insecure: false };
-        assert!(matches!(open.validate(), Err(Error::TlsRequired(_))));
-        assert!(matches!(Config { insecure: true, ..open }.validate(), Err(Error::UrlRequired(_))));
+        assert!(matches!(open().validate(), Err(Error::TlsRequired(_))));
+        assert!(matches!(Config { insecure: true, ..open() }.validate(), Err(Error::UrlRequired(_))));
+
+        let url = Some("https://berth.example".to_owned());
+        assert!(matches!(Config { url, ..open() }.validate(), Err(Error::TlsRequired(_))));
+    }
+
+    #[test]
+    fn browsers_never_reach_a_proxy_in_plain_text() {
+        let validate = |url: Option<&str>| {
+            Config { url: url.map(str::to_owned), behind_proxy: true, ..open() }.validate()
+        };
+        for url in ["https://berth.example", "http://localhost:7080", "http://127.0.0.1", "http://[::1]:7080"]
+        {
+            validate(Some(url)).unwrap();
+        }
+        for url in [None, Some("http://berth.example"), Some("http://localhost.example:7080")] {
+            assert!(matches!(validate(url), Err(Error::ProxyUrlRequired)), "{url:?}");
+        }
     }
 }

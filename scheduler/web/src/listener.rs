@@ -47,8 +47,7 @@ impl Listener {
         config.validate()?;
         let certificate = config.read_certificate()?;
 
-        let may_be_public = config.insecure || certificate.is_some();
-        let (socket, address) = listen::bind("the web UI", config.listen, may_be_public).await?;
+        let (socket, address) = listen::bind("the web UI", config.listen, config.may_be_public()).await?;
         let origins = Origins::new(config.origin()?, address, certificate.is_some());
         Ok(Listener { acceptor: Acceptor { socket, certificate }, origins })
     }

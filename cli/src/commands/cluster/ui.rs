@@ -85,7 +85,8 @@ impl Ui {
 /// Binds a loopback listener. Port 0 selects any free port.
 pub(crate) async fn bind_loopback(port: u16) -> Result<Listener, Failure> {
     let listen = (Ipv4Addr::LOCALHOST, port).into();
-    let config = berth_web::Config { listen, url: None, certificate: None, insecure: false };
+    let config =
+        berth_web::Config { listen, url: None, certificate: None, insecure: false, behind_proxy: false };
     Listener::bind(config).await.map_err(|error| Failure::other(format!("cannot start the web UI: {error}")))
 }
 

@@ -51,6 +51,9 @@ pub(crate) struct Server {
     /// External URL of the web UI, also used for links in notifications
     #[arg(long, value_name = "URL")]
     ui_url: Option<String>,
+    /// Serve the web UI without TLS on any address, because a proxy terminates TLS for --ui-url
+    #[arg(long)]
+    ui_behind_proxy: bool,
     /// TLS certificate chain for the web UI (PEM)
     #[arg(long, value_name = "FILE")]
     ui_certificate: Option<String>,
@@ -159,6 +162,7 @@ impl Server {
 
         flag("server.ui_listen", "--ui-listen", self.ui_listen);
         flag("server.ui_url", "--ui-url", self.ui_url);
+        flag("server.ui_behind_proxy", "--ui-behind-proxy", self.ui_behind_proxy.then(|| "true".to_owned()));
         flag("server.ui_certificate", "--ui-certificate", self.ui_certificate);
         flag("server.ui_key", "--ui-key", self.ui_key);
 

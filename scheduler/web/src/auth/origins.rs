@@ -7,9 +7,10 @@
 //! such as one from `curl`, needs only a known host.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use axum::http::header::{HOST, ORIGIN};
+use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, Uri};
 
 use crate::error::ApiError;
@@ -35,6 +36,13 @@ impl Origin {
         let scheme = uri.scheme_str().filter(|scheme| ["http", "https"].contains(scheme))?;
         let is_bare = uri.path() == "/" && !url.contains(['?', '#', '@']);
         is_bare.then_some(Origin::new(scheme == "https", uri.authority()?.as_str()))
+    }
+
+    /// Returns true if a browser's requests to this origin are encrypted, or stay on its host.
+    pub(crate) fn is_trustworthy(&self) -> bool {
+        let Ok(authority) = self.host.parse::<Authority>() else { return false };
+        let host = authority.host().trim_matches(['[', ']']);
+        self.secure || host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
     }
 
     /// Returns the session cookie's name. It includes the port because cookies are shared by all ports of a
