@@ -1,48 +1,24 @@
 //! Reads the user's name and groups from an ID token. Providers disagree on the names of these claims.
 
 use berth_scheduler::auth::sso::User;
-use openidconnect::core::{
-    CoreGenderClaim, CoreIdToken, CoreJweContentEncryptionAlgorithm, CoreJwsSigningAlgorithm,
-};
-use openidconnect::{AdditionalClaims, IdTokenClaims};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::{Config, Error};
 
-/// All claims that the standard does not define.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct OtherClaims {
-    #[serde(flatten)]
-    claims: Map<String, Value>,
-}
-
-impl AdditionalClaims for OtherClaims {}
-
-pub(crate) type IdToken = openidconnect::IdToken<
-    OtherClaims,
-    CoreGenderClaim,
-    CoreJweContentEncryptionAlgorithm,
-    CoreJwsSigningAlgorithm,
->;
-
-/// Parses a token again, keeping the claims that the library's default type discards.
-pub(crate) fn reparse(id_token: &CoreIdToken) -> Result<IdToken, Error> {
-    id_token.to_string().parse().map_err(|error| Error::Exchange(format!("invalid ID token: {error}")))
-}
-
-pub(crate) fn user(
-    verified: &IdTokenClaims<OtherClaims, CoreGenderClaim>,
-    config: &Config,
-) -> Result<User, Error> {
-    let claims = serde_json::to_value(verified).unwrap_or_default();
-    let name = name(&claims, &config.username_claim)?;
-    Ok(User { id: verified.subject().to_string(), name, groups: groups(&claims, &config.groups_claim)? })
+/// Returns the user of a verified token's claims.
+pub(crate) fn user(claims: &Value, config: &Config) -> Result<User, Error> {
+    Ok(User {
+        id: name(claims, "sub")?,
+        name: name(claims, &config.username_claim)?,
+        groups: groups(claims, &config.groups_claim)?,
+    })
 }
 
 fn name(claims: &Value, claim: &str) -> Result<String, Error> {
-    // Some providers let users enter any address, and only mark it as unverified.
-    let is_unverified = claim == "email" && claims["email_verified"] == false;
+    // Some providers let users enter any address, and only mark it as unverified. Cognito's mark is a string.
+    let mark = &claims["email_verified"];
+    let is_verified = mark.is_null() || *mark == true || *mark == "true";
+    let is_unverified = claim == "email" && !is_verified;
     match claims[claim].as_str() {
         Some(name) if !is_unverified => Ok(name.to_owned()),
         _ => Err(Error::Claim(claim.to_owned())),
@@ -53,6 +29,8 @@ fn groups(claims: &Value, claim: &str) -> Result<Vec<String>, Error> {
     match &claims[claim] {
         Value::Array(groups) => Ok(groups.iter().filter_map(Value::as_str).map(str::to_owned).collect()),
         Value::String(group) => Ok(vec![group.clone()]),
+        // Zitadel maps each role to the organizations that have granted it.
+        Value::Object(groups) => Ok(groups.keys().cloned().collect()),
         // Entra ID replaces more than 200 groups with a reference (OpenID Connect Core 1.0, section 5.6.2).
         _ if !claims["_claim_names"][claim].is_null() => Err(Error::TooManyGroups),
         _ => Err(Error::Claim(claim.to_owned())),
@@ -66,17 +44,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_are_a_list_or_one_name() {
-        let claims = json!({ "a": ["x", 1, "y"], "b": "x", "c": {}, "_claim_names": { "d": "src1" } });
+    fn groups_are_a_list_a_map_or_one_name() {
+        let claims =
+            json!({ "a": ["x", 1, "y"], "b": "x", "c": { "x": {} }, "_claim_names": { "d": "src1" } });
         assert_eq!(groups(&claims, "a").unwrap(), ["x", "y"]);
         assert_eq!(groups(&claims, "b").unwrap(), ["x"]);
-        assert!(matches!(groups(&claims, "c"), Err(Error::Claim(_))));
+        assert_eq!(groups(&claims, "c").unwrap(), ["x"]);
+        assert!(matches!(groups(&claims, "e"), Err(Error::Claim(_))));
         assert!(matches!(groups(&claims, "d"), Err(Error::TooManyGroups)));
     }
 
     #[test]
     fn unverified_email_address_is_not_a_name() {
-        assert!(name(&json!({ "email": "a@b", "email_verified": false }), "email").is_err());
+        let with_mark = |mark: Value| name(&json!({ "email": "a@b", "email_verified": mark }), "email");
+        for mark in [json!(false), json!("false"), json!(0)] {
+            assert!(with_mark(mark).is_err());
+        }
+        for mark in [json!(true), json!("true")] {
+            assert_eq!(with_mark(mark).unwrap(), "a@b");
+        }
         assert_eq!(name(&json!({ "email": "a@b" }), "email").unwrap(), "a@b");
     }
 }

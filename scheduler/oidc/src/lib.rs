@@ -1,5 +1,5 @@
 //! An OpenID Connect relying party for the authorization code flow (OpenID Connect Core 1.0, section 3.1) with PKCE
-//! (RFC 7636). The `openidconnect` crate implements the protocol and verifies ID tokens.
+//! (RFC 7636). The `openidconnect` crate implements discovery, the authorization request, and the checks of ID tokens.
 //!
 //! No state is kept between the two halves of a sign-in. The client holds the PKCE verifier, and the nonce is the
 //! verifier's hash (Core, section 15.5.2), so an ID token is accepted only from the client that started its sign-in.
@@ -7,7 +7,9 @@
 #![forbid(unsafe_code)]
 
 mod claims;
+mod exchange;
 mod http;
+mod id_token;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -17,14 +19,15 @@ use std::{fs, io};
 
 use berth_daemon::tasks::with_causes;
 use berth_scheduler::auth::sso::{Challenge, IdentityProvider, Proof, ProviderError, User};
-use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreIdToken, CoreProviderMetadata};
+use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreProviderMetadata};
 use openidconnect::{
-    AuthorizationCode, ClaimsVerificationError, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet,
-    EndpointNotSet, EndpointSet, IssuerUrl, Nonce, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, Scope,
-    TokenResponse as _,
+    ClaimsVerificationError, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet,
+    EndpointSet, IssuerUrl, Nonce, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, Scope,
+    SyncHttpClient as _,
 };
 
 use crate::http::HttpClient;
+use crate::id_token::{Expected, IdToken};
 
 /// How long the provider's metadata and signing keys are cached.
 const METADATA_LIFETIME: Duration = Duration::from_secs(300);
@@ -76,7 +79,10 @@ pub enum Error {
     Exchange(String),
     #[error("cannot verify the ID token: {}", with_causes(.0))]
     Verification(ClaimsVerificationError),
-    #[error("the ID token has no usable `{0}` claim; configure the identity provider to include it")]
+    #[error(
+        "the ID token has no usable `{0}` claim; configure the identity provider to include it, or choose \
+         another claim in `[server.sso]`"
+    )]
     Claim(String),
     #[error(
         "the user has too many groups to list in an ID token; configure the identity provider to send only the \
@@ -139,23 +145,24 @@ impl Provider {
         self.metadata.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn redeem(&self, proof: &Proof) -> Result<CoreIdToken, Error> {
-        let failed = |error: &(dyn std::error::Error + 'static)| Error::Exchange(with_causes(error));
-        let client = self.client(&proof.redirect_uri)?;
-        let request = client.exchange_code(AuthorizationCode::new(proof.code.clone()));
-        let request = request.map_err(|error| failed(&error))?;
-        let response =
-            request.set_pkce_verifier(PkceCodeVerifier::new(proof.verifier.clone())).request(&self.http);
-        let id_token = response.map_err(|error| failed(&error))?.id_token().cloned();
-        id_token.ok_or_else(|| Error::Exchange("the response has no ID token".to_owned()))
+    fn redeem(&self, proof: &Proof) -> Result<IdToken, Error> {
+        let provider = self.metadata()?;
+        let secret = self.client_secret()?;
+        let request = exchange::request(&provider, &self.config.client_id, secret.as_ref(), proof)?;
+        let response = self.http.call(request).map_err(|error| Error::Exchange(with_causes(&error)))?;
+        exchange::id_token(&response)
     }
 
-    /// Checks an ID token's signature, issuer, audience, expiry and nonce, and returns its user.
-    fn verify(&self, id_token: &CoreIdToken, proof: &Proof, nonce: &Nonce) -> Result<User, Error> {
-        let client = self.client(&proof.redirect_uri)?;
-        let id_token: claims::IdToken = claims::reparse(id_token)?;
-        let verified = id_token.claims(&client.id_token_verifier(), nonce).map_err(Error::Verification)?;
-        claims::user(verified, &self.config)
+    /// Verifies an ID token, and returns its user.
+    fn verify(&self, id_token: &IdToken, nonce: &Nonce) -> Result<User, Error> {
+        let provider = self.metadata()?;
+        let expected = Expected {
+            provider: &provider,
+            client_id: ClientId::new(self.config.client_id.clone()),
+            client_secret: self.client_secret()?,
+            nonce,
+        };
+        claims::user(&id_token.verify(&expected).map_err(Error::Verification)?, &self.config)
     }
 }
 
@@ -179,11 +186,11 @@ impl IdentityProvider for Provider {
         let verifier = PkceCodeVerifier::new(proof.verifier.clone());
         let nonce = nonce_for(&PkceCodeChallenge::from_code_verifier_sha256(&verifier));
         let id_token = self.redeem(proof)?;
-        match self.verify(&id_token, proof, &nonce) {
+        match self.verify(&id_token, &nonce) {
             // The provider may have rotated its keys since they were cached.
             Err(Error::Verification(ClaimsVerificationError::SignatureVerification(_))) => {
                 *self.cache() = None;
-                Ok(self.verify(&id_token, proof, &nonce)?)
+                Ok(self.verify(&id_token, &nonce)?)
             }
             verified => Ok(verified?),
         }

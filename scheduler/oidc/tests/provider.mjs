@@ -1,9 +1,10 @@
 // Runs `oidc-provider` over HTTPS with a private CA, for the tests of this crate and of the web UI.
 //
 // Usage: node provider.mjs DIRECTORY. It writes `ca.pem` and `secret` there, and prints `issuer URL`.
+// To imitate another provider, write `deviations.json` there. See `deviate`.
 
 import { execFileSync } from "node:child_process";
-import { generateKeyPairSync, randomUUID } from "node:crypto";
+import { createHmac, generateKeyPairSync, randomUUID, sign } from "node:crypto";
 import { once } from "node:events";
 import fs from "node:fs";
 import https from "node:https";
@@ -33,12 +34,14 @@ const issuer = `https://127.0.0.1:${server.address().port}`;
 
 /** Creates a provider with a new signing key. */
 function createProvider() {
-  const key = generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey.export({ format: "jwk" });
+  const { privateKey } = generateKeyPairSync("rsa", { modulusLength: 2048 });
+  const key = privateKey.export({ format: "jwk" });
   // A native client may be redirected to any port on the loopback interface.
   const client = { application_type: "native", redirect_uris: ["http://localhost/sso", "http://127.0.0.1/sso"] };
-  return new Provider(issuer, {
+  const created = new Provider(issuer, {
     clients: [
       { ...client, client_id: "berth", client_secret: SECRET },
+      { ...client, client_id: "post", client_secret: SECRET, token_endpoint_auth_method: "client_secret_post" },
       { ...client, client_id: "public", token_endpoint_auth_method: "none" },
     ],
     jwks: { keys: [{ ...key, kid: randomUUID() }] },
@@ -52,6 +55,34 @@ function createProvider() {
       claims: () => ({ sub: accountId, preferred_username: `${accountId}@example.org`, groups: GROUPS[accountId] }),
     }),
   });
+  created.use(async (context, next) => {
+    await next();
+    deviate(context, privateKey);
+  });
+  return created;
+}
+
+/**
+ * Overrides fields of the provider's `metadata`, of its token `response`, and of the ID token's `header` and `claims`.
+ * The token is signed again, unless `forged` is set.
+ */
+function deviate({ path, body }, privateKey) {
+  if (!fs.existsSync("deviations.json")) return;
+  const deviations = JSON.parse(fs.readFileSync("deviations.json"));
+  if (path === "/.well-known/openid-configuration") Object.assign(body, deviations.metadata);
+  if (!body?.id_token) return;
+
+  const [header, claims, original] = body.id_token.split(".");
+  const override = (part, fields) =>
+    Buffer.from(JSON.stringify({ ...JSON.parse(Buffer.from(part, "base64url")), ...fields })).toString("base64url");
+  const input = `${override(header, deviations.header)}.${override(claims, deviations.claims)}`;
+  const signatures = {
+    RS256: sign("sha256", Buffer.from(input), privateKey).toString("base64url"),
+    HS256: createHmac("sha256", SECRET).update(input).digest("base64url"),
+    none: "",
+  };
+  const signature = deviations.forged ? original : signatures[deviations.header?.alg ?? "RS256"];
+  Object.assign(body, deviations.response, { id_token: `${input}.${signature}` });
 }
 
 /** Asks for a user name, unless the request has a `login_hint`, and consents on that user's behalf. */

@@ -19,6 +19,7 @@ use berth_scheduler::server::Server;
 use berth_tls::Credentials;
 use berth_types::time::Millis;
 use openidconnect::url::Url;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
@@ -95,6 +96,14 @@ impl Issuer {
         let code = self.authorize(&tamper(challenge.url), "ann");
         Proof { redirect_uri: REDIRECT_URI.into(), code, verifier: challenge.verifier }
     }
+
+    /// Signs `ann` in while the provider deviates as `provider.mjs` describes. Returns her name, or the error.
+    fn sign_in_with(&self, config: berth_oidc::Config, deviations: &Value) -> Result<String, String> {
+        fs::write(self.dir.path().join("deviations.json"), deviations.to_string()).unwrap();
+        let provider = Provider::new(config).unwrap();
+        let user = provider.finish(&self.proof(&provider, |url| url));
+        user.map(|user| user.name).map_err(|error| error.to_string())
+    }
 }
 
 #[test]
@@ -124,6 +133,66 @@ fn code_works_once_and_only_for_the_client_that_began_the_sign_in() {
         berth_oidc::Config { client_id: "public".into(), client_secret_file: None, ..issuer.config() };
     let public = Provider::new(public).unwrap();
     assert_eq!(public.finish(&issuer.proof(&public, |url| url)).unwrap(), user);
+}
+
+#[test]
+fn fields_that_berth_does_not_use_never_fail_a_sign_in() {
+    let issuer = Issuer::start();
+    let mut cases = vec![
+        json!({ "claims": { "updated_at": "2025-12-23T10:59:07.841Z" } }),
+        json!({ "claims": { "aud": ["berth", "3831"], "azp": "berth" } }),
+        json!({ "response": { "expires_in": "3599", "scope": ["openid"], "token_type": null } }),
+        json!({ "header": { "alg": "HS256" }, "metadata": { "id_token_signing_alg_values_supported": ["HS256"] } }),
+    ];
+
+    // Give every other standard claim (Core, sections 2 and 5.1) each type of JSON.
+    let unused = "auth_time acr amr at_hash c_hash name given_name family_name middle_name nickname profile picture \
+                  website email email_verified gender birthdate zoneinfo locale phone_number phone_number_verified \
+                  address updated_at";
+    for value in [json!(null), json!(true), json!(1.5), json!("true"), json!([1]), json!({ "a": 1 })] {
+        let claims: Value = unused.split(' ').map(|name| (name, value.clone())).collect();
+        cases.push(json!({ "claims": claims }));
+    }
+
+    for deviations in cases {
+        let name = issuer.sign_in_with(issuer.config(), &deviations);
+        assert_eq!(name.as_deref(), Ok("ann@example.org"), "{deviations}");
+    }
+
+    let only_post =
+        json!({ "metadata": { "token_endpoint_auth_methods_supported": ["client_secret_post"] } });
+    issuer
+        .sign_in_with(berth_oidc::Config { client_id: "post".into(), ..issuer.config() }, &only_post)
+        .unwrap();
+}
+
+#[test]
+fn token_must_be_signed_by_the_provider_for_this_client() {
+    let issuer = Issuer::start();
+    let allowing = |algorithm: &str| json!({ "id_token_signing_alg_values_supported": ["RS256", algorithm] });
+    for (deviations, expected) in [
+        (json!({ "claims": { "aud": "other" } }), "must contain `berth`"),
+        (json!({ "claims": { "aud": "other", "azp": "berth" } }), "must contain `berth`"),
+        (json!({ "claims": { "aud": ["berth", "other"], "azp": "other" } }), "issued to the client `other`"),
+        (json!({ "claims": { "azp": "other" } }), "issued to the client `other`"),
+        (json!({ "claims": { "aud": ["berth", "other"] } }), "not a trusted audience"),
+        (json!({ "claims": { "iss": "https://other.example" } }), "Invalid issuer"),
+        (json!({ "claims": { "exp": 1 } }), "expired"),
+        (json!({ "claims": { "groups": ["platform"] }, "forged": true }), "Signature verification failed"),
+        (
+            json!({ "header": { "alg": "none" }, "metadata": allowing("none") }),
+            "Signature verification failed",
+        ),
+        (json!({ "header": { "alg": "HS256" }, "metadata": allowing("ES256") }), "does not list"),
+    ] {
+        let error = issuer.sign_in_with(issuer.config(), &deviations).unwrap_err();
+        assert!(error.contains(expected), "{deviations}: {error}");
+    }
+
+    let public =
+        berth_oidc::Config { client_id: "public".into(), client_secret_file: None, ..issuer.config() };
+    let symmetric = json!({ "header": { "alg": "HS256" }, "metadata": allowing("HS256") });
+    assert!(issuer.sign_in_with(public, &symmetric).unwrap_err().contains("public client"));
 }
 
 #[test]
