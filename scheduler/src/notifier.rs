@@ -41,6 +41,7 @@ use crate::leader::runner::{propose_once, run_while_leader};
 use crate::logs::hub::LogHub;
 use crate::raft_log::Log;
 use channels::{Channel, Channels, Webhook};
+use email::Email;
 use failure_excerpt::FailureExcerpt;
 use http_client::HttpRequest;
 pub use in_flight::InFlight;
@@ -146,7 +147,7 @@ impl Notifier {
         let timed_out = |_| DeliveryError::new(format!("timed out after {} s", SEND_TIMEOUT.as_secs()));
 
         let result = match sent.map_err(timed_out).flatten() {
-            Ok(()) => DeliveryResult::Delivered,
+            Ok(result) => result,
             Err(DeliveryError { message, wait }) => {
                 tracing::warn!(
                     channel = notification.channel,
@@ -165,7 +166,7 @@ impl Notifier {
         &self,
         handle: NotificationHandle,
         notification: &Notification,
-    ) -> Result<(), DeliveryError> {
+    ) -> Result<DeliveryResult, DeliveryError> {
         let channel = self.channel(&notification.tenant, &notification.channel).await?;
 
         let (mut found, epoch) = {
@@ -184,17 +185,15 @@ impl Notifier {
             Message { id, cluster: self.cluster, notification, excerpt, ui_url: self.ui_url.as_deref() };
 
         match channel {
-            Channel::Webhook(webhook) => self.send_webhook(&webhook, &content).await,
+            Channel::Webhook(webhook) => self.send_webhook(&webhook, &content).await?,
             Channel::PagerDuty(pagerduty) => {
                 for request in pagerduty.requests(&content) {
                     self.post(request).await?;
                 }
-                Ok(())
             }
-            Channel::Email(mail) => {
-                mail.send(&content).await.map_err(|error| DeliveryError::new(with_causes(&error)))
-            }
+            Channel::Email(mail) => return send_email(&mail, &content).await,
         }
+        Ok(DeliveryResult::Delivered)
     }
 
     /// Finds the task whose output a notification quotes, and the mask for the secrets in that output. Returns
@@ -255,6 +254,21 @@ impl Notifier {
             DeliveryError { wait, ..DeliveryError::new(with_causes(&error)) }
         })
     }
+}
+
+async fn send_email(mail: &Email, content: &Message<'_>) -> Result<DeliveryResult, DeliveryError> {
+    let rejected = mail.send(content).await.map_err(|error| DeliveryError::new(with_causes(&error)))?;
+    if rejected.is_empty() {
+        return Ok(DeliveryResult::Delivered);
+    }
+
+    let error = DeliveryError::new(rejected.to_string()).message;
+    tracing::warn!(
+        channel = content.notification.channel,
+        error,
+        "cannot deliver an email to all recipients"
+    );
+    Ok(DeliveryResult::PartlyDelivered { error })
 }
 
 /// A failed delivery, with the retry delay that the receiver requested, if any.

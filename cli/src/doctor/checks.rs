@@ -26,7 +26,7 @@ use crate::output::{labels, units};
 use crate::view;
 use crate::view::node::{has_work, is_revoked};
 
-/// How long a notification is still reported after its delivery was abandoned.
+/// How long a notification is still reported after its delivery was abandoned, or reached only some recipients.
 const ABANDONED_WINDOW_MS: u64 = 24 * 3_600_000;
 /// A member counts as lagging if it is more than this many entries behind.
 const LAG_ENTRIES_MAX: u64 = 10_000;
@@ -518,7 +518,7 @@ fn settings(status: &StatusReply, findings: &mut Vec<Finding>) {
 
 fn notifications(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
     let is_old = |notification: &NotificationView| {
-        notification.state() == NotificationState::Abandoned
+        notification.state() != NotificationState::Waiting
             && now_ms.saturating_sub(time::timestamp_ms(notification.time)) > ABANDONED_WINDOW_MS
     };
     let failed = survey

@@ -40,6 +40,7 @@ fn state(notification: &NotificationView, now_ms: u64) -> String {
             format!("retry {}", units::relative(now_ms, time::timestamp_ms(notification.time)))
         }
         NotificationState::Waiting => "sending".to_owned(),
+        NotificationState::Delivered if !notification.error.is_empty() => "partly delivered".to_owned(),
         state @ (NotificationState::Delivered
         | NotificationState::Abandoned
         | NotificationState::Unspecified) => state.to_string(),
@@ -64,7 +65,8 @@ pub(crate) fn retried(requested: &[u64], sent: &[u64]) -> String {
 /// The result of a test notification.
 pub(crate) fn tested(notification: &NotificationView) -> String {
     match notification.state() {
-        NotificationState::Delivered => "delivered\n".to_owned(),
+        NotificationState::Delivered if notification.error.is_empty() => "delivered\n".to_owned(),
+        NotificationState::Delivered => format!("partly delivered: {}\n", escape(&notification.error)),
         NotificationState::Waiting => {
             format!("still sending notification {}; see `berth notify deliveries`\n", notification.id)
         }

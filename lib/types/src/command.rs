@@ -669,6 +669,8 @@ pub enum DeliveryResult {
     Delivered,
     /// Delivery failed and is retried no earlier than `wait` from now.
     Failed { error: String, wait: Millis },
+    /// Only some recipients accepted the notification. It is not retried, because they would get it again.
+    PartlyDelivered { error: String },
 }
 
-canonical!(enum DeliveryResult { 1: Delivered, 2: Failed { 1: error, 2: wait } });
+canonical!(enum DeliveryResult { 1: Delivered, 2: Failed { 1: error, 2: wait }, 3: PartlyDelivered { 1: error } });

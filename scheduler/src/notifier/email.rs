@@ -11,9 +11,11 @@
 #[cfg(test)]
 mod tests;
 
+use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
-use http::Uri;
+use http::uri::Authority;
+use lettre::Address;
 use lettre::address::Envelope;
 use lettre::message::header::{
     ContentTransferEncoding, ContentType, HeaderName, HeaderValue, MIME_VERSION_1_0,
@@ -21,7 +23,8 @@ use lettre::message::header::{
 use lettre::message::{Body, Mailbox, Mailboxes, MessageBuilder};
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
-use lettre::transport::smtp::extension::ClientId;
+use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
+use lettre::transport::smtp::extension::{ClientId, Extension, MailBodyParameter, MailParameter};
 use percent_encoding::percent_decode_str;
 use toml::{Table, Value};
 
@@ -34,6 +37,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The port for implicit TLS.
 const SMTPS: u16 = 465;
 const SMTP: u16 = 25;
+/// The reply of a server that accepts mail only after `STARTTLS` (RFC 3207, section 4).
+const TLS_REQUIRED: u16 = 530;
 
 /// An email channel's settings.
 #[derive(Debug, Clone)]
@@ -54,8 +59,27 @@ enum Encryption {
     Implicit,
     /// Mandatory `STARTTLS`, before any credentials or content are sent.
     StartTls,
-    /// Plaintext, for a local relay that needs no password.
-    Never,
+    /// Plaintext unless the server demands `STARTTLS`, for a local relay that needs no password.
+    OnDemand,
+}
+
+/// The recipients that a mail server has rejected, each with its reply.
+#[derive(Debug, Default)]
+pub(super) struct Rejected(Vec<(Address, String)>);
+
+impl Rejected {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// Lists the addresses before the first reply, because a recorded error is truncated.
+impl fmt::Display for Rejected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let addresses: Vec<String> = self.0.iter().map(|(address, _)| address.to_string()).collect();
+        let reply = self.0.first().map_or("", |(_, reply)| reply);
+        write!(f, "the mail server rejected {}: {reply}", addresses.join(", "))
+    }
 }
 
 /// An email could not be sent.
@@ -71,6 +95,8 @@ pub(super) enum Error {
     /// Sending failed. The string already includes the error's sources.
     #[error("cannot send the email: {0}")]
     Smtp(String),
+    #[error("cannot send the email: {0}")]
+    NoRecipient(Rejected),
     #[error("cannot build the email: {0}")]
     Build(#[from] lettre::error::Error),
 }
@@ -88,15 +114,21 @@ impl Email {
         let private = private(section)?;
 
         let invalid = "`smtp` must be a URL such as smtps://user:password@mail.example.org";
-        let server: Uri = required_str(section, "smtp")?.parse().map_err(|_| invalid)?;
-        let scheme = server.scheme_str().ok_or(invalid)?;
-        let authority = server.authority().ok_or(invalid)?;
-        let user = authority.as_str().rsplit_once('@').map(|(user, _)| credentials(user));
-        let user = user.transpose()?;
+        let (scheme, rest) = required_str(section, "smtp")?.split_once("://").ok_or(invalid)?;
+
+        // Providers issue passwords with slashes and spaces, which a URL parser would misread.
+        let (user, server) = match rest.rsplit_once('@') {
+            Some((user, server)) => (Some(credentials(user)?), server),
+            None => (None, rest),
+        };
+        let authority: Authority = server.trim_end_matches('/').parse().map_err(|_| invalid)?;
+        if authority.port().is_none() && authority.as_str() != authority.host() {
+            return Err(invalid.to_owned());
+        }
 
         let (encryption, port) = match (scheme, &user) {
             ("smtps", _) => (Encryption::Implicit, SMTPS),
-            ("smtp", None) if private => (Encryption::Never, SMTP),
+            ("smtp", None) if private => (Encryption::OnDemand, SMTP),
             ("smtp", _) => (Encryption::StartTls, SMTP),
             _ => return Err(invalid.to_owned()),
         };
@@ -115,17 +147,53 @@ impl Email {
         })
     }
 
-    /// Sends a message, and returns `Ok` once the server has accepted it. The caller must apply a timeout.
-    pub(super) async fn send(&self, message: &Message<'_>) -> Result<(), Error> {
+    /// Sends a message, and returns `Ok` once the server has accepted it for at least one recipient. The caller
+    /// must apply a timeout.
+    pub(super) async fn send(&self, message: &Message<'_>) -> Result<Rejected, Error> {
         let (envelope, mail) = self.build(message)?;
+        let mut server = self.connect().await?;
+
+        let mut started = server.command(mail_command(&server, &envelope)).await;
+        let reply = started.as_ref().err().and_then(|error| error.status());
+        if reply.map(u16::from) == Some(TLS_REQUIRED) && server.can_starttls() {
+            server.starttls(self.tls_parameters().await?, &self.client_name()).await?;
+            started = server.command(mail_command(&server, &envelope)).await;
+        }
+        started?;
+
+        // The library's `send` would give up at the first recipient that is rejected.
+        let mut rejected = Rejected::default();
+        for address in envelope.to() {
+            match server.command(Rcpt::new(address.clone(), Vec::new())).await {
+                Ok(_) => {}
+                Err(reply) if reply.status().is_some() => {
+                    rejected.0.push((address.clone(), reply.to_string()))
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        if rejected.0.len() == envelope.to().len() {
+            server.abort().await;
+            return Err(Error::NoRecipient(rejected));
+        }
+
+        server.command(Data).await?;
+        server.message(&mail).await?;
+        // The server has already accepted the message, so errors no longer matter.
+        let _ = server.quit().await;
+        Ok(rejected)
+    }
+
+    /// Opens a connection, and encrypts and authenticates it as configured.
+    async fn connect(&self) -> Result<AsyncSmtpConnection, Error> {
         let addresses = resolve(&self.host, self.port, self.private).await?;
         let (implicit_tls, start_tls) = match self.encryption {
             Encryption::Implicit => (Some(self.tls_parameters().await?), None),
             Encryption::StartTls => (None, Some(self.tls_parameters().await?)),
-            Encryption::Never => (None, None),
+            Encryption::OnDemand => (None, None),
         };
 
-        let name = ClientId::default();
+        let name = self.client_name();
         let timeout = Some(CONNECT_TIMEOUT);
         let mut server =
             AsyncSmtpConnection::connect_tokio1(&addresses[..], timeout, &name, implicit_tls, None).await?;
@@ -141,10 +209,13 @@ impl Email {
             server.auth(DEFAULT_MECHANISMS, user).await?;
         }
 
-        server.send(&envelope, &mail).await?;
-        // The server has already accepted the message, so errors no longer matter.
-        let _ = server.quit().await;
-        Ok(())
+        Ok(server)
+    }
+
+    /// Returns the name for `EHLO`. Many relays reject the library's default, which is a loopback address.
+    fn client_name(&self) -> ClientId {
+        let domain = self.from.email.domain();
+        if domain.is_ascii() { ClientId::Domain(domain.to_owned()) } else { ClientId::default() }
     }
 
     fn build(&self, message: &Message<'_>) -> Result<(Envelope, Vec<u8>), Error> {
@@ -178,6 +249,16 @@ impl Email {
         let read = tokio::task::spawn_blocking(move || builder.build()).await;
         Ok(read.map_err(|_| Error::Smtp("this server is shutting down".to_owned()))??)
     }
+}
+
+/// Returns the `MAIL` command. The body is ASCII, so only addresses can need extensions (RFC 6531).
+fn mail_command(server: &AsyncSmtpConnection, envelope: &Envelope) -> Mail {
+    let is_ascii = envelope.to().iter().chain(envelope.from()).all(|address| address.to_string().is_ascii());
+    let mut parameters = Vec::new();
+    if !is_ascii && server.server_info().supports_feature(Extension::SmtpUtfEight) {
+        parameters = vec![MailParameter::SmtpUtfEight, MailParameter::Body(MailBodyParameter::EightBitMime)];
+    }
+    Mail::new(envelope.from().cloned(), parameters)
 }
 
 /// Parses the percent-encoded `user:password` of a URL.

@@ -385,6 +385,7 @@ fn record_delivery(cx: &mut Change<'_>, handle: NotificationHandle, result: Deli
 
     let (state, error) = match result {
         DeliveryResult::Delivered => (NotificationState::Delivered { at: cx.now }, String::new()),
+        DeliveryResult::PartlyDelivered { error } => (NotificationState::Delivered { at: cx.now }, error),
         DeliveryResult::Failed { error: cause, .. } if gives_up => {
             (NotificationState::Abandoned { at: cx.now }, cause)
         }

@@ -84,9 +84,11 @@ impl Notify {
                 let notification = client.test_channel(&tenant, &channel, TEST_TIMEOUT).await?;
                 session.output.data(|| view::tested(&notification), || json::render(&notification))?;
                 Ok(match notification.state() {
-                    NotificationState::Delivered => Exit::Ok,
+                    NotificationState::Delivered if notification.error.is_empty() => Exit::Ok,
                     NotificationState::Waiting => Exit::TimedOut,
-                    NotificationState::Abandoned | NotificationState::Unspecified => Exit::Other,
+                    NotificationState::Delivered
+                    | NotificationState::Abandoned
+                    | NotificationState::Unspecified => Exit::Other,
                 })
             }
         }

@@ -32,7 +32,9 @@ async fn serve_smtp<S: AsyncRead + AsyncWrite + Unpin>(
         let response = match &*command {
             "EHLO" => format!("250-localhost\r\n250 {extensions}"),
             "AUTH" => "235 welcome".to_owned(),
-            "RCPT" if received.contains("<nobody@") => "550 no such user".to_owned(),
+            "MAIL" if extensions == "STARTTLS" => "530 use STARTTLS first".to_owned(),
+            "RCPT" if received[begins..].contains("<gone@") => "550 no such user".to_owned(),
+            "RCPT" if received[begins..].contains("<full@") => "452 mailbox full".to_owned(),
             "MAIL" | "RCPT" => "250 ok".to_owned(),
             "DATA" => {
                 stream.write_all(b"354 go on\r\n").await.unwrap();
@@ -55,7 +57,7 @@ async fn serve_smtp<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// Sends a message to a test server at `smtp`, in which `PORT` is replaced with its port. Also returns what
 /// the server received.
-async fn send(smtp: &str, to: &str, extensions: &str) -> (Result<(), Error>, String) {
+async fn send(smtp: &str, to: &str, extensions: &str) -> (Result<Rejected, Error>, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let smtp = smtp.replace("PORT", &listener.local_addr().unwrap().port().to_string());
     let section = format!(
@@ -115,8 +117,9 @@ const OPS: &str = "[\"ops@example.org\", \"ann@example.org\"]";
 #[tokio::test]
 async fn local_relay_receives_message_with_stable_id() {
     let (sent, received) = send("smtp://127.0.0.1:PORT", OPS, "8BITMIME").await;
-    sent.unwrap();
+    assert!(sent.unwrap().is_empty());
     for part in [
+        "EHLO example.org\r\n",
         "RCPT TO:<ops@example.org>\r\n",
         "RCPT TO:<ann@example.org>\r\n",
         "\r\nFrom: Berth <berth@example.org>\r\n",
@@ -147,10 +150,45 @@ async fn sends_password_only_over_verified_tls() {
 }
 
 #[tokio::test]
-async fn error_includes_server_response() {
-    let (sent, _) = send("smtp://127.0.0.1:PORT", "\"nobody@example.org\"", "8BITMIME").await;
+async fn rejected_recipients_do_not_silence_the_others() {
+    let to = r#"["gone@example.org", "a@example.org", "full@example.org"]"#;
+    let (sent, received) = send("smtp://127.0.0.1:PORT", to, "8BITMIME").await;
+    assert_eq!(
+        sent.unwrap().to_string(),
+        "the mail server rejected gone@example.org, full@example.org: permanent error (550): no such user"
+    );
+    assert_eq!(received.matches("\r\nDATA\r\n").count(), 1, "{received}");
+}
+
+#[tokio::test]
+async fn fails_if_every_recipient_is_rejected() {
+    let (sent, received) = send("smtp://127.0.0.1:PORT", "\"gone@example.org\"", "8BITMIME").await;
     let error = sent.unwrap_err().to_string();
-    assert_eq!(error, "cannot send the email: permanent error (550): no such user");
+    assert!(error.ends_with("rejected gone@example.org: permanent error (550): no such user"), "{error}");
+    assert!(!received.contains("DATA"), "{received}");
+}
+
+#[tokio::test]
+async fn local_relay_may_demand_tls() {
+    let (sent, received) = send("smtp://localhost:PORT", OPS, "STARTTLS").await;
+    sent.unwrap();
+    assert!(received.contains("STARTTLS") && received.contains("berth run retry"), "{received}");
+}
+
+#[test]
+fn credentials_need_no_encoding() {
+    for (user, password) in [("AKIA", "12/ab+c="), ("ann@example.org", "abcd efgh"), ("apikey", "a@b:c#d?e")]
+    {
+        let section = format!(
+            "smtp = 'smtp://{user}:{password}@mail.example.org:587'\nfrom = 'a@example.org'\nto = 'b@example.org'"
+        );
+        let mail = Email::read(&toml::from_str(&section).unwrap()).unwrap();
+        assert_eq!(
+            (&*mail.host, mail.port, mail.encryption),
+            ("mail.example.org", 587, Encryption::StartTls)
+        );
+        assert_eq!(mail.user, Some(Credentials::new(user.to_owned(), password.to_owned())));
+    }
 }
 
 /// `hidden` stands for a password. Each row has a section and part of its error, which must not quote it.
@@ -160,6 +198,8 @@ fn errors_do_not_reveal_password() {
         ("", "`smtp` is required"),
         ("smtp = \"hidden\"", "must be a URL such as smtps:"),
         ("smtp = \"https://hidden\"", "must be a URL such as smtps:"),
+        ("smtp = \"smtp://me:hidden\"", "must be a URL such as smtps:"),
+        ("smtp = \"smtp://example.org?tls=hidden\"", "must be a URL such as smtps:"),
         ("smtp = \"smtps://hidden@example.org\"", "use user:password@"),
         ("smtp = \"smtps://me:hidden@example.org\"", "`from` is required"),
         ("smtp = \"smtps://example.org\"\nfrom = \"hidden\"", "`from` must be"),

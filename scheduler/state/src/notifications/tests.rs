@@ -223,6 +223,19 @@ fn delivery_backs_off_and_is_abandoned_after_one_day() {
     );
 }
 
+#[test]
+fn partial_delivery_keeps_its_error_and_is_not_retried() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    cluster.run_to(notifying(Some("ops")), node, EndReason::OomKilled);
+
+    let notification = NotificationHandle(0);
+    let state =
+        cluster.record_delivery(notification, DeliveryResult::PartlyDelivered { error: "550".into() });
+    assert_eq!(state, NotificationState::Delivered { at: cluster.now });
+    assert_eq!(cluster.state.tables().notifications().get(&notification).unwrap().error, "550");
+}
+
 /// The clock stands at 1,000 s, so a wait of 90 s ends at 1,090 s, and the cap of 3,600 s at 4,600 s.
 #[test]
 fn retry_after_is_capped_at_one_hour() {

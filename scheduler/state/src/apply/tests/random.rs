@@ -394,7 +394,9 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             bytes: Some(*bytes),
         }),
         Step::Deliver { notification, delivered } => {
-            let result = if *delivered {
+            let result = if *delivered && notification % 4 == 3 {
+                DeliveryResult::PartlyDelivered { error: "550".into() }
+            } else if *delivered {
                 DeliveryResult::Delivered
             } else {
                 DeliveryResult::Failed { error: "500".into(), wait: Millis(0) }
