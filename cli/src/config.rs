@@ -98,6 +98,7 @@ impl Sections for Settings {
         ("policy.disable_seccomp", Kind::BooleanOrMap),
         ("policy.docker_engine", Kind::BooleanOrMap),
         ("policy.privileged", Kind::BooleanOrMap),
+        ("policy.proxy_password", Kind::BooleanOrMap),
     ];
 
     /// Lets `BERTH_SERVER`, which client commands use to find the cluster, configure agents too.

@@ -58,6 +58,7 @@ use slots::Slots;
 use straggler::StuckCount;
 use watcher::Watcher;
 
+mod egress;
 mod endpoint;
 mod identities;
 mod launch_queue;

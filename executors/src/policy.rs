@@ -52,6 +52,9 @@ pub struct Policy {
     pub docker_engine: Switch,
     /// Allows privileged containers. Either `true` or a table with `tenants`.
     pub privileged: Switch,
+    /// Passes the password in the agent's proxy URL to downloads, Python builds and transfers, where a tenant's code
+    /// can read it. Either `true` or a table with `tenants`.
+    pub proxy_password: Switch,
     /// Directories that the transfers of some tenants can read regardless of file permissions, for backups.
     /// Each entry has a `path` and `tenants`.
     pub read_grants: Vec<ReadGrant>,

@@ -1,6 +1,7 @@
 //! Downloads a task's files over HTTP. This code runs in the task's sandbox as the task's user, so it has the
 //! same access rights and resource limits as the task.
 
+use std::env;
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
@@ -12,12 +13,15 @@ use std::time::{Duration, UNIX_EPOCH};
 use ::ring::digest::{Context, SHA256};
 use berth_archive::compression;
 use berth_archive::tar::{Entry, Kind, Reader};
+use berth_egress::{CA_DIR_VARIABLE, CA_FILE_VARIABLE, Proxies};
+use rustls::pki_types::CertificateDer;
+use rustls_native_certs::{load_certs_from_paths, load_native_certs};
 use ureq::Agent;
 
 use crate::fault;
-use crate::fetch::{hex_digest, tls_config};
+use crate::fetch::{hex_digest, load_roots};
 use crate::launch::Failure;
-use crate::record::{FailureSource, FileSource, FileSpec};
+use crate::record::{FailureSource, FileSource, FileSpec, LaunchSpec};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,13 +33,53 @@ const UNPACKED_MAX: u64 = 64 << 30;
 const PARTIAL_SUFFIX: &str = ".part";
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Downloads every file that has a URL into the current directory.
-pub(crate) fn download_all(files: &[FileSpec]) -> Result<(), Failure> {
-    let agent = agent();
+/// The files that a task needs from URLs, and the client that fetches them.
+#[derive(Debug)]
+pub(crate) struct Downloads {
+    files: Vec<FileSpec>,
+    agent: Agent,
+}
+
+impl Downloads {
+    /// Returns `None` if the task has no downloads. Call it outside the sandbox, because it reads the node's CAs.
+    pub(crate) fn prepare(spec: &LaunchSpec) -> Option<Downloads> {
+        let files: Vec<FileSpec> = spec.files.iter().filter(|file| file.is_download()).cloned().collect();
+        if files.is_empty() {
+            return None;
+        }
+
+        let proxies = Proxies::from_variables(|name| {
+            spec.node_variable(name).or_else(|| spec.variable(name)).map(str::to_owned)
+        });
+        Some(Downloads { files, agent: agent(&node_roots(spec), proxies) })
+    }
+
+    /// Downloads the files into the current directory.
+    pub(crate) fn run(&self) -> Result<(), Failure> {
+        download_all(&self.agent, &self.files)
+    }
+}
+
+/// Ignores the task's own variables, which must not name a path on the host.
+fn node_roots(spec: &LaunchSpec) -> Vec<CertificateDer<'static>> {
+    let file = spec.node_variable(CA_FILE_VARIABLE).map(Path::new);
+    let dirs = spec.node_variable(CA_DIR_VARIABLE);
+    if file.is_none() && dirs.is_none() {
+        return load_roots(load_native_certs);
+    }
+
+    let mut roots = load_roots(|| load_certs_from_paths(file, None));
+    for dir in dirs.into_iter().flat_map(env::split_paths) {
+        roots.extend(load_roots(|| load_certs_from_paths(None, Some(&dir))));
+    }
+    roots
+}
+
+fn download_all(agent: &Agent, files: &[FileSpec]) -> Result<(), Failure> {
     for file in files {
         let FileSource::Download { url, sha256, unpack } = &file.source else { continue };
         let path = Path::new(&file.path);
-        let partial = fetch(&agent, path, url, sha256)?;
+        let partial = fetch(agent, path, url, sha256)?;
 
         let finished = if *unpack {
             unpack_to(path, &partial).and_then(|()| fs::remove_file(&partial))
@@ -53,14 +97,14 @@ pub(crate) fn download_all(files: &[FileSpec]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn agent() -> Agent {
+fn agent(roots: &[CertificateDer<'_>], proxies: Proxies) -> Agent {
     let config = Agent::config_builder()
-        .tls_config(tls_config(Vec::new()))
+        .tls_config(berth_egress::tls_config(roots))
         .timeout_connect(Some(CONNECT_TIMEOUT))
         .timeout_recv_response(Some(READ_TIMEOUT))
         .timeout_per_read(Some(READ_TIMEOUT))
         .timeout_global(Some(FILE_TIMEOUT));
-    config.build().into()
+    berth_egress::agent(config, proxies, None)
 }
 
 /// Downloads one file, verifies its SHA-256, and returns the path of the partial file.
@@ -227,11 +271,10 @@ mod tests {
 
     fn download(to: &Path, url: String, sha256: String, unpack: bool) -> Result<(), Failure> {
         let path = to.display().to_string();
-        download_all(&[FileSpec {
-            path,
-            executable: true,
-            source: FileSource::Download { url, sha256, unpack },
-        }])
+        download_all(
+            &agent(&[], Proxies::default()),
+            &[FileSpec { path, executable: true, source: FileSource::Download { url, sha256, unpack } }],
+        )
     }
 
     #[test]

@@ -240,13 +240,6 @@ pub(crate) fn errno(error: &io::Error) -> Errno {
     fault::errno_of(error).unwrap_or(Errno::EINVAL)
 }
 
-/// Returns true for variables such as `https_proxy`.
-pub fn is_proxy(name: &str) -> bool {
-    ["http_proxy", "https_proxy", "all_proxy", "no_proxy"]
-        .iter()
-        .any(|known| name.eq_ignore_ascii_case(known))
-}
-
 pub(crate) fn open_dir(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(path)
 }

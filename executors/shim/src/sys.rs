@@ -539,14 +539,6 @@ pub(crate) fn reset_signal_handlers() {
     }
 }
 
-/// Sets environment variables. The process must be single-threaded.
-pub(crate) fn set_variables(variables: &[(String, String)]) {
-    for (name, value) in variables {
-        // SAFETY: the caller is single-threaded, so nothing reads the environment concurrently.
-        unsafe { std::env::set_var(name, value) };
-    }
-}
-
 /// A null-terminated `argv` or `envp` array for execve(2), built before the clone.
 #[derive(Debug)]
 pub(crate) struct ExecStrings {

@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+use berth_egress::Proxies;
 use berth_shim::VENV_IN_SANDBOX;
 use berth_shim::fault::{self, if_available, if_visible};
-use berth_shim::launch::is_proxy;
 use berth_shim::record::{BuildSpec, FailureSource, FileSource, FileSpec, LaunchSpec, Part};
 use berth_shim::venv::{BUILD_DIR, BUILDER_DIR, ERROR_FILE, VENV_DIR};
 use berth_types::blob::Digest;
@@ -26,6 +26,7 @@ use berth_types::job_spec::upload::UPLOAD_DIR;
 use berth_types::job_spec::{Python, PythonEntry};
 use serde::Serialize;
 
+use super::egress::Egress;
 use crate::executor::{Launch, Program};
 
 pub(super) const INTERPRETER: &str = "python3";
@@ -105,6 +106,7 @@ struct Request<'a> {
     pins: Option<&'a str>,
     output: PathBuf,
     error_file: PathBuf,
+    withholds_proxy_password: bool,
 }
 
 /// The inputs of a build. Their hash is the cache key.
@@ -251,6 +253,7 @@ impl PythonTasks {
         launch: &Launch,
         python: &Python,
         upload: Option<&Path>,
+        egress: &Egress,
         spec: &mut LaunchSpec,
     ) -> Result<(), Error> {
         let root = spec.project.as_ref().map(|_| spec.work_dir(&launch.dir));
@@ -274,7 +277,7 @@ impl PythonTasks {
             prepend_path(spec, "PYTHONPATH", format!("{0}:{0}/src", root.display()));
         }
 
-        self.add_environment(launch, python, upload, spec)?;
+        self.add_environment(launch, python, upload, egress, spec)?;
         spec.preloader = preloader_arguments(python, &spec.command[0], &spec.work_dir(&launch.dir));
         Ok(())
     }
@@ -290,6 +293,7 @@ impl PythonTasks {
         launch: &Launch,
         python: &Python,
         upload: Option<&Path>,
+        egress: &Egress,
         spec: &mut LaunchSpec,
     ) -> Result<(), Error> {
         let Some(source) = Source::find(python, upload)? else { return Ok(()) };
@@ -306,6 +310,7 @@ impl PythonTasks {
             launch,
             &source,
             self.variables(python, spec),
+            egress,
             builder_root,
             spec.attempt_dir(&builder_dir),
         )?;
@@ -327,7 +332,8 @@ impl PythonTasks {
         &self,
         launch: &Launch,
         source: &Source<'_>,
-        variables: Variables,
+        mut variables: Variables,
+        egress: &Egress,
         root: Option<PathBuf>,
         builder_dir: &Path,
     ) -> Result<BuildSpec, Error> {
@@ -371,11 +377,17 @@ impl PythonTasks {
             pins,
             output,
             error_file,
+            withholds_proxy_password: egress.withholds_password,
         })?;
 
         let mut read_only_paths = plan.local_sources();
         read_only_paths.push(uv.to_owned());
         read_only_paths.extend(config.ca_file.clone());
+        read_only_paths.extend(egress.ca_paths());
+
+        // The node's route to the packages is not part of the cache key, so a new password causes no builds.
+        let of_node = egress.variables(config.ca_file.is_some());
+        variables.extend(of_node.into_iter().map(|(name, value)| (name, vec![Part::Text(value)])));
 
         Ok(BuildSpec {
             entry: self.cache_entry(launch, &plan)?,
@@ -392,7 +404,7 @@ impl PythonTasks {
         let plain =
             task.environment.iter().map(|(name, value)| (name.clone(), vec![Part::Text(value.clone())]));
         let mut variables: Variables = plain.chain(task.secret_environment.iter().cloned()).collect();
-        variables.retain(|name, _| name.starts_with("UV_") || is_proxy(name));
+        variables.retain(|name, _| name.starts_with("UV_") || Proxies::is_variable(name));
 
         let index = python.index.as_ref();
         let path = |path: &PathBuf| Part::Text(path.display().to_string());

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use berth_egress::{CA_DIR_VARIABLE, CA_FILE_VARIABLE, Proxies};
 use berth_shim::image::{
     Failure, FailureKind, IMAGE_FLAG, Image, Message, REQUEST_VARIABLE, Request, Source,
 };
-use berth_shim::launch::is_proxy;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
@@ -19,7 +19,8 @@ const MESSAGE_BYTES_MAX: u64 = 16 << 20;
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn command(program: &Path, request: &Request) -> Result<std::process::Command, Failure> {
-    let is_inherited = |name: &str| is_proxy(name) || matches!(name, "SSL_CERT_FILE" | "SSL_CERT_DIR");
+    let is_inherited =
+        |name: &str| Proxies::is_variable(name) || matches!(name, CA_FILE_VARIABLE | CA_DIR_VARIABLE);
     let mut command = std::process::Command::new(program);
     command
         .args([berth_shim::SHIM, IMAGE_FLAG])

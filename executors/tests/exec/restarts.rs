@@ -65,6 +65,7 @@ fn sample_spec(boot_id: String) -> LaunchSpec {
         command: vec!["true".into()],
         environment: vec![],
         secret_environment: vec![],
+        node_variables: vec![],
         run_dir: None,
         needs_run_dir: false,
         namespaces: false,

@@ -18,6 +18,7 @@ use std::io::{self, Read};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use berth_egress::Proxies;
 use berth_transfer_spec::Store;
 use ureq::http::{HeaderMap, Method, Request};
 use ureq::{Agent, Body, ResponseExt as _};
@@ -335,7 +336,7 @@ fn agent(concurrency: usize, tls: Option<&Tls>) -> Agent {
         .timeout_send_body(Some(SEND_TIMEOUT))
         .timeout_recv_response(Some(READ_TIMEOUT))
         .timeout_per_read(Some(READ_TIMEOUT));
-    config.build().into()
+    berth_egress::agent(config, Proxies::from_env(), None)
 }
 
 /// Like [`Service::response_error`], for a service that gives a `reason` in its own format instead of a code.

@@ -1,15 +1,14 @@
-//! The HTTP client for the provider. It uses only HTTPS, follows no redirects, and honors `HTTPS_PROXY`.
+//! The HTTP client for the provider. It uses only HTTPS, and follows no redirects.
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
+use berth_egress::Proxies;
 use openidconnect::{HttpRequest, HttpResponse, SyncHttpClient};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use ureq::Agent;
-use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
 
 use crate::Error;
 
@@ -27,31 +26,21 @@ impl HttpClient {
             Some(path) => CertificateDer::pem_file_iter(path)
                 .and_then(Iterator::collect)
                 .map_err(|error| Error::File { path: path.to_owned(), cause: io::Error::other(error) })?,
-            None => rustls_native_certs::load_native_certs().certs,
+            None => berth_egress::host_roots(),
         };
         if roots.is_empty() {
             return Err(Error::NoCaCertificates);
         }
-        let roots = roots.iter().map(|root| Certificate::from_der(root).to_owned()).collect();
-        #[expect(
-            deprecated,
-            reason = "the other crypto providers offer a newer key exchange, but take minutes to build"
-        )]
-        let provider = rustls::crypto::ring::default_provider();
-        let tls = TlsConfig::builder()
-            .provider(TlsProvider::Rustls)
-            .unversioned_rustls_crypto_provider(Arc::new(provider))
-            .root_certs(RootCerts::Specific(Arc::new(roots)))
-            .build();
+
         let config = Agent::config_builder()
-            .tls_config(tls)
+            .tls_config(berth_egress::tls_config(&roots))
             .https_only(true)
             .max_redirects(0)
             .http_status_as_error(false)
             // Sign-ins are rare, and a request that finds its pooled connection closed is not retried.
             .max_idle_connections(0)
             .timeout_global(Some(TIMEOUT));
-        Ok(HttpClient(config.build().into()))
+        Ok(HttpClient(berth_egress::agent(config, Proxies::from_env(), None)))
     }
 }
 

@@ -6,6 +6,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use berth_egress::Guard;
 use tokio::net::lookup_host;
 
 /// A receiver's address could not be resolved or is not allowed.
@@ -23,9 +24,26 @@ pub(crate) enum Error {
 /// Resolves a host. Unless `private` is set, fails if any of its addresses is not public.
 pub(super) async fn resolve(host: &str, port: u16, private: bool) -> Result<Vec<SocketAddr>, Error> {
     let found: Vec<SocketAddr> = lookup_host((host, port)).await.map_err(Error::Resolve)?.collect();
-    match found.iter().find(|address| !private && !is_public(address.ip())) {
+    if !private {
+        require_public(&found)?;
+    }
+    Ok(found)
+}
+
+/// Applies the same rule to an HTTP client.
+#[derive(Debug)]
+pub(super) struct PublicOnly;
+
+impl Guard for PublicOnly {
+    fn check(&self, _: &str, addresses: &[SocketAddr]) -> io::Result<()> {
+        require_public(addresses).map_err(io::Error::other)
+    }
+}
+
+fn require_public(addresses: &[SocketAddr]) -> Result<(), Error> {
+    match addresses.iter().find(|address| !is_public(address.ip())) {
         Some(address) => Err(Error::Private(*address)),
-        None => Ok(found),
+        None => Ok(()),
     }
 }
 

@@ -1,40 +1,32 @@
-//! HTTP(S) client for webhooks. Only this module uses the HTTP and TLS libraries.
+//! The HTTP client for webhooks.
 //!
-//! Tenants choose the URLs, so the client guards against server-side request forgery. It resolves the host
-//! once, rejects non-public addresses unless the request allows them, and connects to exactly the addresses
-//! that it has checked. It never follows redirects, which could lead to an internal address.
+//! Tenants choose the URLs, so the client guards against server-side request forgery. It rejects non-public addresses
+//! unless the request allows them, and never follows redirects, which could lead to an internal address.
+//!
+//! `ureq` blocks, so each request has a thread. Tokio's pool is not used, because slow receivers would take its threads
+//! from disk I/O, and delay the server's exit.
 
 #[cfg(test)]
 mod tests;
 
-use std::io;
-use std::net::SocketAddr;
-use std::pin::pin;
-use std::sync::Arc;
+use std::io::{self, Read as _};
+use std::thread;
 use std::time::Duration;
 
-use http::header::{HOST, RETRY_AFTER, USER_AGENT};
+use berth_egress::{Guard, Proxies};
+use http::header::RETRY_AFTER;
 use http::uri::Scheme;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use prost::bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::sync::OnceCell;
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use http::{HeaderMap, Method, Request, StatusCode, Uri};
+use tokio::sync::{OnceCell, oneshot};
+use ureq::Agent;
+use ureq::tls::TlsConfig;
 
-use super::address::{self, resolve};
+use super::address::{self, PublicOnly};
 
-/// Connect timeout per address.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for connecting, including a proxy's tunnel and the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a response body.
-const BODY_BYTES_MAX: usize = 16 * 1024;
+const BODY_BYTES_MAX: u64 = 16 * 1024;
 /// Maximum number of characters of a response body to include in an error.
 const EXCERPT_CHARS_MAX: usize = 160;
 
@@ -54,16 +46,10 @@ pub(super) struct HttpRequest<'a> {
 pub(crate) enum Error {
     #[error(transparent)]
     Address(#[from] address::Error),
-    #[error("cannot connect to the receiver")]
-    Connect(#[source] io::Error),
-    #[error("timed out connecting to the receiver after {} s", CONNECT_TIMEOUT.as_secs())]
-    ConnectTimeout,
-    #[error("TLS handshake with the receiver failed")]
-    Tls(#[source] io::Error),
+    #[error("the request to the receiver failed")]
+    Request(#[source] io::Error),
     #[error("this host has no CA certificates; install the package `ca-certificates`")]
     NoCaCertificates,
-    #[error("the HTTP connection failed")]
-    Http(#[from] hyper::Error),
     #[error("the receiver returned `{0}`, but redirects are not followed; set `url` to the final address")]
     Redirect(StatusCode),
     #[error("the receiver returned `{status}`{}", body_excerpt(.text))]
@@ -76,6 +62,15 @@ pub(crate) enum Error {
     },
 }
 
+impl From<ureq::Error> for Error {
+    fn from(error: ureq::Error) -> Error {
+        match error.into_io().downcast::<address::Error>() {
+            Ok(denial) => Error::Address(denial),
+            Err(error) => Error::Request(error),
+        }
+    }
+}
+
 /// The part of a successful response to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReadMode {
@@ -86,16 +81,10 @@ enum ReadMode {
 /// An HTTP client that loads the host's CA certificates on first use.
 #[derive(Debug, Default)]
 pub(crate) struct HttpClient {
-    tls: OnceCell<Arc<ClientConfig>>,
+    tls: OnceCell<TlsConfig>,
 }
 
 impl HttpClient {
-    /// Creates a client that trusts these CAs instead of the host's.
-    #[cfg(test)]
-    pub(super) fn with_roots(roots: RootCertStore) -> HttpClient {
-        HttpClient { tls: OnceCell::from(client_config(roots)) }
-    }
-
     /// Sends a request, and returns `Ok` on a 2xx response. The caller must apply a timeout.
     pub(super) async fn send(&self, outgoing: HttpRequest<'_>) -> Result<(), Error> {
         self.post(outgoing, ReadMode::Status).await.map(drop)
@@ -108,108 +97,60 @@ impl HttpClient {
 
     async fn post(&self, outgoing: HttpRequest<'_>, mode: ReadMode) -> Result<String, Error> {
         let HttpRequest { url, private, headers, body } = outgoing;
+        let mut request = Request::new(body);
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = url.clone();
+        *request.headers_mut() = headers;
+
         let is_https = url.scheme() == Some(&Scheme::HTTPS);
-        let default_port = if is_https { 443 } else { 80 };
-        let port = url.port_u16().unwrap_or(default_port);
-        let stream = connect(&resolve(bare_host(url), port, private).await?).await?;
+        let tls = if is_https { self.tls().await? } else { berth_egress::tls_config(&[]) };
+        let agent = agent(tls, private);
+        let _cancel = CancelOnDrop(agent.clone());
 
-        let request = build_post(url, headers, body);
-        if !is_https {
-            return exchange(stream, request, mode).await;
-        }
-
-        let name = ServerName::try_from(bare_host(url).to_owned());
-        let name = name.map_err(|error| Error::Tls(io::Error::other(error)))?;
-        let tls = TlsConnector::from(self.tls().await?).connect(name, stream).await.map_err(Error::Tls)?;
-        exchange(tls, request, mode).await
+        let (sender, result) = oneshot::channel();
+        let send = move || {
+            // The caller may have given up.
+            let _ = sender.send(exchange(&agent, request, mode));
+        };
+        thread::Builder::new().name("webhook".to_owned()).spawn(send).map_err(Error::Request)?;
+        result.await.map_err(|error| Error::Request(io::Error::other(error)))?
     }
 
-    async fn tls(&self) -> Result<Arc<ClientConfig>, Error> {
+    async fn tls(&self) -> Result<TlsConfig, Error> {
         let config = self.tls.get_or_try_init(async || {
-            let read = tokio::task::spawn_blocking(load_native_roots).await;
-            let roots = read.ok().filter(|found| !found.is_empty()).ok_or(Error::NoCaCertificates)?;
-            Ok(client_config(roots))
+            let roots = tokio::task::spawn_blocking(berth_egress::host_roots).await.unwrap_or_default();
+            if roots.is_empty() {
+                return Err(Error::NoCaCertificates);
+            }
+            Ok(berth_egress::tls_config(&roots))
         });
         config.await.cloned()
     }
 }
 
-fn build_post(url: &Uri, headers: HeaderMap, body: Vec<u8>) -> Request<Full<Bytes>> {
-    let mut request = Request::new(Full::new(Bytes::from(body)));
-    *request.method_mut() = http::Method::POST;
+/// Closes a client's connections, which ends the thread that waits on them.
+struct CancelOnDrop(Agent);
 
-    // The request target is only the path and query. A URL may have a query but no path.
-    let path = url.path_and_query().map_or("/", |path| path.as_str());
-    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-    *request.uri_mut() = path.parse().expect("the path comes from a valid URL");
-
-    let host = url.authority().map_or("", |authority| authority.as_str());
-    let host = HeaderValue::from_str(host).expect("the authority comes from a valid URL");
-    let agent = HeaderValue::from_static(concat!("berth/", env!("CARGO_PKG_VERSION")));
-    *request.headers_mut() = headers;
-    request.headers_mut().insert(HOST, host);
-    request.headers_mut().insert(USER_AGENT, agent);
-
-    request
-}
-
-/// Loads the host's CA certificates. Unparsable ones are skipped, because the rest suffice for most
-/// receivers.
-fn load_native_roots() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots
-}
-
-fn client_config(roots: RootCertStore) -> Arc<ClientConfig> {
-    #[expect(
-        deprecated,
-        reason = "other crypto providers add a newer key exchange but take minutes to build"
-    )]
-    let provider = Arc::new(crypto::ring::default_provider());
-    let versions = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = versions.expect("the provider supports all default TLS versions");
-    Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
-}
-
-/// Returns the host without the brackets around an IPv6 address.
-fn bare_host(url: &Uri) -> &str {
-    url.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']')
-}
-
-/// Tries each address in turn, and returns the first connection that succeeds.
-async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, Error> {
-    let mut last = Error::Connect(io::ErrorKind::NotFound.into());
-    for address in addresses {
-        match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => last = Error::Connect(error),
-            Err(_) => last = Error::ConnectTimeout,
-        }
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.clone().shutdown();
     }
-    Err(last)
 }
 
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    request: Request<Full<Bytes>>,
-    mode: ReadMode,
-) -> Result<String, Error> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let mut response_future =
-        pin!(async move { check_response(sender.send_request(request).await?, mode).await });
-
-    // Polling `connection` drives the I/O. If it finishes first, the response or an error is already
-    // available.
-    tokio::select! {
-        result = &mut response_future => return result,
-        _ = connection => {}
-    }
-    response_future.await
+fn agent(tls: TlsConfig, private: bool) -> Agent {
+    let config = Agent::config_builder()
+        .tls_config(tls)
+        .user_agent(concat!("berth/", env!("CARGO_PKG_VERSION")))
+        .http_status_as_error(false)
+        .max_redirects(0)
+        .timeout_connect(Some(CONNECT_TIMEOUT));
+    let guard: Option<Box<dyn Guard>> = if private { None } else { Some(Box::new(PublicOnly)) };
+    berth_egress::agent(config, Proxies::from_env(), guard)
 }
 
-async fn check_response(response: Response<Incoming>, mode: ReadMode) -> Result<String, Error> {
-    let status = response.status();
+fn exchange(agent: &Agent, request: Request<Vec<u8>>, mode: ReadMode) -> Result<String, Error> {
+    let (head, body) = agent.run(request)?.into_parts();
+    let status = head.status;
     if status.is_success() && mode == ReadMode::Status {
         return Ok(String::new());
     }
@@ -217,19 +158,17 @@ async fn check_response(response: Response<Incoming>, mode: ReadMode) -> Result<
         return Err(Error::Redirect(status));
     }
 
-    let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-    let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
-    let text = match body {
-        Ok(body) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
-        Err(error) => {
-            tracing::debug!(%status, %error, "cannot read the body of a receiver's response");
-            String::new()
-        }
-    };
+    let mut bytes = Vec::new();
+    if let Err(error) = body.into_with_config().limit(BODY_BYTES_MAX).reader().read_to_end(&mut bytes) {
+        tracing::debug!(%status, %error, "cannot read the body of a receiver's response");
+        bytes.clear();
+    }
+    let text = String::from_utf8_lossy(&bytes).into_owned();
     if status.is_success() {
         return Ok(text);
     }
 
+    let retry_after = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     Err(Error::Status { status, text, retry_after: Duration::from_secs(retry_after.unwrap_or(0)) })
 }
 

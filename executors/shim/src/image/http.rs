@@ -11,15 +11,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
+use berth_egress::{Guard, Proxies};
 use ipnet::IpNet;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
-use ureq::config::Config;
 use ureq::http::header::{ACCEPT, AUTHORIZATION, LOCATION};
-use ureq::http::{Method, Request, Uri};
-use ureq::tls::{Certificate, PemItem, parse_pem};
-use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
-use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
-use ureq::{Agent, Body, Proxy};
+use ureq::http::{Method, Request};
+use ureq::{Agent, Body};
 use url::{Host, Url};
 
 use super::{Failure, FailureKind};
@@ -51,66 +50,45 @@ impl AddressRules {
         let contains = |network: &String| network.parse::<IpNet>().is_ok_and(|network| network.contains(&ip));
         self.denied_ports.contains(&address.port()) || self.denied_networks.iter().any(contains)
     }
+}
 
-    fn check(&self, host: &str, addresses: &[SocketAddr]) -> Result<(), Failure> {
+impl Guard for AddressRules {
+    fn check(&self, host: &str, addresses: &[SocketAddr]) -> io::Result<()> {
         for address in addresses {
             let name = format!("{host}:{}", address.port());
             let has_default_port = matches!(address.port(), 80 | 443);
             let is_listed =
                 self.listed.iter().any(|listed| *listed == name || (has_default_port && listed == host));
             if !is_listed && self.denies(*address) {
-                return Err(Failure::other(format!(
+                return Err(io::Error::other(Failure::other(format!(
                     "tasks on this node may not connect to {name}; an operator can add it to `registries` in the \
                      node's policy"
-                )));
+                ))));
             }
         }
         Ok(())
     }
 }
 
-/// Checks the very addresses that are connected to, so that a DNS answer cannot change after the check.
-impl Resolver for AddressRules {
-    fn resolve(
-        &self,
-        uri: &Uri,
-        config: &Config,
-        timeout: NextTimeout,
-    ) -> Result<ResolvedSocketAddrs, ureq::Error> {
-        let addresses = DefaultResolver::default().resolve(uri, config, timeout)?;
-        self.check(uri.host().unwrap_or_default(), &addresses).map_err(io::Error::other)?;
-        Ok(addresses)
-    }
-}
-
 pub(super) struct HttpClient {
-    direct: Agent,
-    /// Used if the agent's environment names a proxy, as with `HTTPS_PROXY`.
-    proxied: Option<(Proxy, Agent)>,
-    rules: AddressRules,
+    agent: Agent,
 }
 
 impl HttpClient {
     /// Creates a client that trusts the host's certificate authorities, and those that Docker has for `registry`.
     pub(super) fn new(registry: &str, rules: AddressRules) -> io::Result<HttpClient> {
-        let tls = fetch::tls_config(docker_authorities(registry)?);
-        let config = |proxy| {
-            Agent::config_builder()
-                .tls_config(tls.clone())
-                .proxy(proxy)
-                .user_agent(concat!("berth/", env!("CARGO_PKG_VERSION")))
-                .http_status_as_error(false)
-                .max_redirects(0)
-                .timeout_connect(Some(CONNECT_TIMEOUT))
-                .timeout_recv_response(Some(RESPONSE_TIMEOUT))
-                .timeout_per_read(Some(READ_TIMEOUT))
-                .build()
-        };
-        Ok(HttpClient {
-            direct: Agent::with_parts(config(None), DefaultConnector::default(), rules.clone()),
-            proxied: Proxy::try_from_env().map(|proxy| (proxy.clone(), config(Some(proxy)).into())),
-            rules,
-        })
+        let mut roots = docker_authorities(registry)?;
+        roots.extend(fetch::load_roots(rustls_native_certs::load_native_certs));
+
+        let config = Agent::config_builder()
+            .tls_config(berth_egress::tls_config(&roots))
+            .user_agent(concat!("berth/", env!("CARGO_PKG_VERSION")))
+            .http_status_as_error(false)
+            .max_redirects(0)
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_recv_response(Some(RESPONSE_TIMEOUT))
+            .timeout_per_read(Some(READ_TIMEOUT));
+        Ok(HttpClient { agent: berth_egress::agent(config, Proxies::from_env(), Some(Box::new(rules))) })
     }
 
     /// Sends a request and follows redirects. Only the origin of `first` gets the `authorization`. Returns the
@@ -131,7 +109,7 @@ impl HttpClient {
                 request = request.header(AUTHORIZATION, authorization);
             }
             let request = request.body(()).map_err(Failure::other)?;
-            let response = self.agent_for(&url)?.run(request).map_err(|error| describe_error(&url, error))?;
+            let response = self.agent.run(request).map_err(|error| describe_error(&url, error))?;
 
             let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
             match location {
@@ -147,26 +125,13 @@ impl HttpClient {
     }
 
     pub(super) fn post_form(&self, url: &Url, form: &[(&str, &str)]) -> Result<Response, Failure> {
-        let request = self.agent_for(url)?.post(url.as_str());
+        let request = self.agent.post(url.as_str());
         request.send_form(form.iter().copied()).map_err(|error| describe_error(url, error))
-    }
-
-    fn agent_for(&self, url: &Url) -> Result<&Agent, Failure> {
-        let Some((proxy, agent)) = &self.proxied else { return Ok(&self.direct) };
-        if is_loopback(url) || proxy.is_no_proxy(&url.as_str().parse().map_err(Failure::other)?) {
-            return Ok(&self.direct);
-        }
-
-        // The proxy resolves the name itself, so only the addresses that the node finds can be checked. A
-        // failed lookup is no error, because public names often do not resolve behind a proxy.
-        let addresses = url.socket_addrs(|| None).unwrap_or_default();
-        self.rules.check(url.host_str().unwrap_or_default(), &addresses)?;
-        Ok(agent)
     }
 }
 
 /// Reads the certificate authorities that Docker has for a registry. Most registries have none.
-fn docker_authorities(registry: &str) -> io::Result<Vec<Certificate<'static>>> {
+fn docker_authorities(registry: &str) -> io::Result<Vec<CertificateDer<'static>>> {
     let entries = crate::fault::if_available(fs::read_dir(Path::new(CERTIFICATES_DIR).join(registry)))?;
     let Some(entries) = entries else { return Ok(Vec::new()) };
 
@@ -177,10 +142,8 @@ fn docker_authorities(registry: &str) -> io::Result<Vec<Certificate<'static>>> {
             continue;
         }
 
-        for item in parse_pem(&fs::read(path)?) {
-            if let PemItem::Certificate(certificate) = item.map_err(io::Error::other)? {
-                authorities.push(certificate);
-            }
+        for certificate in CertificateDer::pem_slice_iter(&fs::read(path)?) {
+            authorities.push(certificate.map_err(io::Error::other)?);
         }
     }
     Ok(authorities)
@@ -214,10 +177,9 @@ fn describe_error(url: &Url, error: ureq::Error) -> Failure {
             }
             Err(error) => unreachable(&error),
         },
-        ureq::Error::Timeout(_)
-        | ureq::Error::HostNotFound
-        | ureq::Error::ConnectionFailed
-        | ureq::Error::ConnectProxyFailed(_) => unreachable(&error),
+        ureq::Error::Timeout(_) | ureq::Error::HostNotFound | ureq::Error::ConnectionFailed => {
+            unreachable(&error)
+        }
         _ => Failure::other(format!("the request to {host} failed: {error}")),
     }
 }

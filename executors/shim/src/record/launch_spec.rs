@@ -59,6 +59,9 @@ pub struct LaunchSpec {
     pub environment: Vec<(String, String)>,
     /// The variables that contain secrets. The shim adds them to `environment` in memory only.
     pub secret_environment: Vec<(String, Vec<Part>)>,
+    /// The node's proxies and CAs, for the task's downloads. The task itself does not get these variables.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_variables: Vec<(String, String)>,
     /// The run's directory; `None` if the task does not use it. The shim creates it if necessary, so that a
     /// hung mount blocks only this task.
     pub run_dir: Option<PathBuf>,
@@ -149,7 +152,7 @@ pub enum Part {
 }
 
 impl FileSpec {
-    pub(crate) fn is_download(&self) -> bool {
+    pub fn is_download(&self) -> bool {
         matches!(self.source, FileSource::Download { .. })
     }
 }
@@ -182,6 +185,10 @@ impl LaunchSpec {
 
     pub(crate) fn variable(&self, wanted: &str) -> Option<&str> {
         self.environment.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+    }
+
+    pub(crate) fn node_variable(&self, wanted: &str) -> Option<&str> {
+        self.node_variables.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
     }
 
     /// Returns the variables of the task's preloader: all but those of Berth's that differ between the tasks of a run.

@@ -19,6 +19,7 @@ pub(crate) fn sample_spec() -> LaunchSpec {
             ("B".into(), vec![Part::Text("\nsecret_env_part secret x".into()), Part::Secret("db/pw".into())]),
             ("C".into(), vec![Part::Text(String::new()), Part::Text("begin".into())]),
         ],
+        node_variables: vec![("SSL_CERT_FILE".into(), "/etc/ca.pem".into())],
         namespaces: true,
         preloader: Some(vec!["python3".into()]),
         sandbox: Some(SandboxSpec {

@@ -33,15 +33,16 @@ use super::init_handle::Init;
 use crate::cgroup::CgroupSet;
 use crate::control::{Reply, Request, Server};
 use crate::disconnect::DisconnectTimeout;
+use crate::download::Downloads;
 use crate::launch::{
-    Command, EXIT_NOT_STARTED, Error, ExecArgs, Failure, c_string, errno, is_proxy, open_dir,
-    open_v1_tasks_files, reset_inherited_limits, resolve_program,
+    Command, EXIT_NOT_STARTED, Error, ExecArgs, Failure, c_string, errno, open_dir, open_v1_tasks_files,
+    reset_inherited_limits, resolve_program,
 };
 use crate::record::{FailureSource, FileSpec, LaunchSpec};
 use crate::sandbox::container::Reservation;
 use crate::sandbox::{self, Sandbox, Step};
 use crate::sys::{self, Namespaces};
-use crate::{download, fault, init, port_relay};
+use crate::{fault, init, port_relay};
 
 /// Interval for checking stop requests and the disconnect timeout during downloads.
 const POLL_INTERVAL_MS: u16 = 500;
@@ -86,10 +87,7 @@ struct Prepared<'a> {
     /// The `tasks` files of the v1 cgroups that the child joins.
     v1_tasks_files: Vec<File>,
     sandbox: Option<Sandbox>,
-    /// The files to download.
-    downloads: Vec<FileSpec>,
-    /// The task's proxy environment variables.
-    proxies: Vec<(String, String)>,
+    downloads: Option<Downloads>,
 }
 
 /// Builds a sandbox, starts the task of the attempt directory `dir` in it, and waits until that has called exec. Serves
@@ -156,8 +154,7 @@ fn start_child(
         open_files: spec.open_files,
         v1_tasks_files: open_v1_tasks_files(spec).map_err(Error::prepare("open the cgroup"))?,
         sandbox,
-        downloads: spec.files.iter().filter(|file| file.is_download()).cloned().collect(),
-        proxies: spec.environment.iter().filter(|(name, _)| is_proxy(name)).cloned().collect(),
+        downloads: Downloads::prepare(spec),
     };
 
     let namespaces = match (spec.namespaces, &prepared.sandbox) {
@@ -304,9 +301,7 @@ impl Prepared<'_> {
     /// Downloads the task's files in a child that runs as the task's user. Returns false after reporting a
     /// failure.
     fn download_files(&self) -> bool {
-        if self.downloads.is_empty() {
-            return true;
-        }
+        let Some(downloads) = &self.downloads else { return true };
 
         let child = sys::clone_process(Namespaces::None, None, || {
             // A path in an archive could otherwise reach the host through `/proc/self/fd`.
@@ -320,8 +315,7 @@ impl Prepared<'_> {
 
             // Set the parent-death signal after changing the user, because the change clears it.
             let _ = set_pdeathsig(Signal::SIGKILL);
-            sys::set_variables(&self.proxies);
-            let Err(failure) = download::download_all(&self.downloads) else { return 0 };
+            let Err(failure) = downloads.run() else { return 0 };
             self.explain(&failure.text, failure.source);
             1
         });
@@ -488,8 +482,7 @@ mod tests {
             open_files: None,
             v1_tasks_files: Vec::new(),
             sandbox: None,
-            downloads: Vec::new(),
-            proxies: Vec::new(),
+            downloads: None,
         };
 
         let (go_reader, go_writer) = pipe().unwrap();

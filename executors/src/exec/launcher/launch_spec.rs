@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use berth_shim::cgroup::CgroupSet;
 use berth_shim::fault::if_visible;
-use berth_shim::record::{LaunchSpec, SandboxSpec, VolumeSpec};
+use berth_shim::record::{FileSpec, LaunchSpec, SandboxSpec, VolumeSpec};
 use berth_shim::{
     DEFAULT_PATH, OUTPUT_FILE, PROGRESS_SOCKET, SANDBOX_DIR, SOCKET_IN_SANDBOX, TMP_DIR, WORK_DIR,
 };
@@ -19,6 +19,7 @@ use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::{CAPABILITIES, Network};
 
 use super::{ContainerPlan, Error, Launcher};
+use crate::exec::egress::Egress;
 use crate::exec::{python, read_grants};
 use crate::executor::{self, Launch};
 use crate::{staging, volumes};
@@ -92,6 +93,7 @@ impl Launcher {
             secret_environment: secret_env
                 .map(|(key, parts)| (key.clone(), staging::record_parts(parts)))
                 .collect(),
+            node_variables: Vec::new(),
             run_dir: launch.params.run_dir.as_ref().map(PathBuf::from),
             needs_run_dir: launch.params.needs_run_dir,
             namespaces: self.host.isolation().namespaces,
@@ -116,8 +118,15 @@ impl Launcher {
             log: config.log,
         };
 
+        let egress = || Egress::from_env(&config.policy, &launch.params.labels.tenant);
+        if spec.files.iter().any(FileSpec::is_download) {
+            spec.node_variables = egress().variables(false);
+        }
+        if is_transfer {
+            egress().add_to_transfer(&mut spec);
+        }
         if let executor::Program::Python { python, .. } = &launch.params.program {
-            self.host.python.prepare(launch, python, upload.as_deref(), &mut spec)?;
+            self.host.python.prepare(launch, python, upload.as_deref(), &egress(), &mut spec)?;
         }
         Ok(spec)
     }

@@ -14,6 +14,7 @@ import ssl
 import subprocess
 import sys
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
 
@@ -23,6 +24,30 @@ exec(sys.argv[1], vars(dependencies))
 
 def log(message):
     print(f"berth: {message}", file=sys.stderr, flush=True)
+
+
+def use_proxies():
+    """Gives uv the proxies that Berth's own clients would use (`lib/egress`). The task's variables take precedence."""
+    own = {name.lower() for name in os.environ}
+    for name in ["http_proxy", "https_proxy"]:
+        url = os.environ.pop(f"BERTH_NODE_{name.upper()}", None)
+        if url and not own & {name, "all_proxy"}:
+            os.environ[name] = url
+
+    direct = [os.environ.get("no_proxy") or os.environ.get("NO_PROXY"), os.environ.get("BERTH_NODE_NO_PROXY")]
+    direct += ["localhost,127.0.0.0/8,::1,169.254.0.0/16,metadata.google.internal,198.18.0.0/15"]
+    with suppress(FileNotFoundError):
+        # The cluster's services are listed with their virtual addresses.
+        for line in Path("/etc/hosts").read_text(errors="replace").splitlines():
+            if line.startswith("198.19."):
+                direct += line.split()[1:]
+    os.environ["no_proxy"] = os.environ["NO_PROXY"] = "*" if "*" in direct else ",".join(filter(None, direct))
+
+
+def explain(error, request):
+    if request["withholds_proxy_password"] and re.search(r"\b407\b|proxy auth", str(error), re.IGNORECASE):
+        return f"the node's proxy requires a password; grant `proxy_password` in the node's policy: {error}"
+    return str(error)
 
 
 def configure(plan, manifest, scratch):
@@ -59,6 +84,7 @@ def configure(plan, manifest, scratch):
 def install(request, scratch, venv):
     plan, root = request["plan"], Path(request["root"] or ".").absolute()
     declaration = dependencies.Declaration(**plan["source"].get("declared", {}))
+    use_proxies()
     configure(plan, None, scratch)
     uv = dependencies.Uv(request["uv"], logs=True)
     if request["pins"]:
@@ -100,7 +126,7 @@ def main():
     except (dependencies.DependencyError, subprocess.SubprocessError, OSError) as error:
         shutil.rmtree(request["output"], ignore_errors=True)
         number = f"errno={error.errno} " if isinstance(error, OSError) and error.errno else ""
-        Path(request["error_file"]).write_text(f"{number}{error}")
+        Path(request["error_file"]).write_text(number + explain(error, request))
         sys.exit(1)
 
 

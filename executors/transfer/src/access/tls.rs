@@ -22,7 +22,7 @@ use crate::spec::Connection;
 type Certificates = Vec<CertificateDer<'static>>;
 
 static SYSTEM_ROOTS: LazyLock<Certificates> = LazyLock::new(|| {
-    let mut roots = rustls_native_certs::load_native_certs().certs;
+    let mut roots = berth_egress::host_roots();
     roots.retain(is_usable_root);
     roots
 });
@@ -196,8 +196,15 @@ fn private_file(text: &str) -> io::Result<NamedTempFile> {
     Ok(file)
 }
 
-/// Like [`handshake_error`], for the HTTP client, whose errors do not expose their source.
+/// Like [`handshake_error`], for the HTTP client, whose errors do not expose their source. It also explains the
+/// failures of a proxy that no retry can fix.
 pub(crate) fn http_error(server: &str, error: &ureq::Error) -> Option<Error> {
+    if let Some(cause) = berth_egress::Error::of(error)
+        && cause.is_permanent()
+    {
+        return Some(Error::new(Kind::AccessDenied, format!("cannot reach {server}: {cause}")));
+    }
+
     match error {
         ureq::Error::Rustls(error) => handshake_error(server, error),
         ureq::Error::Io(error) => handshake_error(server, error),

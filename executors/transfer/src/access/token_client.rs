@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use berth_egress::Proxies;
 use berth_transfer_spec::connection::Auth;
 use http::{Request, Response};
 use http_body_util::BodyExt;
@@ -43,17 +44,16 @@ impl std::fmt::Debug for TokenClient {
 
 impl TokenClient {
     pub(super) fn new(auth: Auth, connection: &Connection) -> Result<TokenClient, Error> {
-        let mut config = Agent::config_builder()
+        let config = Agent::config_builder()
             .tls_config(Tls::for_token_service(connection)?.http_config())
             .http_status_as_error(false)
             .max_redirects(0)
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .timeout_global(Some(REQUEST_TIMEOUT));
-        if auth.uses_metadata_service() {
-            // A proxy would answer with the identity of its own machine.
-            config = config.proxy(None);
-        }
-        Ok(TokenClient { agent: config.build().into(), auth, last: Arc::default() })
+
+        // A metadata service may be configured at any address. A proxy would answer with its own machine's identity.
+        let proxies = if auth.uses_metadata_service() { Proxies::default() } else { Proxies::from_env() };
+        Ok(TokenClient { agent: berth_egress::agent(config, proxies, None), auth, last: Arc::default() })
     }
 
     /// Sends a request and returns the body of a successful response.

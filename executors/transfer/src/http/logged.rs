@@ -36,11 +36,11 @@ pub(super) fn run(agent: &Agent, request: Request<impl AsSendBody>) -> Result<Re
 /// Names the kind of an error. Its message is not logged, because it may quote a URL with credentials.
 fn kind_of(error: &ureq::Error) -> String {
     let kind = match error {
+        _ if berth_egress::Error::of(error).is_some() => "proxy error",
         ureq::Error::Io(error) => return error.kind().to_string(),
         ureq::Error::Timeout(_) => "timed out",
         ureq::Error::HostNotFound => "host not found",
         ureq::Error::ConnectionFailed => "connection failed",
-        ureq::Error::ConnectProxyFailed(_) | ureq::Error::InvalidProxyUrl => "proxy error",
         ureq::Error::Tls(_) | ureq::Error::Rustls(_) => "TLS error",
         ureq::Error::Protocol(_) | ureq::Error::LargeResponseHeader(..) => "protocol error",
         ureq::Error::BadUri(_) | ureq::Error::Http(_) => "invalid request",

@@ -52,5 +52,8 @@ fn explain(error: &ureq::Error) -> Error {
         let remedy = "the URL must use a host name in the certificate, and a private CA must be set in `ca`";
         return Error::new(Kind::AccessDenied, format!("cannot establish TLS: {cause}; {remedy}"));
     }
-    Error::new(Kind::Unavailable, format!("cannot reach the service: {error}"))
+
+    let is_permanent = berth_egress::Error::of(error).is_some_and(berth_egress::Error::is_permanent);
+    let kind = if is_permanent { Kind::AccessDenied } else { Kind::Unavailable };
+    Error::new(kind, format!("cannot reach the service: {error}"))
 }

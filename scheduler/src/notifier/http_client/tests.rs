@@ -1,6 +1,7 @@
 //! Tests against in-process receivers.
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use http::HeaderValue;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
@@ -22,8 +23,10 @@ async fn receive(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str
     while !request.ends_with(b"the body") {
         assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0, "the request is complete");
     }
-    stream.write_all(response.as_bytes()).await.unwrap();
-    stream.shutdown().await.unwrap();
+
+    // The client may leave before it has read everything.
+    let _ = stream.write_all(response.as_bytes()).await;
+    let _ = stream.shutdown().await;
     String::from_utf8(request).unwrap()
 }
 
@@ -53,7 +56,7 @@ async fn only_success_status_confirms_delivery() {
     assert!(matches!(error, Error::Status { retry_after, .. } if retry_after.as_secs() == 7));
     let redirect = "HTTP/1.1 302 Found\r\nLocation: http://169.254.169.254/\r\n\r\n";
     assert!(matches!(send(redirect).await.0, Err(Error::Redirect(StatusCode::FOUND))));
-    assert!(matches!(send("").await.0, Err(Error::Http(_))));
+    assert!(matches!(send("").await.0, Err(Error::Request(_))));
 }
 
 #[tokio::test]
@@ -69,8 +72,7 @@ async fn private_address_requires_opt_in() {
 
 #[tokio::test]
 async fn https_requires_trusted_certificate() {
-    let mut trusted = RootCertStore::empty();
-    trusted.add(CertificateDer::from_pem_slice(CA_CERTIFICATE).unwrap()).unwrap();
+    let trusting = |roots: &[CertificateDer<'_>]| HttpClient { tls: berth_egress::tls_config(roots).into() };
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url: Uri = format!("https://localhost:{}/", listener.local_addr().unwrap().port()).parse().unwrap();
@@ -80,26 +82,35 @@ async fn https_requires_trusted_certificate() {
     };
 
     let received = async { receive(accept().await.unwrap(), OK).await };
-    let client = HttpClient::with_roots(trusted);
+    let client = trusting(&[CertificateDer::from_pem_slice(CA_CERTIFICATE).unwrap()]);
     let (sent, request) = tokio::join!(client.send(test_request(&url)), received);
     sent.unwrap();
     assert!(request.ends_with("the body"));
 
-    let untrusting = HttpClient::with_roots(RootCertStore::empty());
+    let untrusting = trusting(&[]);
     let (sent, accepted) = tokio::join!(untrusting.send(test_request(&url)), accept());
-    assert!(matches!(sent, Err(Error::Tls(_))) && accepted.is_err(), "{sent:?}");
+    assert!(format!("{sent:?}").contains("UnknownIssuer") && accepted.is_err(), "{sent:?}");
+}
+
+#[tokio::test]
+async fn giving_up_closes_the_connection() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url: Uri = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
+    let client = HttpClient::default();
+    let (mut stream, _) = tokio::select! {
+        sent = client.send(test_request(&url)) => panic!("{sent:?}"),
+        accepted = listener.accept() => accepted.unwrap(),
+    };
+
+    // This returns only once the client has closed or reset the connection.
+    let _ = stream.read_to_end(&mut Vec::new()).await;
 }
 
 #[test]
 fn hostile_responses_of_receivers_are_safe() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
     let busy = "HTTP/1.1 429 Too Many Requests\r\nContent-Length: 4\r\nRetry-After: 7\r\n\r\nslow";
     berth_fuzz::check_parser(&[busy, OK], |response| {
-        let (client, server) = tokio::io::duplex(1 << 20);
-        let request = Request::post("/").body(Full::new(Bytes::from_static(b"the body"))).unwrap();
-        let (result, _) = runtime.block_on(async {
-            tokio::join!(exchange(client, request, ReadMode::Body), receive(server, response))
-        });
-        matches!(result, Ok(_) | Err(Error::Status { .. }))
+        matches!(runtime.block_on(send(response)).0, Ok(()) | Err(Error::Status { .. }))
     });
 }
