@@ -6,6 +6,7 @@ pub(crate) mod global;
 pub(crate) mod local_socket;
 pub(crate) mod rights;
 
+use std::path::{self, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use tokio::time::sleep;
 use crate::args::duration::DurationArg;
 use crate::failure::Failure;
 use crate::output::{Output, warn};
-use crate::session::contexts::Contexts;
+use crate::session::contexts::{Context, Contexts};
 use crate::session::global::{DEFAULT_SERVER, Global};
 
 /// Delay before reporting that no server has responded.
@@ -60,7 +61,7 @@ impl Session {
 
     /// Resolves the servers and token to use. Defaults to the local server.
     pub(crate) fn config(&self) -> Result<Config, Failure> {
-        let (servers, saved_token) = self.servers_and_saved_token()?;
+        let Context { servers, token: saved_token, ca_file: saved_ca_file, .. } = self.selected_context()?;
 
         let timeout = self.global.request_timeout.map(DurationArg::get);
         let deadline = timeout.unwrap_or(DEFAULT_TIMEOUT);
@@ -73,6 +74,7 @@ impl Session {
         let on_outage: Option<fn(&Error)> = if self.output.is_json() { None } else { Some(report_outage) };
         Ok(Config {
             token,
+            ca_file: self.ca_file()?.or(saved_ca_file),
             epoch,
             refused_timeout: timeout.unwrap_or(CONNECT_RETRY_TIMEOUT),
             on_outage,
@@ -80,10 +82,16 @@ impl Session {
         })
     }
 
-    /// Selects the servers. A saved token is only sent to the servers it was saved for.
-    fn servers_and_saved_token(&self) -> Result<(Vec<String>, Option<String>), Failure> {
+    /// The absolute path from `--ca-file` or `BERTH_CA_FILE`.
+    pub(crate) fn ca_file(&self) -> Result<Option<PathBuf>, Failure> {
+        Ok(self.global.ca_file().map(path::absolute).transpose()?)
+    }
+
+    /// Selects the servers. A saved token and CA file apply only to the servers that they were saved for.
+    fn selected_context(&self) -> Result<Context, Failure> {
+        let unsaved = |servers| Context { servers, ..Context::default() };
         let explicit = match self.global.servers() {
-            Some(servers) if self.context().is_none() => return Ok((servers, None)),
+            Some(servers) if self.context().is_none() => return Ok(unsaved(servers)),
             servers => servers,
         };
 
@@ -93,12 +101,13 @@ impl Session {
                 Some(socket) => local_socket::address(&socket),
                 None => DEFAULT_SERVER.to_owned(),
             };
-            return Ok((vec![local], None));
+            return Ok(unsaved(vec![local]));
         };
 
-        let servers = explicit.unwrap_or_else(|| context.servers.clone());
-        let token = if servers == context.servers { context.token.clone() } else { None };
-        Ok((servers, token))
+        match explicit {
+            Some(servers) if servers != context.servers => Ok(unsaved(servers)),
+            Some(_) | None => Ok(context.clone()),
+        }
     }
 
     /// After a short delay, reports which servers the command is waiting for, unless one has responded.

@@ -39,6 +39,8 @@ pub(crate) struct Context {
     pub(crate) token: Option<String>,
     /// The tenant that the token is scoped to, if any.
     pub(crate) tenant: Option<String>,
+    /// The absolute path of the CAs to trust for an `https://` address, instead of the host's.
+    pub(crate) ca_file: Option<PathBuf>,
 }
 
 impl std::fmt::Debug for Context {
@@ -164,7 +166,8 @@ mod tests {
         let path = home.path().join("new/contexts.toml");
         assert_eq!(Contexts::read(&path).unwrap(), Contexts::default());
 
-        let context = Context { servers: vec!["a:7070".into()], token: Some("berth_x".into()), tenant: None };
+        let context =
+            Context { servers: vec!["a:7070".into()], token: Some("berth_x".into()), ..Context::default() };
         let contexts = Contexts { current: Some("a".into()), all: [("a".into(), context.clone())].into() };
         contexts.write(&path).unwrap();
         contexts.write(&path).unwrap();

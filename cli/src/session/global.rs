@@ -1,5 +1,7 @@
 //! Global options: the servers to contact and the output format.
 
+use std::path::PathBuf;
+
 use clap::{Args, Parser};
 use clap_complete::engine::ArgValueCandidates;
 
@@ -28,6 +30,10 @@ pub(crate) struct Global {
     /// Context to use (see `berth context`)
     #[arg(long, help_heading = HEADING, global = true, env = "BERTH_CONTEXT", value_name = "NAME", add = ArgValueCandidates::new(contexts::names))]
     pub(crate) context: Option<String>,
+    /// CA certificates (PEM) for a server address that starts with `https://` [env: BERTH_CA_FILE] [default: the
+    /// context's, or the host's]
+    #[arg(long, help_heading = HEADING, global = true, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
     /// Output format; with json, errors on stderr are JSON too
     #[arg(short, long, help_heading = HEADING, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     output: Format,
@@ -45,6 +51,12 @@ impl Global {
         }
         let servers = std::env::var(SERVER_VARIABLE).ok().filter(|servers| !servers.is_empty())?;
         Some(servers.split(',').map(|server| server.trim().to_owned()).collect())
+    }
+
+    /// The file from `--ca-file`, falling back to `BERTH_CA_FILE`. Unlike clap, this ignores an empty variable.
+    pub(crate) fn ca_file(&self) -> Option<PathBuf> {
+        let variable = std::env::var_os("BERTH_CA_FILE").filter(|path| !path.is_empty());
+        self.ca_file.clone().or(variable.map(PathBuf::from))
     }
 
     /// The token from `BERTH_TOKEN`.

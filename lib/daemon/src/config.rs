@@ -76,6 +76,7 @@ const NOT_CONFIG: &[&str] = &[
     "BERTH_SERVER",
     "BERTH_TOKEN",
     "BERTH_CONTEXT",
+    "BERTH_CA_FILE",
     "BERTH_SERVERS",
     "BERTH_CONFIG",
     "BERTH_SHIM_*",

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use rustls::RootCertStore;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
@@ -27,7 +28,7 @@ use verifier::ServerVerifier;
 pub use verifier::{Fingerprint, ParseFingerprintError, Roots};
 
 /// The DNS name in every server's own certificate. A [`Dialer`] requests and verifies this name regardless of the
-/// address that it dials.
+/// address that it dials, unless it is [`Dialer::Https`].
 pub const SERVER_NAME: &str = "server.berth.internal";
 
 /// The ALPN protocol ID of HTTP/2.
@@ -52,6 +53,8 @@ pub enum Dialer {
     /// Tries TLS first. While the `AtomicBool` is true, falls back to plaintext, because some servers may not
     /// have certificates yet.
     PreferTls(Arc<rustls::ClientConfig>, Arc<AtomicBool>),
+    /// Verifies the host name that it dials, as a browser does. The peer may be an ingress instead of a server.
+    Https(Arc<rustls::ClientConfig>),
 }
 
 impl Dialer {
@@ -87,6 +90,20 @@ impl Dialer {
         Ok(Dialer::Encrypted(Arc::new(config)))
     }
 
+    /// Creates a dialer that accepts a certificate from one of `roots` for the host that it dials.
+    ///
+    /// # Errors
+    /// See [`Dialer::with_roots`].
+    pub fn https(roots: RootCertStore) -> io::Result<Dialer> {
+        let mut config = rustls::ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        config.alpn_protocols = vec![HTTP_2.to_vec()];
+        Ok(Dialer::Https(Arc::new(config)))
+    }
+
     /// Connects to an address such as `host:7070`.
     ///
     /// # Errors
@@ -95,11 +112,15 @@ impl Dialer {
         let stream = open(address).await?;
         match self {
             Dialer::Plain => Ok(Box::new(stream)),
-            Dialer::Encrypted(config) => handshake(config, stream).await,
-            Dialer::PreferTls(config, mixed) => match handshake(config, stream).await {
+            Dialer::Encrypted(config) => handshake(config, SERVER_NAME, stream).await,
+            Dialer::PreferTls(config, mixed) => match handshake(config, SERVER_NAME, stream).await {
                 Err(_) if mixed.load(Ordering::Relaxed) => Ok(Box::new(open(address).await?)),
                 encrypted => encrypted,
             },
+            Dialer::Https(config) => {
+                let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+                handshake(config, host.trim_matches(['[', ']']), stream).await
+            }
         }
     }
 }
@@ -131,8 +152,8 @@ async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     }
 }
 
-async fn handshake(config: &Arc<rustls::ClientConfig>, stream: TcpStream) -> io::Result<Stream> {
-    let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
+async fn handshake(config: &Arc<rustls::ClientConfig>, name: &str, stream: TcpStream) -> io::Result<Stream> {
+    let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
     let connecting = TlsConnector::from(Arc::clone(config)).connect(name, stream);
     let stream = timeout(HANDSHAKE_TIMEOUT, connecting).await??;
     Ok(Box::new(stream))

@@ -1,6 +1,6 @@
 // Runs `oidc-provider` over HTTPS with a private CA, for the tests of this crate and of the web UI.
 //
-// Usage: node provider.mjs DIRECTORY. It writes `ca.pem` and `secret` there, and prints `issuer URL`.
+// Usage: node provider.mjs DIRECTORY [REDIRECT_URI...]. It writes `ca.pem` and `secret` there, and prints `issuer URL`.
 // To imitate another provider, write `deviations.json` there. See `deviate`.
 
 import { execFileSync } from "node:child_process";
@@ -37,7 +37,8 @@ function createProvider() {
   const { privateKey } = generateKeyPairSync("rsa", { modulusLength: 2048 });
   const key = privateKey.export({ format: "jwk" });
   // A native client may be redirected to any port on the loopback interface.
-  const client = { application_type: "native", redirect_uris: ["http://localhost/sso", "http://127.0.0.1/sso"] };
+  const redirects = ["http://localhost/sso", "http://127.0.0.1/sso", ...process.argv.slice(3)];
+  const client = { application_type: "native", redirect_uris: redirects };
   const created = new Provider(issuer, {
     clients: [
       { ...client, client_id: "berth", client_secret: SECRET },

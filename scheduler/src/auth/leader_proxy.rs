@@ -132,7 +132,7 @@ impl Upstream {
         match &self.dialer {
             Dialer::Plain => false,
             Dialer::PreferTls(_, allows_plaintext) => !allows_plaintext.load(Ordering::Relaxed),
-            Dialer::Encrypted(_) => true,
+            Dialer::Encrypted(_) | Dialer::Https(_) => true,
         }
     }
 

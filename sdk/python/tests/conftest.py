@@ -15,7 +15,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 @pytest.fixture(autouse=True)
 def no_settings(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> None:
     """Isolates the tests from the user's own cluster configuration."""
-    for name in ["SERVER", "TOKEN", "CONTEXT", "TENANT"]:
+    for name in ["SERVER", "TOKEN", "CONTEXT", "TENANT", "CA_FILE"]:
         monkeypatch.delenv(f"BERTH_{name}", raising=False)
     for name in ["XDG_CONFIG_HOME", "XDG_CACHE_HOME"]:
         monkeypatch.setenv(name, str(tmp_path_factory.mktemp("home")))

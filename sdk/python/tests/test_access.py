@@ -41,7 +41,7 @@ def test_socket_needs_no_token_but_port_does(cluster: Cluster) -> None:
     ("server", "token", "message"),
     [
         ("host", None, "HOST:7070"),
-        ("https://host:1", None, "HOST:7070"),
+        ("https://host/berth", None, "https://HOST"),
         ("host:1", "berth_secret.12", "malformed"),
         ("host:1", "berth_secret", "encrypt"),
     ],

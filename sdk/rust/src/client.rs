@@ -9,6 +9,7 @@ pub(crate) mod config;
 pub(crate) mod encoded;
 pub(crate) mod endpoint;
 pub(crate) mod endpoint_pool;
+mod ingress;
 pub(crate) mod pagination;
 pub(crate) mod idempotency_key;
 pub(crate) mod status;

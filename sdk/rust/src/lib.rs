@@ -35,7 +35,7 @@
 //! ```
 //!
 //! This crate contains no scheduling logic and no CLI-specific code. It stores nothing on disk and does not read
-//! environment variables.
+//! environment variables, except for those that locate the host's trust store.
 
 mod client;
 mod error;

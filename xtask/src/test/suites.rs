@@ -464,12 +464,19 @@ pub(super) const SUITES: &[Suite] = &[
         ],
     },
     Suite {
+        name: "company",
+        about: "a company's network: clients behind nginx, and a cluster that reaches the internet only through Squid",
+        steps: &[custom("company: ingress", 2, &[Chromium, OidcProvider, Nginx], || {
+            node::test_web_ui("ingress.js")
+        })],
+    },
+    Suite {
         name: "python",
         about: "`python` tasks with uv, and the Python SDK: lints, types and tests of the installed wheel",
         steps: &[
             tests("python environments", 2, &[Uv], "exec", &["python::"]),
             tests("python job files", 1, &[Uv], "cluster", &["cli::interpreter::"]),
-            custom("python", 15, &[Python, NewestPython, Uv, Postgres], python::test_sdk),
+            custom("python", 15, &[Python, NewestPython, Uv, Postgres, Nginx], python::test_sdk),
         ],
     },
     Suite {

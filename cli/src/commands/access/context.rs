@@ -55,7 +55,9 @@ impl ContextCommand {
                 }
 
                 let before = contexts.all.remove(&name).unwrap_or_default();
-                contexts.all.insert(name.clone(), Context { servers, ..before });
+                let saved_ca_file = if before.servers == servers { before.ca_file } else { None };
+                let ca_file = session.ca_file()?.or(saved_ca_file);
+                contexts.all.insert(name.clone(), Context { servers, ca_file, ..before });
                 contexts.current.get_or_insert_with(|| name.clone());
                 (name, "added")
             }

@@ -39,23 +39,33 @@ impl Login {
             _ => session.config()?.endpoints,
         };
 
+        let previous = contexts.all.get(&name);
+        let saved_ca_file = match previous {
+            Some(context) if context.servers == servers => context.ca_file.clone(),
+            _ => None,
+        };
+        let ca_file = session.ca_file()?.or(saved_ca_file);
+        let config = Config { ca_file: ca_file.clone(), ..Config::new(servers.clone()) };
+
         let token = if self.sso.enabled {
-            self.sso.sign_in(session, &servers, contexts.all.get(&name)).await?
+            self.sso.sign_in(session, config.clone(), previous).await?
         } else {
             read_token()?
         };
-        let client = Client::connect(Config::new(servers.clone()).token(&token))?;
+        let client = Client::connect(config.token(&token))?;
         let caller = client.who_am_i().await?;
 
         // Save every server's address, so that the context still works when one is down.
-        for server in &caller.servers {
-            if !servers.iter().any(|known| is_same_server(known, server)) {
-                servers.push(server.clone());
+        if !client.config().uses_ingress() {
+            for server in &caller.servers {
+                if !servers.iter().any(|known| is_same_server(known, server)) {
+                    servers.push(server.clone());
+                }
             }
         }
 
         let tenant = if caller.tenant.is_empty() { None } else { Some(caller.tenant.clone()) };
-        let context = Context { servers: servers.clone(), token: Some(token), tenant };
+        let context = Context { servers: servers.clone(), token: Some(token), tenant, ca_file };
         contexts.all.insert(name.clone(), context);
         contexts.current = Some(name.clone());
         contexts.save()?;

@@ -78,6 +78,9 @@ class AsyncClient:
     jobs. `timeout` limits each request, in seconds, including retries on other servers. Once any server
     has answered, it does not limit waits, watches and logs, which reconnect until the caller stops them.
 
+    An address that starts with `https://` is verified by its host name, against the CAs in `ca_file` or else
+    the host's. Use it for an ingress that terminates TLS. Other addresses are verified by the token.
+
     Methods accept a run as a `Run`, an ID or a unique ID prefix. Writes accept any string as an
     `idempotency_key`: for one day, repeating a request with the same key returns the original response.
     Until a leader has answered, a write with your own key raises `OutcomeUnknown`, never `Unavailable`.
@@ -89,10 +92,11 @@ class AsyncClient:
         *,
         token: str | None = None,
         context: str | None = None,
+        ca_file: str | os.PathLike[str] | None = None,
         tenant: str | None = None,
         timeout: float = 15,
     ) -> None:
-        self._pool = Pool(_config.resolve(servers, token, context), timeout)
+        self._pool = Pool(_config.resolve(servers, token, context, ca_file), timeout)
         self._chosen_tenant = tenant or os.environ.get("BERTH_TENANT", "")
         self._tenant = self._chosen_tenant
 

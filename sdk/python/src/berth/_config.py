@@ -16,21 +16,29 @@ from ._errors import ConfigError
 class Config:
     servers: list[str]
     token: str | None = field(repr=False)
+    ca_file: str | os.PathLike[str] | None = None
+    """The CAs to trust for an `https://` address, instead of the host's."""
 
 
-def resolve(servers: str | Sequence[str] | None, token: str | None, context: str | None) -> Config:
+def resolve(
+    servers: str | Sequence[str] | None,
+    token: str | None,
+    context: str | None,
+    ca_file: str | os.PathLike[str] | None = None,
+) -> Config:
     """Precedence: arguments, environment variables, the context, and then the local server."""
     servers = servers or os.environ.get("BERTH_SERVER") or []
     addresses = servers.split(",") if isinstance(servers, str) else servers
     explicit = [address.strip() for address in addresses]
     token = token or os.environ.get("BERTH_TOKEN") or None
     context = context or os.environ.get("BERTH_CONTEXT")
+    ca_file = ca_file or os.environ.get("BERTH_CA_FILE") or None
 
     saved = _load_context(context) if context or not explicit else {}
     # Send a saved token only to the servers that it was saved for.
     if saved.get("servers") and explicit in ([], saved["servers"]):
-        return Config(saved["servers"], token or saved.get("token"))
-    return Config(explicit or [_local_server()], token)
+        return Config(saved["servers"], token or saved.get("token"), ca_file or saved.get("ca_file"))
+    return Config(explicit or [_local_server()], token, ca_file)
 
 
 def _load_context(name: str | None) -> dict[str, Any]:

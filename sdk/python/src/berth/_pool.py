@@ -68,9 +68,11 @@ class Pool:
         self._token = Token.parse(config.token) if config.token else None
         self._headers = {"authorization": f"Bearer {self._token.secret}"} if self._token else {}
 
-        servers = [Server(address, self._token) for address in config.servers]
+        servers = [Server(address, self._token, config.ca_file) for address in config.servers]
         self._servers = {server.address: server for server in servers}
         self._configured = list(self._servers)
+        # A client outside an ingress cannot reach the servers' own addresses.
+        self._follows_leader = not any(server.is_https for server in servers)
         self._state = _ConnectionState(servers[0].address)
 
         # A hung server must not use up the whole timeout.
@@ -128,7 +130,7 @@ class Pool:
         send_once = method in _SENT_ONCE
         attempt_timeout_s = self.timeout_s if send_once else self._attempt_timeout_s
         address = self._state.preferred
-        retry = RetryState(self._configured, key, send_once=send_once)
+        retry = RetryState(self._configured, key, send_once=send_once, follows_leader=self._follows_leader)
 
         # A stream's deadline is reset after each message.
         deadline = monotonic() + self.timeout_s

@@ -71,7 +71,10 @@ class RetryState:
     With `send_once`, it is retried only while it is known to have had no effect.
     """
 
-    def __init__(self, addresses: list[str], key: str | None, *, send_once: bool = False) -> None:
+    def __init__(
+        self, addresses: list[str], key: str | None, *, send_once: bool = False, follows_leader: bool = True
+    ) -> None:
+        self._follows_leader = follows_leader
         self._addresses = addresses
         self._key = key
         self._send_once = send_once
@@ -132,7 +135,8 @@ class RetryState:
         if detail.error in _LEADER_ERRORS:
             self._code = "E902"
             self._maybe_applied |= detail.error == wire.ERROR_CODE_OUTCOME_UNKNOWN
-            return self._next_server(address, detail.leader_address.removeprefix("http://"))
+            leader = detail.leader_address.removeprefix("http://") if self._follows_leader else ""
+            return self._next_server(address, leader)
         if detail.error == wire.ERROR_CODE_OVERLOADED:
             self._code = "E903"
             return NextAttempt(address, detail.retry_after.ToTimedelta().total_seconds() or _BACKOFF_MAX_S)

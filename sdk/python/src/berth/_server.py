@@ -2,7 +2,9 @@
 
 import asyncio
 import ipaddress
+import os
 import re
+from dataclasses import replace
 from typing import Any
 
 from grpclib.client import Channel
@@ -12,15 +14,11 @@ from grpclib.encoding.base import StatusDetailsCodecBase
 from grpclib.encoding.proto import ProtoStatusDetailsCodec
 
 from ._errors import ConfigError
-from ._tls import SERVER_NAME, Token, pinned_context
+from ._tls import SERVER_NAME, Token, https_context, pinned_context
 from .v1.errors_pb2 import ErrorDetail
 
 # Paused streams must not exhaust the HTTP/2 connection window, which other calls share.
-_SETTINGS = Configuration(
-    ssl_target_name_override=SERVER_NAME,
-    http2_connection_window_size=1 << 30,
-    http2_stream_window_size=1 << 19,
-)
+_SETTINGS = Configuration(http2_connection_window_size=1 << 30, http2_stream_window_size=1 << 19)
 
 
 class ErrorDetailCodec(StatusDetailsCodecBase):
@@ -37,10 +35,15 @@ class ErrorDetailCodec(StatusDetailsCodecBase):
 class Server:
     """Validates an address. Connects lazily, and reconnects after a failure."""
 
-    def __init__(self, address: str, token: Token | None) -> None:
+    def __init__(
+        self, address: str, token: Token | None, ca_file: str | os.PathLike[str] | None = None
+    ) -> None:
         self.address = address.removeprefix("http://").rstrip("/")
         self.is_socket = self.address.startswith("unix:/")
-        self._ca_fingerprint = token.ca_fingerprint if token and not self.is_socket else None
+        self.is_https = self.address.startswith("https://")
+        self._https = https_context(ca_file) if self.is_https else None
+        is_pinned = not self.is_socket and not self.is_https
+        self._ca_fingerprint = token.ca_fingerprint if token and is_pinned else None
         self._channel: Channel | None = None
         self._opening = asyncio.Lock()
 
@@ -49,22 +52,24 @@ class Server:
             self._target = {"path": self.address.removeprefix("unix:")}
             return
 
-        parts = re.fullmatch(r"(?:([\w.-]+)|\[([\w:.%]+)\]):(\d{1,5})", self.address)
-        if not parts or int(parts[3]) > 65535:
-            raise ConfigError(f"invalid server address `{address}`: expected HOST:7070 or unix:/PATH")
-        self._target = {"host": parts[1] or parts[2], "port": int(parts[3])}
-        if token and not token.ca_fingerprint and not _is_loopback(self._target["host"]):
+        parts = re.fullmatch(r"(?:https://)?(?:([\w.-]+)|\[([\w:.%]+)\])(?::(\d{1,5}))?", self.address)
+        if not parts or not (parts[3] or self.is_https) or int(parts[3] or 0) > 65535:
+            expected = "HOST:7070, https://HOST or unix:/PATH"
+            raise ConfigError(f"invalid server address `{address}`: expected {expected}")
+        self._target = {"host": parts[1] or parts[2], "port": int(parts[3] or 443)}
+        if is_pinned and token and not token.ca_fingerprint and not _is_loopback(self._target["host"]):
             raise ConfigError("cannot encrypt the connection: the token has no CA fingerprint after the dot")
 
     async def channel(self) -> Channel:
         async with self._opening:
             if not self._channel:
-                tls = None
+                tls, settings = self._https, _SETTINGS
                 if self._ca_fingerprint:
                     tls = await pinned_context(self._ca_fingerprint, **self._target)
+                    settings = replace(settings, ssl_target_name_override=SERVER_NAME)
 
                 self._channel = Channel(
-                    **self._target, ssl=tls, config=_SETTINGS, status_details_codec=ErrorDetailCodec()
+                    **self._target, ssl=tls, config=settings, status_details_codec=ErrorDetailCodec()
                 )
             return self._channel
 

@@ -3,6 +3,7 @@
 import functools
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
+from os import PathLike
 from typing import Concatenate, ParamSpec, Self, TypeVar
 
 from ._client import AsyncClient
@@ -42,10 +43,13 @@ class Client:
         *,
         token: str | None = None,
         context: str | None = None,
+        ca_file: str | PathLike[str] | None = None,
         tenant: str | None = None,
         timeout: float = 15,
     ) -> None:
-        self._client = AsyncClient(servers, token=token, context=context, tenant=tenant, timeout=timeout)
+        self._client = AsyncClient(
+            servers, token=token, context=context, ca_file=ca_file, tenant=tenant, timeout=timeout
+        )
         self._loop = LoopThread(on_stop=self._client.close)
         self._stop = weakref.finalize(self, self._loop.stop)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import os
 import re
 import ssl
 import sys
@@ -49,7 +50,21 @@ async def pinned_context(ca_fingerprint: str, host: str, port: int) -> ssl.SSLCo
             context = _context()
             context.load_verify_locations(cadata=certificate)
             return context
-    raise ConfigError("the server does not belong to the token's cluster")
+    raise ConfigError("the server does not belong to the token's cluster; for an ingress, use https://HOST")
+
+
+def https_context(ca_file: str | os.PathLike[str] | None) -> ssl.SSLContext:
+    """Returns a TLS context that verifies host names against the CAs in a file, or else the host's."""
+    context = _context()
+    if ca_file is None:
+        context.load_default_certs()
+        return context
+
+    try:
+        context.load_verify_locations(ca_file)
+    except OSError as error:
+        raise ConfigError(f"cannot read the CA file {ca_file}: {error}") from None
+    return context
 
 
 def _context() -> ssl.SSLContext:

@@ -1,6 +1,7 @@
 //! A client's endpoints, credentials and timeouts.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use berth_api::bearer::KnownEpoch;
@@ -13,12 +14,15 @@ use crate::error::Error;
 pub struct Config {
     /// Server addresses, such as `10.0.0.1:7070`. One is enough, but listing all of
     /// them enables failover. On a server's host, `unix:PATH` connects to its socket, where root and the
-    /// server's own user need no token.
+    /// server's own user need no token. `https://HOST` connects to an ingress that terminates TLS, and verifies
+    /// its host name instead of the pinned CA.
     pub endpoints: Vec<String>,
     /// A bearer token. It authenticates the client, and pins the CA that the client trusts.
     pub token: Option<String>,
     /// The fingerprint of the CA to trust if there is no token that pins one, as before single sign-on.
     pub ca_fingerprint: Option<String>,
+    /// A PEM file with the CAs to trust for `https://` endpoints, instead of the host's.
+    pub ca_file: Option<PathBuf>,
     /// Opens the connections, for example with a client certificate. It replaces the pinned CA.
     pub dialer: Option<Dialer>,
     /// Called once per outage that a [reconnecting](crate::Client::reconnecting) read outlasts, after `deadline`.
@@ -52,6 +56,7 @@ impl Config {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
             token: None,
             ca_fingerprint: None,
+            ca_file: None,
             dialer: None,
             on_outage: None,
             epoch: KnownEpoch::default(),
@@ -70,6 +75,12 @@ impl Config {
         self
     }
 
+    /// Returns true if an endpoint starts with `https://`. The servers' own addresses are then neither followed nor
+    /// saved, because a client outside an ingress cannot reach them.
+    pub fn uses_ingress(&self) -> bool {
+        self.endpoints.iter().any(|endpoint| endpoint.trim().starts_with("https://"))
+    }
+
     /// Sets the request deadline.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Config {
@@ -85,6 +96,7 @@ impl fmt::Debug for Config {
             .field("endpoints", &self.endpoints)
             .field("has_token", &self.token.is_some())
             .field("ca_fingerprint", &self.ca_fingerprint)
+            .field("ca_file", &self.ca_file)
             .field("has_dialer", &self.dialer.is_some())
             .field("epoch", &self.epoch)
             .field("deadline", &self.deadline)

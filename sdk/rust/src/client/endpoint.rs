@@ -1,24 +1,26 @@
 //! A server address and its gRPC channel.
 //!
-//! The address does not say whether to use TLS. A token has the form `SECRET.FINGERPRINT`, and the client
+//! An address like `host:7070` does not say whether to use TLS. A token has the form `SECRET.FINGERPRINT`, and the client
 //! trusts the certificate authority with that fingerprint. Without a fingerprint or a configured dialer, the
-//! connection is unencrypted, and a token may then only be sent to the same host.
+//! connection is unencrypted, and a token may then only be sent to the same host. An address that starts with
+//! `https://` is verified as by a browser instead.
 
 use std::sync::OnceLock;
 
 use berth_api::bearer::{self, Bearer};
 use berth_api::tls::{Connector, Dialer, Fingerprint};
 use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
+use tonic::codegen::http::uri::{PathAndQuery, Uri};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint as Address};
 use tonic_prost::ProstCodec;
 
 use crate::client::config::Config;
+use crate::client::ingress::{self, WithoutErrorPages};
 use crate::error::{Error, Rejection};
 
 /// A channel that attaches the client's token to each request.
-pub(crate) type Connection = InterceptedService<Channel, Bearer>;
+pub(crate) type Connection = InterceptedService<WithoutErrorPages, Bearer>;
 
 /// Prefix of Unix socket addresses.
 const SOCKET_PREFIX: &str = "unix:";
@@ -41,7 +43,7 @@ impl PartialEq for Endpoint {
 }
 
 impl Endpoint {
-    /// Parses an address such as `host:7070`, `http://host:7070` or `unix:/run/berth/server.sock`. Does not
+    /// Parses an address such as `host:7070`, `https://host` or `unix:/run/berth/server.sock`. Does not
     /// connect.
     pub(crate) fn new(text: &str, config: &Config) -> Result<Endpoint, Error> {
         let invalid = |reason: &str| Error::Endpoint { endpoint: text.to_owned(), reason: reason.to_owned() };
@@ -53,19 +55,27 @@ impl Endpoint {
             }
 
             let address = Address::from_shared(trimmed.to_owned()).map_err(|_| invalid_path())?;
-            return Endpoint::with_address(trimmed.to_owned(), address, config);
+            let dialer = pinned_dialer(config).map_err(token_error)?;
+            return Endpoint::with_address(trimmed.to_owned(), address, dialer, config);
         }
 
         let name = match trimmed.split_once("://") {
             None => trimmed,
             Some(("http", rest)) => rest,
-            Some(("https", _)) => {
+            Some(("https", _)) if config.dialer.is_some() => {
                 return Err(invalid(
-                    "remove https:// from the address; TLS is used automatically if the token belongs to a \
-            cluster that has TLS enabled",
+                    "agents and servers use mutual TLS, which an ingress cannot pass; use host:port",
                 ));
             }
-            Some(_) => return Err(invalid("unsupported scheme; use host:port")),
+            Some(("https", _)) => {
+                let address =
+                    https_address(trimmed).ok_or_else(|| invalid("expected https://host[:port]"))?;
+                let dialer = ingress::dialer(config.ca_file.as_deref()).map_err(|reason| invalid(&reason))?;
+                return Endpoint::with_address(trimmed.to_owned(), address, dialer, config);
+            }
+            Some(_) => {
+                return Err(invalid("unsupported scheme; use host:port, or https://host for an ingress"));
+            }
         };
 
         // Tonic requires a scheme. It is never shown, because the dialer decides whether to use TLS.
@@ -78,16 +88,19 @@ impl Endpoint {
             return Err(invalid("unexpected path or query after the port"));
         }
 
-        Endpoint::with_address(name.to_owned(), address, config)
+        Endpoint::with_address(name.to_owned(), address, pinned_dialer(config).map_err(token_error)?, config)
     }
 
-    fn with_address(name: String, address: Address, config: &Config) -> Result<Endpoint, Error> {
-        let token_error = |message: String| Error::Token(Rejection { code: String::new(), message });
+    fn with_address(
+        name: String,
+        address: Address,
+        dialer: Dialer,
+        config: &Config,
+    ) -> Result<Endpoint, Error> {
         let mut bearer =
             Bearer::new(config.token.as_deref()).map_err(|error| token_error(error.to_string()))?;
         bearer.epoch = config.epoch.clone();
 
-        let dialer = dialer(config).map_err(token_error)?;
         if matches!(dialer, Dialer::Plain) && config.token.is_some() && !is_same_host(&name, &address) {
             // Without TLS, the token would cross the network in plain text.
             return Err(token_error(
@@ -106,7 +119,7 @@ impl Endpoint {
         Ok(Endpoint { name, address, bearer, dialer, channel: OnceLock::new() })
     }
 
-    /// Returns the address as users see it: `host:7070` or `unix:PATH`.
+    /// Returns the address as users see it: `host:7070`, `https://host` or `unix:PATH`.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
@@ -149,8 +162,23 @@ impl Endpoint {
         };
 
         let channel = self.channel.get_or_init(connect).clone();
-        InterceptedService::new(channel, bearer.unwrap_or(&self.bearer).clone())
+        InterceptedService::new(WithoutErrorPages(channel), bearer.unwrap_or(&self.bearer).clone())
     }
+}
+
+fn token_error(message: String) -> Error {
+    Error::Token(Rejection { code: String::new(), message })
+}
+
+/// Parses a URL without a path. The scheme appears only in requests, because the dialer does the handshake, not Tonic.
+fn https_address(url: &str) -> Option<Address> {
+    let origin: Uri = url.parse().ok()?;
+    let host = origin.host()?;
+    let port = if origin.authority()?.as_str() == host { 443 } else { origin.port_u16()? };
+    if origin.path() != "/" || url.contains(['?', '#', '@']) {
+        return None;
+    }
+    Some(Address::from_shared(format!("http://{host}:{port}")).ok()?.origin(origin))
 }
 
 /// Tells a socket's path from the port of a host that is named `unix`.
@@ -168,7 +196,7 @@ fn is_same_host(name: &str, address: &Address) -> bool {
 
 /// Returns the configured dialer, or else one that trusts the pinned CA. Without either, connections are
 /// unencrypted.
-fn dialer(config: &Config) -> Result<Dialer, String> {
+fn pinned_dialer(config: &Config) -> Result<Dialer, String> {
     if let Some(dialer) = &config.dialer {
         return Ok(dialer.clone());
     }
@@ -201,6 +229,26 @@ mod tests {
     }
 
     #[test]
+    fn https_defaults_to_its_own_port() {
+        for (url, dialed) in [("https://a.example", "a.example:443"), ("https://[::1]:8443", "[::1]:8443")] {
+            assert_eq!(https_address(url).unwrap().uri().authority().unwrap().as_str(), dialed);
+        }
+    }
+
+    #[test]
+    fn https_never_falls_back_to_another_way_of_connecting() {
+        let config = Config::new([""; 0]);
+        for (config, part) in [
+            (Config { ca_file: Some("/nonexistent".into()), ..config.clone() }, "cannot read the CA file"),
+            (Config { ca_file: Some("/dev/null".into()), ..config.clone() }, "no CA certificates"),
+            (Config { dialer: Some(Dialer::Plain), ..config }, "mutual TLS"),
+        ] {
+            let message = Endpoint::new("https://a", &config).unwrap_err().to_string();
+            assert!(message.contains(part), "{message}");
+        }
+    }
+
+    #[test]
     fn host_named_unix_is_not_a_socket() {
         let endpoint = Endpoint::new("http://unix:7070", &Config::new([""; 0])).unwrap();
         assert!(!endpoint.is_local() && !endpoint.is_private());
@@ -210,7 +258,9 @@ mod tests {
     fn invalid_addresses_get_specific_errors() {
         for (text, part) in [
             ("localhost", "missing port"),
-            ("https://a:1", "remove https"),
+            ("https://a/berth", "expected https://host"),
+            ("https://a:x", "expected https://host"),
+            ("https://me@a:1", "expected https://host"),
             ("ftp://a:1", "unsupported scheme"),
             ("unix:a", "path"),
             ("a:1/x", "after the port"),

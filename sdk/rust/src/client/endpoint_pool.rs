@@ -168,6 +168,10 @@ impl EndpointPool {
             return None;
         }
 
+        if self.config.uses_ingress() {
+            return None;
+        }
+
         let hinted = Endpoint::new(address, &self.config).ok()?;
         let named = |known: &&Arc<Endpoint>| known.name() == hinted.name();
         if let Some(known) = self.configured.iter().find(named) {

@@ -26,7 +26,9 @@ const NO_SOCKET: &str = "socket not found";
 const NO_HOST: &str = "unknown host";
 
 /// Failure reasons that waiting does not resolve.
-const WRONG_CA: &str = "the server's certificate was not issued by the token's cluster CA";
+const WRONG_CA: &str = "the server's certificate was not issued by the token's cluster CA, or for an https:// \
+                        address, by a trusted CA; an ingress needs such an address, and a CA file if its CA is private";
+const WRONG_NAME: &str = "the server's certificate is not valid for this host name";
 const UNKNOWN_METHOD: &str = "unknown method; check that this is a Berth server of a compatible version";
 
 /// The action to take after a failed attempt.
@@ -47,7 +49,7 @@ impl Verdict {
     pub(crate) fn no_response(reason: String, maybe_applied: bool) -> Verdict {
         let cause = match reason.as_str() {
             REFUSED | NO_SOCKET | NO_HOST => Cause::NotListening,
-            WRONG_CA | UNKNOWN_METHOD => Cause::Incompatible,
+            WRONG_CA | WRONG_NAME | UNKNOWN_METHOD => Cause::Incompatible,
             _ => Cause::Other,
         };
         Verdict::Failover(Failover { reason, leader: None, no_leader: false, maybe_applied, cause })
@@ -213,6 +215,8 @@ fn describe_transport_error(status: &Status) -> Option<(String, bool)> {
                 (NO_HOST.to_owned(), false)
             } else if all.contains("UnknownIssuer") {
                 (WRONG_CA.to_owned(), false)
+            } else if all.contains("not valid for name") {
+                (WRONG_NAME.to_owned(), false)
             } else if all.contains("deadline has elapsed") {
                 ("connection timed out".to_owned(), false)
             } else if all.contains("frame with invalid size")

@@ -61,11 +61,11 @@ impl Options {
     pub(super) async fn sign_in(
         self,
         session: &Session,
-        servers: &[String],
+        config: Config,
         previous: Option<&Context>,
     ) -> Result<String, Failure> {
-        let ca_fingerprint = self.ca_fingerprint.or_else(|| saved_fingerprint(previous?, servers));
-        let config = Config { ca_fingerprint, attempt_timeout: ATTEMPT_TIMEOUT, ..Config::new(servers) };
+        let ca_fingerprint = self.ca_fingerprint.or_else(|| saved_fingerprint(previous?, &config.endpoints));
+        let config = Config { ca_fingerprint, attempt_timeout: ATTEMPT_TIMEOUT, ..config };
         let client = Client::connect(config)?;
 
         let listeners = listen_on_localhost(self.port).await.map_err(|error| {
@@ -78,7 +78,7 @@ impl Options {
 
         let begun =
             client.begin_sso(&redirect_uri).await.map_err(|error| match client.config().ca_fingerprint {
-                None if !client.has_responded() => Failure::from(error)
+                None if !client.has_responded() && !client.config().uses_ingress() => Failure::from(error)
                     .note("the first login to another host needs --ca-fingerprint; ask an operator"),
                 _ => error.into(),
             })?;
