@@ -77,6 +77,7 @@ pub(crate) enum Prerequisite {
     Wrk,
     Haproxy,
     Nginx,
+    Squid,
     /// Builds a Debian image on a host that cannot reach a registry.
     Mmdebstrap,
     /// Buildah, skopeo, umoci and crane.
@@ -192,6 +193,10 @@ impl Environment {
                 ("BERTH_TEST_CRANE", packages::conda(host, &["crane=0.21"])?.join("bin/crane"))
             }
             Nginx => ("BERTH_TEST_NGINX", nginx::require(host)?),
+            Squid => {
+                host.require(&[("squid", "squid"), ("openssl", "openssl"), ("python3", "python3")])?;
+                ("BERTH_TEST_SQUID", find("squid").context("cannot find squid")?)
+            }
             Wrk => return host.require(&[("wrk", "wrk")]),
             Haproxy => return host.require(&[("haproxy", "haproxy")]),
             Strace => return host.require(&[("strace", "strace")]),

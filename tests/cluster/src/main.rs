@@ -7,6 +7,7 @@
 //! `BERTH_TEST_PROGRAMS=DIR` uses prebuilt binaries. `BERTH_TEST_KEEP=1` preserves the clusters' directories.
 
 mod cli;
+mod company;
 mod docker;
 mod failover;
 mod faults;

@@ -466,9 +466,12 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "company",
         about: "a company's network: clients behind nginx, and a cluster that reaches the internet only through Squid",
-        steps: &[custom("company: ingress", 2, &[Chromium, OidcProvider, Nginx], || {
-            node::test_web_ui("ingress.js")
-        })],
+        steps: &[
+            tests("company: proxy", 2, &[Squid, Uv], "cluster", &["company::"]),
+            custom("company: ingress", 2, &[Chromium, OidcProvider, Nginx], || {
+                node::test_web_ui("ingress.js")
+            }),
+        ],
     },
     Suite {
         name: "python",
