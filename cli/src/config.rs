@@ -21,6 +21,7 @@ use berth_scheduler::config::KEYS;
 use berth_transfer_spec::connection;
 use berth_types::job_spec::SecurityOptions;
 use berth_types::name::NameKind;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::agent::Agent;
@@ -107,8 +108,25 @@ impl Sections for Settings {
 
 /// Loads all configuration layers and validates interdependent settings, before any port is opened.
 pub(crate) fn load(file: Option<&Path>, flags: Vec<Flag>) -> Result<Loaded<Settings>, Failure> {
+    let file = file.filter(|path| !path.as_os_str().is_empty());
     let loaded = config::load(file, config::environment(), flags)?;
     Ok(finish(loaded)?)
+}
+
+/// Loads the settings of a daemon, and starts its log with the warnings about them.
+pub(crate) fn load_and_start_log(file: Option<&Path>, flags: Vec<Flag>) -> Result<Settings, Failure> {
+    let loaded = load(file, flags)?;
+    telemetry::init(&loaded.value.log).map_err(|error| Failure::other(error.to_string()))?;
+
+    for warning in &loaded.warnings {
+        tracing::warn!("{warning}");
+    }
+    Ok(loaded.value)
+}
+
+/// Parses `--config`. Unlike the default parser, it accepts an empty `BERTH_CONFIG`, which [`load`] takes for unset.
+pub(crate) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(PathBuf::from)
 }
 
 /// Applies the rules and defaults that involve several settings.

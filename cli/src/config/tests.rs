@@ -23,6 +23,16 @@ fn defaults_and_member_flags_are_valid() {
 }
 
 #[test]
+fn every_variable_may_be_empty() {
+    let defaults = loaded(Vec::new()).unwrap();
+    for (key, _, _) in defaults.settings() {
+        let variable = format!("BERTH_{}", key.replace('.', "_").to_ascii_uppercase());
+        let found = loaded_with(&[(variable.as_str(), "")], Vec::new()).unwrap();
+        assert!(found.value == defaults.value && found.warnings.is_empty(), "{variable}");
+    }
+}
+
+#[test]
 fn shows_backup_defaults_only_while_they_apply() {
     let show = |flags| loaded(flags).unwrap().show();
     let to = || Flag::new("server.backup.to", "--to", "/backups/");

@@ -2,7 +2,8 @@
 //! defaults. The origin of every value is tracked.
 //!
 //! Each binary has one typed configuration tree, whose default value defines every key and its type. Unknown
-//! keys are rejected in every layer, and all errors are reported together:
+//! keys in the file are rejected, and all errors are reported together. An unknown variable is only a warning,
+//! because platforms such as Kubernetes set variables of their own:
 //!
 //! ```
 //! use berth_daemon::config::{self, Flag, Sections};
@@ -58,8 +59,8 @@ use self::loaded::Setting;
 /// The prefix of environment variables that set configuration keys.
 const PREFIX: &str = "BERTH_";
 
-/// `BERTH_*` variables that are meant for tasks, clients, tests or benchmarks rather than daemons. A trailing
-/// `*` is a wildcard.
+/// `BERTH_*` variables that are meant for tasks, clients, tests or benchmarks rather than daemons, and so cause
+/// no warning. A trailing `*` is a wildcard.
 const NOT_CONFIG: &[&str] = &[
     "BERTH_TASK*",
     "BERTH_RUN_*",
@@ -125,7 +126,7 @@ pub fn environment() -> impl Iterator<Item = (String, String)> {
 ///
 /// # Errors
 /// Returns [`Error::Read`] if the file cannot be read, or [`Error::Invalid`] with all syntax errors, unknown
-/// keys and variables, and type errors.
+/// keys and type errors.
 ///
 /// # Panics
 /// Panics if the tree's default cannot be serialized as TOML, two keys map to the same variable, or a flag
@@ -137,18 +138,33 @@ pub fn load<T: Sections>(
 ) -> Result<Loaded<T>, Error> {
     let keys = Keys::of::<T>();
     let mut problems = Vec::new();
+    let env: Vec<(String, String)> = env.collect();
+    let warnings = env.iter().filter_map(|(name, _)| check_variable(name, &keys)).collect();
 
     // Each layer overrides those before it.
     let mut overrides: BTreeMap<String, Setting> = BTreeMap::new();
     if let Some(path) = file {
         overrides.extend(file::read(path, &keys, &mut problems)?);
     }
-    let env: Vec<(String, String)> = env.collect();
     overrides.extend(from_aliases(&env, T::ALIASES, &keys, &mut problems));
     overrides.extend(from_env(env.into_iter(), &keys, &mut problems));
     overrides.extend(from_flags(flags, &keys, &mut problems));
 
-    loaded::merge(&keys, overrides, problems)
+    loaded::merge(&keys, overrides, problems, warnings)
+}
+
+/// Returns a warning if a variable looks like a setting, but is none.
+fn check_variable(name: &str, keys: &Keys) -> Option<Problem> {
+    let matches = |pattern: &&str| match pattern.strip_suffix('*') {
+        Some(start) => name.starts_with(start),
+        None => name == *pattern,
+    };
+    if !name.starts_with(PREFIX) || keys.by_variable(name).is_some() || NOT_CONFIG.iter().any(matches) {
+        return None;
+    }
+
+    let hint = keys.closest_variable(name).map(|suggestion| format!("did you mean {suggestion}?"));
+    Some(Problem::new(Origin::Env { name: name.to_owned() }, "ignoring an unknown setting".to_owned(), hint))
 }
 
 /// Reads the settings that are given through alias environment variables.
@@ -184,23 +200,15 @@ fn from_env(
     problems: &mut Vec<Problem>,
 ) -> Vec<(String, Setting)> {
     let mut found = Vec::new();
-    let is_config = |name: &str| {
-        let matches = |pattern: &&str| match pattern.strip_suffix('*') {
-            Some(start) => name.starts_with(start),
-            None => name == *pattern,
-        };
-        // A variable that maps to a key is configuration even if it matches `NOT_CONFIG`.
-        name.starts_with(PREFIX) && (keys.by_variable(name).is_some() || !NOT_CONFIG.iter().any(matches))
-    };
+    for (name, value) in env {
+        let Some((key, kind)) = keys.by_variable(&name) else { continue };
 
-    for (name, value) in env.filter(|(name, _)| is_config(name)) {
-        let origin = Origin::Env { name: name.clone() };
-        let Some((key, kind)) = keys.by_variable(&name) else {
-            let hint = keys.closest_variable(&name).map(|suggestion| format!("did you mean {suggestion}?"));
-            problems.push(Problem::new(origin, "unknown setting".to_owned(), hint));
+        // Templates leave the variable of an unused setting empty.
+        if value.is_empty() && !keys.can_be_empty(key) {
             continue;
-        };
+        }
 
+        let origin = Origin::Env { name };
         match text::parse(&value, kind) {
             Ok(value) => found.push((key.to_owned(), Setting { value, origin })),
             Err(message) => problems.push(Problem::new(origin, message, None)),

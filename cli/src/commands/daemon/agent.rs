@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use berth_daemon::config::Flag;
+use berth_daemon::shutdown;
 use berth_daemon::tasks::Tasks;
-use berth_daemon::{shutdown, telemetry};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -20,7 +20,7 @@ use crate::session::global::Global;
 #[derive(Debug, Args)]
 pub(crate) struct Agent {
     /// Configuration file
-    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE")]
+    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE", value_parser = crate::config::path_parser())]
     config: Option<PathBuf>,
     /// Node name [default: the hostname]
     #[arg(long)]
@@ -48,8 +48,7 @@ pub(crate) struct Agent {
 impl Agent {
     pub(crate) async fn run(self, _session: &Session, global: &Global) -> Result<Exit, Failure> {
         let config = self.config.clone();
-        let loaded = crate::config::load(config.as_deref(), self.flags(global))?.value;
-        telemetry::init(&loaded.log).map_err(|error| Failure::other(error.to_string()))?;
+        let loaded = crate::config::load_and_start_log(config.as_deref(), self.flags(global))?;
 
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;

@@ -14,7 +14,7 @@ pub(crate) enum Config {
     /// Show every server and agent setting with its value and source
     Show {
         /// Configuration file
-        #[arg(long, env = "BERTH_CONFIG", value_name = "FILE")]
+        #[arg(long, env = "BERTH_CONFIG", value_name = "FILE", value_parser = crate::config::path_parser())]
         config: Option<PathBuf>,
     },
 }
@@ -23,6 +23,10 @@ impl Config {
     pub(crate) fn run(self, session: &Session) -> Result<Exit, Failure> {
         let Config::Show { config } = self;
         let loaded = crate::config::load(config.as_deref(), Vec::new())?;
+        for warning in &loaded.warnings {
+            session.output.warn(&warning.to_string());
+        }
+
         session.output.data(
             || loaded.show(),
             || {

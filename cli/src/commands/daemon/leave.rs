@@ -36,7 +36,7 @@ pub(crate) struct Leave {
     #[arg(long)]
     force: bool,
     /// The agent's configuration file
-    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE")]
+    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE", value_parser = crate::config::path_parser())]
     config: Option<PathBuf>,
     /// The agent's data directory
     #[arg(long, value_name = "DIR")]

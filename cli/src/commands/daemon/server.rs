@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use berth_daemon::config::Flag;
+use berth_daemon::shutdown;
 use berth_daemon::tasks::Tasks;
-use berth_daemon::{shutdown, telemetry};
 use berth_scheduler::recovery::restore::Plan;
 use clap::Args;
 
@@ -25,7 +25,7 @@ const FINISH_PROMOTION: &str = "--finish-promotion";
 #[derive(Debug, Args)]
 pub(crate) struct Server {
     /// Configuration file
-    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE")]
+    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE", value_parser = config::path_parser())]
     config: Option<PathBuf>,
     /// Directory for the Raft log and snapshots
     #[arg(long, value_name = "DIR")]
@@ -107,8 +107,7 @@ impl Server {
     pub(crate) async fn run(self, _session: &Session) -> Result<Exit, Failure> {
         let config = self.config.clone();
         let finish_promotion = self.finish_promotion;
-        let loaded = config::load(config.as_deref(), self.flags())?.value;
-        telemetry::init(&loaded.log).map_err(|error| Failure::other(error.to_string()))?;
+        let loaded = config::load_and_start_log(config.as_deref(), self.flags())?;
 
         if finish_promotion {
             let restored = Plan::recover(&loaded.server.data_dir, false)?.execute(None, 0)?;

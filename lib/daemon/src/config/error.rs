@@ -34,7 +34,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One configuration error, with its origin and an optional hint.
+/// One configuration error or warning, with its origin and an optional hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub origin: Origin,

@@ -23,6 +23,8 @@ pub(super) struct Setting {
 #[derive(Clone, Debug)]
 pub struct Loaded<T> {
     pub value: T,
+    /// The variables that were ignored. The caller reports them once it has a log.
+    pub warnings: Vec<Problem>,
     /// The setting of every known key, or `None` if the key is unset.
     settings: BTreeMap<String, Option<Setting>>,
 }
@@ -82,6 +84,7 @@ pub(super) fn merge<T: Sections>(
     keys: &Keys,
     mut overrides: BTreeMap<String, Setting>,
     mut problems: Vec<Problem>,
+    warnings: Vec<Problem>,
 ) -> Result<Loaded<T>, Error> {
     let mut table = keys.defaults();
     for (key, setting) in &overrides {
@@ -110,7 +113,7 @@ pub(super) fn merge<T: Sections>(
             || default.map(|value| Setting { value: value.clone(), origin: Origin::Default });
         settings.insert(key.to_owned(), overrides.remove(key).or_else(default_setting));
     }
-    Ok(Loaded { value, settings })
+    Ok(Loaded { value, warnings, settings })
 }
 
 /// Returns the error in one setting, if any. Deserialization stops at the first error and has no origin

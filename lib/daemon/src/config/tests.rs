@@ -118,17 +118,16 @@ fn listing_shows_origins_and_round_trips() {
 #[test]
 fn reports_all_errors_with_origin_and_hint() {
     let text = "[server]\nlistn = \"127.0.0.1:1\"\ntick = 10\nlog_max = \"64 parrots\"\nlisten = \"here\"\n\n[serve]\nx = 1\n[log]\nformat = \"xml\"\n";
-    let env = [("BERTH_SERVER_QUEU", "1"), ("BERTH_SERVER_INSECURE", "perhaps"), ("BERTH_TASK_INDEX", "0")];
+    let env = [("BERTH_SERVER_INSECURE", "perhaps"), ("BERTH_TASK_INDEX", "0")];
     let rejection = load_from(text, &env, vec![Flag::new("server.queue", "--queue", "-1")]).unwrap_err();
     let expected = [
-        "the configuration has 9 errors:",
+        "the configuration has 8 errors:",
         "berth.toml:2: unknown key server.listn; did you mean server.listen?",
         "berth.toml:3: server.tick must be a quoted string, not an integer; the default is \"50ms\"",
         "berth.toml:4: server.log_max: \"64 parrots\" is not a size",
         "berth.toml:5: server.listen: invalid socket address syntax; the default is \"127.0.0.1:7480\"",
         "berth.toml:7: unknown key serve; did you mean server?",
         "berth.toml:10: log.format: unknown variant `xml`, expected `text` or `json`; the default is \"text\"",
-        "BERTH_SERVER_QUEU: unknown setting; did you mean BERTH_SERVER_QUEUE?",
         "BERTH_SERVER_INSECURE: \"perhaps\" is not true or false",
         "--queue: server.queue: invalid value: integer `-1`, expected u32; the default is 4096",
     ];
@@ -189,5 +188,43 @@ fn alias_overrides_file_but_not_env_or_flag() {
 fn ignores_task_environment_variables() {
     let names = ["JOB", "TASK", "NODE", "LOGICAL_DATE", "AFTER_RUN", "PARAM_DAY", "SOCK"];
     let env = names.map(|name| (format!("BERTH_{name}"), "x".to_owned()));
-    load::<Tree>(None, env.into_iter(), Vec::new()).unwrap();
+    assert!(load::<Tree>(None, env.into_iter(), Vec::new()).unwrap().warnings.is_empty());
+}
+
+#[test]
+fn unknown_variable_is_a_warning() {
+    // Kubernetes sets the first two for Services that are named `berth` and `berth-server`.
+    let env = [
+        ("BERTH_SERVICE_HOST", "10.96.0.7"),
+        ("BERTH_SERVER_PORT", "tcp://10.96.0.8:7070"),
+        ("BERTH_VERSION", "0.1.0"),
+        ("BERTH_SERVER_QUEU", "1"),
+        ("BERTH_SERVER_TICK", "1s"),
+        ("PATH", "/bin"),
+    ];
+    let loaded = load_from("", &env, Vec::new()).unwrap();
+
+    assert_eq!(loaded.value.server.tick, "1s");
+    assert_eq!(loaded.warnings.len(), 4, "{:?}", loaded.warnings);
+    assert_eq!(
+        loaded.warnings[3].to_string(),
+        "BERTH_SERVER_QUEU: ignoring an unknown setting; did you mean BERTH_SERVER_QUEUE?"
+    );
+}
+
+#[test]
+fn empty_variable_is_unset_unless_it_clears_a_collection() {
+    let text = "labels = { zone = \"a\" }\n[server]\nqueue = 7\nmembers = [\"a:1\"]\n";
+    let env = [
+        ("BERTH_SERVER_QUEUE", ""),
+        ("BERTH_SERVER_INSECURE", ""),
+        ("BERTH_SERVER_LISTEN", ""),
+        ("BERTH_SERVER_SHARED_DIR", ""),
+        ("BERTH_SERVER_MEMBERS", ""),
+        ("BERTH_LABELS", ""),
+    ];
+    let Tree { server, labels, .. } = load_from(text, &env, Vec::new()).unwrap().value;
+
+    assert_eq!((server.queue, server.insecure, server.shared_dir), (7, false, None));
+    assert!(server.members.is_empty() && labels.is_empty());
 }

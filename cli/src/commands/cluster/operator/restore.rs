@@ -51,7 +51,7 @@ pub(crate) struct Recover {
 #[derive(Debug, Args)]
 pub(super) struct StoppedServer {
     /// Server configuration file
-    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE")]
+    #[arg(long, env = "BERTH_CONFIG", value_name = "FILE", value_parser = config::path_parser())]
     config: Option<PathBuf>,
     /// Server data directory
     #[arg(long, value_name = "DIR")]
