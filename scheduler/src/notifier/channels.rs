@@ -17,7 +17,7 @@ mod tests;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use berth_state::State;
@@ -26,6 +26,7 @@ use berth_types::name::NameKind;
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use nix::unistd::{Gid, getegid, getgroups};
 use toml::{Table, Value};
 
 use super::email::Email;
@@ -45,6 +46,8 @@ const NESTING_MARKS_MAX: usize = 96;
 const SECRET_BYTES_MIN: usize = 24;
 /// The permission bits for group and others.
 const GROUP_AND_OTHERS: u32 = 0o077;
+/// The permission bit that lets the file's group read it.
+const GROUP_READ: u32 = 0o040;
 
 /// The destination of a channel.
 #[derive(Debug, Clone)]
@@ -85,7 +88,11 @@ pub(crate) enum Error {
     NoFile,
     #[error("cannot read {}", .0.display())]
     Read(PathBuf, #[source] io::Error),
-    #[error("{path} contains secrets but is accessible to other users; run `chmod 600 {path}`", path = .0.display())]
+    #[error(
+        "{path} contains secrets but is accessible to other users; run `chmod 600 {path}`, or let only a group of the \
+         server read it",
+        path = .0.display()
+    )]
     Permissive(PathBuf),
     #[error("{}:{line}: {reason}", .path.display())]
     Syntax { path: PathBuf, line: usize, reason: String },
@@ -189,7 +196,13 @@ fn parse_definition(definition: &str) -> Result<Channel, String> {
 fn read(path: &Path) -> Result<String, Error> {
     let read_error = |error| Error::Read(path.to_owned(), error);
     let file = File::open(path).map_err(read_error)?;
-    if file.metadata().map_err(read_error)?.permissions().mode() & GROUP_AND_OTHERS != 0 {
+    let metadata = file.metadata().map_err(read_error)?;
+
+    // Kubernetes gives a mounted Secret to root, and lets a pod read it through a supplementary group.
+    let group = Gid::from_raw(metadata.gid());
+    let is_own_group = group == getegid() || getgroups().is_ok_and(|groups| groups.contains(&group));
+    let forbidden = if is_own_group { GROUP_AND_OTHERS & !GROUP_READ } else { GROUP_AND_OTHERS };
+    if metadata.mode() & forbidden != 0 {
         return Err(Error::Permissive(path.to_owned()));
     }
 

@@ -3,6 +3,7 @@
 //! The last argument of `check_tenant_channel` says whether the caller is an operator.
 
 use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, chown};
 
 use super::*;
 
@@ -36,11 +37,25 @@ fn parses_url_secrets_and_headers() {
 
 #[test]
 fn rejects_file_readable_by_others() {
-    for mode in [0o640, 0o604, 0o644] {
+    for mode in [0o660, 0o604, 0o644] {
         let error = ops("", mode).unwrap_err();
         assert!(error.contains("run `chmod 600 /"), "{error}");
     }
-    assert!(ops("", 0o400).unwrap_err().contains("add a section `[ops]`"));
+    for mode in [0o400, 0o440, 0o640] {
+        assert!(ops("", mode).unwrap_err().contains("add a section `[ops]`"), "{mode:o}");
+    }
+}
+
+#[test]
+fn rejects_file_readable_by_a_foreign_group() {
+    if !berth_test_support::Capability::OtherUsers.require() {
+        return;
+    }
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    chown(file.path(), None, Some(7_071)).unwrap();
+    fs::set_permissions(file.path(), Permissions::from_mode(0o440)).unwrap();
+    assert!(matches!(Channels::read(Some(file.path())), Err(Error::Permissive(_))));
 }
 
 /// `hidden` stands for a secret. Each row has a file and part of its error, which must not quote the secret.
