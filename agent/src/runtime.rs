@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
-use berth_daemon::metrics::Registry;
+use berth_daemon::metrics::{Health, Registry};
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::executor::{Event, EventSink, Executor, Recovered};
 use berth_executors::inspect::Inspector;
@@ -98,6 +98,8 @@ pub struct Config {
     /// If true, the agent stops all attempts on shutdown and waits for them, as `berth dev` requires.
     /// Otherwise they keep running and the next agent process adopts them.
     pub stop_tasks_on_exit: bool,
+    /// Where the agent reports whether the servers accept its node.
+    pub health: Health,
 }
 
 impl Config {
@@ -119,6 +121,7 @@ impl Config {
             retention: Retention::default(),
             disk: None,
             stop_tasks_on_exit: false,
+            health: Health::new(),
         }
     }
 }

@@ -329,6 +329,7 @@ impl Supervisor {
             orphans: self.orphans.len(),
             failed_removals: self.failed_removals,
             connected: self.session.open_id().is_some(),
+            accepted: self.sessions > 0 && self.rejection.is_none(),
         }
     }
 

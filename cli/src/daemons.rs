@@ -20,7 +20,7 @@ use berth_agent::servers::saved_servers;
 use berth_agent::supervisor::retention::Retention;
 use berth_client::{IdempotencyKey, JoinedServer};
 use berth_daemon::datadir::{self, DataDir};
-use berth_daemon::metrics::{Endpoint, Health, Registry, Status};
+use berth_daemon::metrics::{Endpoint, Health, Registry};
 use berth_daemon::open_files;
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_daemon::telemetry;
@@ -49,7 +49,7 @@ use crate::session::local_socket;
 
 /// In-memory mount for task secrets, under the agent's data directory.
 const SECRETS: &str = "secrets";
-/// The agent's component name in its health report.
+/// The agent's name in startup errors.
 const AGENT: &str = "agent";
 
 /// A server that is accepting requests.
@@ -248,6 +248,7 @@ pub(crate) async fn start_agent(
         dialer,
         keys,
         secrets: Some(secret_client.clone()),
+        health,
         ..runtime::Config::new(name.clone(), servers, data_dir.path())
     };
 
@@ -278,7 +279,6 @@ pub(crate) async fn start_agent(
     // Startup blocks: it reads files and recovers earlier attempts.
     let handle = tokio::task::block_in_place(|| runtime::start(settings, parts, tasks))
         .map_err(|error| startup_error(AGENT, &error))?;
-    health.report(AGENT, Status::Ready);
     Ok(StartedAgent { name, handle, metrics, missing, rootless_summary, firewall, _data_dir: data_dir })
 }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
+use berth_daemon::metrics::Status;
 use berth_daemon::tasks::Tasks;
 use berth_executors::executor::{Eraser, Event};
 use berth_proto::agent::{FromAgent, from_agent};
@@ -90,6 +91,8 @@ pub(super) struct Driver {
     batch_in_flight: bool,
     next_cleanup: Instant,
     cleanup_count: u64,
+    /// The readiness that was last reported.
+    is_ready: Option<bool>,
 }
 
 impl Driver {
@@ -101,6 +104,7 @@ impl Driver {
             batch_in_flight: false,
             next_cleanup: Instant::now() + FIRST_CLEANUP_DELAY,
             cleanup_count: 0,
+            is_ready: None,
         }
     }
 
@@ -108,7 +112,7 @@ impl Driver {
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>, stop: CancellationToken) {
         self.handle(Input::Tick);
         loop {
-            self.deps.metrics.update(self.deps.supervisor.stats());
+            self.publish_stats();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
@@ -128,6 +132,23 @@ impl Driver {
             self.stop_all(AGENT_EXIT, &mut requests).await;
             self.deps.contact.remove();
         }
+    }
+
+    /// Updates `/metrics` and `/health`.
+    fn publish_stats(&mut self) {
+        let stats = self.deps.supervisor.stats();
+        let is_ready = stats.accepted;
+        self.deps.metrics.update(stats);
+        if self.is_ready.replace(is_ready) == Some(is_ready) {
+            return;
+        }
+
+        let status = if is_ready {
+            Status::Ready
+        } else {
+            Status::NotReady("the servers have not accepted this node; see the agent's log".to_owned())
+        };
+        self.deps.config.health.report("agent", status);
     }
 
     /// Stops every attempt, then waits until all have exited and the leader has acknowledged their results.

@@ -156,4 +156,6 @@ pub struct Stats {
     pub failed_removals: u64,
     /// True while a session is open.
     pub connected: bool,
+    /// True once a leader has accepted this process, until a server rejects the node. An outage does not change it.
+    pub accepted: bool,
 }

@@ -260,6 +260,31 @@ fn revoked_node_stops_its_tasks_and_reports_them_lost_once_admitted() {
 }
 
 #[test]
+fn node_is_accepted_from_its_first_session_until_it_is_rejected() {
+    assert!(!Harness::new().supervisor().stats().accepted);
+
+    let mut harness = Harness::connected();
+    harness.input(Input::Disconnected(harness.session.unwrap())).unwrap();
+    harness.advance(1_000).unwrap();
+    assert!(harness.supervisor().stats().accepted, "an outage changes nothing");
+
+    harness.welcome().unwrap();
+    let rejection = Rejection {
+        code: RefusalCode::Removed,
+        message: String::new(),
+        leader: None,
+        retry_after: Millis(5_000),
+        election: ElectionStatus::default(),
+    };
+    harness.input(Input::Message(harness.session.unwrap(), ToAgent::Rejected(rejection))).unwrap();
+    assert!(!harness.supervisor().stats().accepted);
+
+    harness.advance(5_100).unwrap();
+    harness.welcome().unwrap();
+    assert!(harness.supervisor().stats().accepted);
+}
+
+#[test]
 fn removed_node_always_honors_retry_after() {
     let mut harness = Harness::new();
     for _ in 0..50 {

@@ -100,7 +100,7 @@ async fn metrics(State(registry): State<Registry>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, OPEN_METRICS)], registry.encode())
 }
 
-/// Responds with 200 if every component is ready and 503 otherwise. The body has one line per component.
+/// Responds with 200 if the process is ready and 503 otherwise. The body has one line per component.
 async fn health(State(health): State<Health>) -> impl IntoResponse {
     let ready = health.is_ready();
     let mut text = String::from(if ready { "ready\n" } else { "not ready\n" });

@@ -22,7 +22,7 @@ impl fmt::Display for Status {
     }
 }
 
-/// The status of each component. Cheap to clone. A process with no components is ready.
+/// The status of each component. Cheap to clone. A process is not ready before its first report.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     components: watch::Sender<BTreeMap<&'static str, Status>>,
@@ -40,7 +40,8 @@ impl Health {
 
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.components.borrow().values().all(|status| *status == Status::Ready)
+        let components = self.components.borrow();
+        !components.is_empty() && components.values().all(|status| *status == Status::Ready)
     }
 
     /// Returns the statuses by component name.

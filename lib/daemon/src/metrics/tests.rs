@@ -88,6 +88,7 @@ async fn serves_metrics_and_health_until_shutdown() {
         "{response}"
     );
 
+    assert!(get(address, "/health").await.starts_with("HTTP/1.1 503"), "a process starts as not ready");
     health.report("raft", Status::NotReady("no leader is known".to_owned()));
     let response = get(address, "/health").await;
     assert!(

@@ -52,6 +52,27 @@ fn every_daemon_serves_metrics() {
     });
 }
 
+#[test]
+fn agent_is_not_ready_until_a_leader_accepts_it() {
+    with_cluster(1, async |cluster| {
+        cluster.leader().await?;
+        cluster.kill_server(0)?;
+        cluster.add_agent("a", "1")?;
+        wait_for_readiness(cluster.agents[0].metrics, "agent: not ready").await?;
+
+        cluster.start_server(0)?;
+        wait_for_readiness(cluster.servers[0].metrics, "HTTP/1.1 200").await?;
+        wait_for_readiness(cluster.agents[0].metrics, "HTTP/1.1 200").await
+    });
+}
+
+async fn wait_for_readiness(address: SocketAddr, expected: &str) -> Result<()> {
+    until(&format!("`{expected}` from {address}"), TIMEOUT, async || {
+        Ok(get(address, "/health")?.contains(expected).then_some(()))
+    })
+    .await
+}
+
 /// Waits until a process exports a metric whose name starts with `prefix`.
 pub(crate) async fn wait_for_metrics(address: SocketAddr, prefix: &str) -> Result<()> {
     until(&format!("metrics at {address}"), TIMEOUT, async || {
