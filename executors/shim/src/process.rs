@@ -9,7 +9,7 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::{Deserialize, Serialize};
 
-use crate::sys;
+use crate::{fault, sys};
 
 /// A process in the current boot, identified by its PID and start time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -117,12 +117,18 @@ impl AsFd for Pidfd {
     }
 }
 
-/// Returns the kernel's boot ID. PIDs and start times are only meaningful within one boot.
+/// Identifies the current boot of the host, or the current start of the container that this process runs in. No process
+/// survives either, and PIDs are only meaningful within one (ADR 229).
 ///
 /// # Errors
 /// Returns an error if `/proc` is not mounted.
 pub fn boot_id() -> io::Result<String> {
-    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
+    let kernel = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+
+    // A PID namespace ends with its init. Its inode number is no identity, because the next container may get the same.
+    // The mount option `hidepid` hides the init from other users than root.
+    let init_started = fault::if_visible(Process::from_pid(1))?.map_or(0, |init| init.start_ticks);
+    Ok(format!("{}-{init_started}", kernel.trim()))
 }
 
 /// Reads a short procfs or cgroupfs file with a single read(2) call. `fs::read_to_string` needs up to six

@@ -98,8 +98,8 @@ pub(super) fn clean_up(
     end(dir, record)
 }
 
-/// Returns the result of an attempt that has no exit record because the host rebooted while it was in
-/// progress.
+/// Returns the result of an attempt that has no exit record because the host rebooted, or the agent's
+/// container was replaced, while it was in progress.
 pub(super) fn from_earlier_boot(dir: &Path) -> io::Result<AttemptResult> {
     let started = RunRecord::find(&dir.join(RUN_FILE))?.map(|run| Timestamp(run.started_ms));
     Ok(AttemptResult { started, ..exit::not_started(EndReason::NodeLost, FailureSource::Task) })

@@ -1,5 +1,6 @@
 //! Nodes, pools, and how tenants share their resources.
 
+mod containers;
 mod disk_quota;
 mod fair_shares;
 mod hostnames;

@@ -1,0 +1,98 @@
+//! Agents that run in a container, for which new namespaces stand in.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
+
+use std::fs;
+use std::process::Stdio;
+
+use anyhow::Result;
+use berth_test_support::Capability;
+use nix::sys::signal::Signal;
+
+use crate::cli::command_line::check_output;
+use crate::harness::cluster::with_cluster;
+use crate::harness::daemon::{Daemon, signal};
+use crate::harness::secure_cluster::SecureServer;
+use crate::harness::waiting::eventually;
+use crate::harness::{cgroups, exit, programs};
+
+/// Sets up the hostname and the network of a container, and becomes the agent.
+const ENTRYPOINT: &str = r#"echo "$0" > /proc/sys/kernel/hostname
+ip link set lo up
+mkdir -p /run/netns
+mount -t tmpfs tmpfs /run/netns
+exec "$@""#;
+
+/// A task without retries, whose first attempt never ends.
+const ONCE: &str = r#"
+apiVersion: berth/v1
+kind: Job
+name: once
+tasks:
+  - name: work
+    env: { DIR: "${run.dir}" }
+    retry: { max_attempts: 1 }
+    resources: { cpu: 100m, memory: 16Mi }
+    exec: { command: [sh, -c, 'cd $DIR; [ -e begun ] || { touch begun; echo up; sleep 600; }'] }
+"#;
+
+/// An agent that is PID 1 of its own namespaces. Dropping it kills all its processes, as removing a container does.
+struct Container {
+    unshare: Daemon,
+    cgroup: String,
+}
+
+impl Container {
+    /// Starts an agent. All containers of a server have the same data directory.
+    fn start(server: &SecureServer, hostname: &str, flags: &[&str]) -> Result<Container> {
+        let cgroup = cgroups::root_name(&server.dir, "container");
+        let mut command = programs::command_at("unshare".as_ref());
+        command.args(["--pid", "--mount-proc", "--uts", "--net", "--kill-child"]);
+        command.args(["sh", "-ec", ENTRYPOINT, hostname]).arg(programs::program("berth"));
+
+        command.args(["agent", "--server", &server.socket, "--metrics-listen", "127.0.0.1:0"]).args(flags);
+        command.arg("--data-dir").arg(server.dir.join("agent")).stdout(Stdio::null());
+        command.env("BERTH_AGENT_CGROUP", &cgroup).env("BERTH_AGENT_EXECUTORS", "exec");
+        command.env("BERTH_AGENT_DISK_RESERVE", "none").env("BERTH_POLICY_HOST_NETWORK", "true");
+
+        let unshare = Daemon::start("the agent's container", &mut command, &server.dir.join("agent.log"))?;
+        Ok(Container { unshare, cgroup })
+    }
+
+    /// Kills the agent. `unshare` exits once the kernel has killed the rest of the PID namespace.
+    fn kill(&mut self) -> Result<()> {
+        let pid = self.unshare.pid();
+        let agent = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+        signal(agent.trim().parse()?, Signal::SIGKILL)?;
+        self.unshare.child().wait()?;
+        Ok(())
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        // Wait for the namespace to end. Killing its tasks first would let their shims record a result.
+        let _ = self.kill();
+        cgroups::remove(&self.cgroup);
+    }
+}
+
+#[test]
+fn replacing_the_container_uses_no_retry() {
+    if !Capability::Sandboxes.require() {
+        return;
+    }
+
+    with_cluster(0, async |cluster| {
+        let server = SecureServer::start(cluster).await?;
+        let first = Container::start(&server, "first", &[])?;
+        fs::write(server.dir.join("once.yaml"), ONCE)?;
+        eventually("the node", || Ok(server.local(&["node", "show", "first"])?.status.success())).await?;
+        check_output(&server.local(&["job", "run", "once.yaml"])?, exit::OK, &[])?;
+        eventually("the task", || Ok(server.local(&["logs", "once"])?.stdout.ends_with(b"up\n"))).await?;
+
+        drop(first);
+        let _second = Container::start(&server, "first", &[])?;
+        check_output(&server.local(&["run", "wait", "once"])?, exit::OK, &[])
+    });
+}
