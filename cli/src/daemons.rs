@@ -33,6 +33,7 @@ use berth_scheduler::config::{self as scheduler, Bootstrap, KEYS};
 use berth_scheduler::leader;
 use berth_scheduler::raft_log::rate_limit::RateLimit;
 use berth_scheduler::server::Server;
+use berth_shim::fault;
 use berth_shim::process::Process;
 use berth_tls::{CertificateFiles, Credentials, Dialer};
 use berth_types::id::ClusterId;
@@ -49,6 +50,8 @@ use crate::session::local_socket;
 
 /// In-memory mount for task secrets, under the agent's data directory.
 const SECRETS: &str = "secrets";
+/// File in the agent's data directory that keeps a node name which was taken from the hostname.
+const NODE_NAME: &str = "node-name";
 /// The agent's name in startup errors.
 const AGENT: &str = "agent";
 
@@ -210,11 +213,13 @@ pub(crate) async fn start_agent(
     let metrics =
         serve_metrics(listen, config.metrics_public || config.insecure, &registry, &health, tasks).await?;
 
-    let name = match &config.name {
-        Some(name) => name.clone(),
-        None => host_name()?,
-    };
+    let known_name = known_node_name(config)?;
+    let name = known_name.clone().map_or_else(host_name, Ok)?;
     let keys = join::agent(&data_dir.path().join(KEYS), &name, config.join.as_deref()).await?;
+    if known_name.is_none() {
+        save_node_name(config, &name);
+    }
+
     let servers = server_addresses(config, keys.as_deref());
     let dialer = match &keys {
         Some(keys) => berth_tls::dialer(keys.fingerprint(), Some(keys))?,
@@ -280,6 +285,27 @@ pub(crate) async fn start_agent(
     let handle = tokio::task::block_in_place(|| runtime::start(settings, parts, tasks))
         .map_err(|error| startup_error(AGENT, &error))?;
     Ok(StartedAgent { name, handle, metrics, missing, rootless_summary, firewall, _data_dir: data_dir })
+}
+
+/// Returns the configured name of the node, or else the hostname with which its data directory was first used. A
+/// container may get a new hostname whenever it is replaced.
+fn known_node_name(config: &config::Agent) -> Result<Option<String>, Failure> {
+    if config.name.is_some() {
+        return Ok(config.name.clone());
+    }
+
+    let path = config.data_dir.join(NODE_NAME);
+    let saved = fault::retry(|| berth_durable::if_exists(fs::read_to_string(&path))).map_err(|error| {
+        Failure::other(format!("cannot start the agent: cannot read {}: {error}", path.display()))
+    })?;
+    Ok(saved.map(|name| name.trim().to_owned()))
+}
+
+/// Only logs a failure, because an agent must be able to start on a full disk.
+fn save_node_name(config: &config::Agent, name: &str) {
+    if let Err(error) = berth_durable::write_private_file(&config.data_dir.join(NODE_NAME), name.as_bytes()) {
+        tracing::warn!(%error, "cannot save the node's name; until the next start, it depends on the hostname");
+    }
 }
 
 /// Returns the resources that the node offers, and the limits on the use of its disk.

@@ -16,7 +16,7 @@ use crate::session::local_socket;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Agent {
-    /// Node name. If `None`, uses the hostname.
+    /// Node name. If `None`, uses the hostname at the first start, which `data_dir` then keeps.
     pub(crate) name: Option<String>,
     /// Node pool to join. If `None`, uses the `pool` attribute, falling back to `default`.
     pub(crate) pool: Option<String>,

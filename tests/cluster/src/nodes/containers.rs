@@ -78,7 +78,7 @@ impl Drop for Container {
 }
 
 #[test]
-fn replacing_the_container_uses_no_retry() {
+fn replaced_container_keeps_its_node_and_uses_no_retry() {
     if !Capability::Sandboxes.require() {
         return;
     }
@@ -92,7 +92,8 @@ fn replacing_the_container_uses_no_retry() {
         eventually("the task", || Ok(server.local(&["logs", "once"])?.stdout.ends_with(b"up\n"))).await?;
 
         drop(first);
-        let _second = Container::start(&server, "first", &[])?;
-        check_output(&server.local(&["run", "wait", "once"])?, exit::OK, &[])
+        let _second = Container::start(&server, "second", &[])?;
+        check_output(&server.local(&["run", "wait", "once"])?, exit::OK, &[])?;
+        check_output(&server.local(&["node", "show", "second"])?, exit::NOT_FOUND, &[])
     });
 }
