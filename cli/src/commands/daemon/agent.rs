@@ -50,24 +50,25 @@ impl Agent {
         let config = self.config.clone();
         let loaded = crate::config::load_and_start_log(config.as_deref(), self.flags(global))?;
 
+        // The configuration may contain a join token, with which a host can receive any tenant's secrets.
+        let mut policy = loaded.node_policy();
+        if let Some(file) = config.filter(|path| !path.as_os_str().is_empty()) {
+            policy.private_files.push(std::path::absolute(file)?);
+        }
+
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
         let mut host_shutdown = signal(SignalKind::user_defined1())?;
 
-        let started = daemons::start_agent(
-            &loaded.agent,
-            &loaded.node_policy(),
-            &loaded.log,
-            TaskLifetime::OutliveAgent,
-            &tasks,
-        )
-        .await
-        .map_err(|failure| daemons::first_cause(&tasks, failure))?;
+        let started =
+            daemons::start_agent(&loaded.agent, &policy, &loaded.log, TaskLifetime::OutliveAgent, &tasks)
+                .await
+                .map_err(|failure| daemons::first_cause(&tasks, failure))?;
 
         for missing in &started.missing {
             tracing::warn!(missing, "task isolation is reduced on this node");
         }
-        for capability in loaded.node_policy().open_network_capabilities() {
+        for capability in policy.open_network_capabilities() {
             tracing::warn!(
                 capability,
                 "every tenant may use this capability, and can then bypass network isolation; list the trusted \

@@ -20,6 +20,9 @@ pub struct SandboxSpec {
     pub minimal_root: bool,
     /// Additional host files and directories to mount read-only.
     pub read_only_paths: Vec<PathBuf>,
+    /// Host files that the task must not read, even if they are below a path that it sees.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub private_files: Vec<PathBuf>,
     /// If true, the files of each read-only path's owner appear to belong to the task's user, where the file system
     /// supports ID-mapped mounts.
     pub reads_as_owner: bool,

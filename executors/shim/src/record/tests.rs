@@ -27,6 +27,7 @@ pub(crate) fn sample_spec() -> LaunchSpec {
             minimal_root: true,
             venv: Some("/venvs/a.1/venv".into()),
             read_only_paths: vec!["/srv/a b".into()],
+            private_files: vec!["/etc/berth/berth.toml".into()],
             reads_as_owner: true,
             writable_paths: vec!["/data/in".into(), "/data/out".into()],
             writable_paths_owner: Some(90_000),

@@ -183,6 +183,7 @@ impl Rootfs {
         plan.link("/var/run", "../run")?;
 
         plan.bind_writable_paths(sandbox)?;
+        plan.hide_private_files(sandbox)?;
         bind_own_dirs(&mut plan, sandbox, dir, spec)?;
         for volume in &sandbox.volumes {
             plan.volume(volume, sandbox.user).map_err(|error| volume.mount_error(error))?;

@@ -239,6 +239,7 @@ impl Launcher {
             container: None,
             shares_files: config.policy.shares_files(launch),
             read_only_paths,
+            private_files: config.policy.private_files.clone(),
             reads_as_owner: config.policy.workstation.is_some(),
             writable_paths: config.policy.writable_paths_for(launch),
             writable_paths_owner: launch.files_user(),

@@ -2,10 +2,11 @@
 //!
 //! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::process::Stdio;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use berth_test_support::Capability;
 use nix::sys::signal::Signal;
 
@@ -14,7 +15,7 @@ use crate::harness::cluster::with_cluster;
 use crate::harness::daemon::{Daemon, signal};
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::eventually;
-use crate::harness::{cgroups, exit, programs};
+use crate::harness::{cgroups, exit, programs, specs};
 
 /// Sets up the hostname and the network of a container, and becomes the agent.
 const ENTRYPOINT: &str = r#"echo "$0" > /proc/sys/kernel/hostname
@@ -44,13 +45,13 @@ struct Container {
 
 impl Container {
     /// Starts an agent. All containers of a server have the same data directory.
-    fn start(server: &SecureServer, hostname: &str, flags: &[&str]) -> Result<Container> {
+    fn start(server: &SecureServer, hostname: &str) -> Result<Container> {
         let cgroup = cgroups::root_name(&server.dir, "container");
         let mut command = programs::command_at("unshare".as_ref());
         command.args(["--pid", "--mount-proc", "--uts", "--net", "--kill-child"]);
         command.args(["sh", "-ec", ENTRYPOINT, hostname]).arg(programs::program("berth"));
 
-        command.args(["agent", "--server", &server.socket, "--metrics-listen", "127.0.0.1:0"]).args(flags);
+        command.args(["agent", "--server", &server.socket, "--metrics-listen", "127.0.0.1:0"]);
         command.arg("--data-dir").arg(server.dir.join("agent")).stdout(Stdio::null());
         command.env("BERTH_AGENT_CGROUP", &cgroup).env("BERTH_AGENT_EXECUTORS", "exec");
         command.env("BERTH_AGENT_DISK_RESERVE", "none").env("BERTH_POLICY_HOST_NETWORK", "true");
@@ -85,15 +86,62 @@ fn replaced_container_keeps_its_node_and_uses_no_retry() {
 
     with_cluster(0, async |cluster| {
         let server = SecureServer::start(cluster).await?;
-        let first = Container::start(&server, "first", &[])?;
+        let first = Container::start(&server, "first")?;
         fs::write(server.dir.join("once.yaml"), ONCE)?;
         eventually("the node", || Ok(server.local(&["node", "show", "first"])?.status.success())).await?;
         check_output(&server.local(&["job", "run", "once.yaml"])?, exit::OK, &[])?;
         eventually("the task", || Ok(server.local(&["logs", "once"])?.stdout.ends_with(b"up\n"))).await?;
 
         drop(first);
-        let _second = Container::start(&server, "second", &[])?;
+        let _second = Container::start(&server, "second")?;
         check_output(&server.local(&["run", "wait", "once"])?, exit::OK, &[])?;
         check_output(&server.local(&["node", "show", "second"])?, exit::NOT_FOUND, &[])
+    });
+}
+
+#[test]
+fn task_cannot_read_the_agents_configuration() {
+    if !Capability::Sandboxes.require() {
+        return;
+    }
+
+    with_cluster(0, async |cluster| {
+        let server = SecureServer::start(cluster).await?;
+        let etc = cluster.directory("etc")?;
+        let write = |name: &str, text: &str| -> Result<()> {
+            fs::write(etc.join(name), text)?;
+            Ok(fs::set_permissions(etc.join(name), Permissions::from_mode(0o644))?)
+        };
+        write("public", "# for everyone\n")?;
+        write("plain.toml", "# the plain token\n")?;
+
+        // This is how Kubernetes lays out a mounted Secret.
+        fs::create_dir_all(etc.join("secret/..1"))?;
+        write("secret/..1/berth.toml", "# the mounted token\n")?;
+        symlink("..1", etc.join("secret/..data"))?;
+        symlink("..data/berth.toml", etc.join("secret/berth.toml"))?;
+
+        let script = format!("grep -rh '^#' '{}'; true", etc.display());
+        fs::write(
+            server.dir.join("read.yaml"),
+            berth_spec::to_yaml(&specs::shell("read", 1, "100m", &script)?),
+        )?;
+        let host_path = etc.display().to_string();
+        for (file, own, other) in [
+            ("plain.toml", "plain token", "mounted token"),
+            ("secret/berth.toml", "mounted token", "plain token"),
+        ] {
+            let config = etc.join(file).display().to_string();
+            let variables =
+                [("BERTH_CONFIG", config.as_str()), ("BERTH_POLICY_HOST_PATHS", host_path.as_str())];
+            let mut node = server.node_with("n1", &variables).await?;
+            check_output(&server.local(&["job", "run", "read.yaml", "--wait"])?, exit::OK, &[])?;
+
+            let logs = server.local(&["logs", "read"])?;
+            check_output(&logs, exit::OK, &["for everyone", other])?;
+            ensure!(!String::from_utf8_lossy(&logs.stdout).contains(own), "{logs:?}");
+            node.stop().await?;
+        }
+        Ok(())
     });
 }

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::fs;
 use std::io;
+use std::iter;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -24,6 +25,8 @@ use crate::sandbox::passwd::{self, PASSWD};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
+/// The link by which Kubernetes switches a mounted Secret or ConfigMap to a new copy of its files.
+const KUBERNETES_DATA: &str = "..data";
 
 /// The phase of the plan that an operation belongs to.
 ///
@@ -109,6 +112,25 @@ impl Plan {
                     let op = MountOp::Dir(self.staged_path(dir)?);
                     self.root.writable.push(op);
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Covers the private files that are visible through a parent mount.
+    pub(super) fn hide_private_files(&mut self, sandbox: &SandboxSpec) -> io::Result<()> {
+        let mut hidden: BTreeSet<PathBuf> = BTreeSet::new();
+        for file in &sandbox.private_files {
+            hidden.extend(private_path(file, &sandbox.read_only_paths)?);
+        }
+        hidden.retain(|path| self.is_visible(path));
+
+        for path in hidden {
+            if is_host_dir(&path)? {
+                self.hide(&path, iter::empty())?;
+            } else {
+                let op = MountOp::Bind { from: c"/dev/null".into(), at: self.staged_path(&path)? };
+                self.root.writable.push(op);
             }
         }
         Ok(())
@@ -281,6 +303,19 @@ impl Plan {
         }
         self.bind(path, path, Phase::ReadOnly)
     }
+}
+
+/// Returns what must be covered to hide a file, without symlinks, or `None` if the file is gone.
+///
+/// An update of a Kubernetes volume would bring a new copy of the file into view. So the whole volume is covered,
+/// unless it has one of the `needed` paths.
+fn private_path(file: &Path, needed: &[PathBuf]) -> io::Result<Option<PathBuf>> {
+    let Some(dir) = file.parent() else { return Ok(None) };
+    let is_volume = look_up(&dir.join(KUBERNETES_DATA))?.is_some();
+    let is_needed = needed.iter().any(|path| path.starts_with(dir));
+
+    let path = if is_volume && !is_needed { dir } else { file };
+    if_visible(fs::canonicalize(path))
 }
 
 /// Returns `None` if the host lacks a path or hides it from the agent, in which case a sandbox goes without it.
