@@ -20,11 +20,13 @@ use berth_shim::fault;
 
 pub use mounts::Mounts;
 use mounts::REQUIRED_CONTROLLERS;
+pub use nesting::nest_in_container;
 use tenants::TenantGroups;
 
 pub(crate) mod containers;
 mod controllers;
 mod mounts;
+mod nesting;
 mod tenants;
 #[cfg(test)]
 mod tests;
@@ -85,6 +87,8 @@ pub enum Error {
     Read { path: PathBuf, source: io::Error },
     #[error("cannot enable cgroup controllers in {path}: {source}{hint}")]
     Enable { path: PathBuf, source: io::Error, hint: &'static str },
+    #[error("cannot move the container's processes to cgroup {path}: {source}")]
+    Move { path: PathBuf, source: io::Error },
     #[error("cannot list cgroups in {path}: {source}")]
     List { path: PathBuf, source: io::Error },
     /// `systemctl` could not set the limit of a slice.
@@ -105,20 +109,24 @@ pub struct Cgroups {
 }
 
 /// Detects the host's cgroup layout and creates the parent cgroups under `root`, a path relative to the mount
-/// point such as `berth`.
+/// point such as `berth`. After [`nest_in_container`], it is relative to the container's cgroup.
 ///
 /// # Errors
 /// Returns [`Error::Unavailable`] if the host has no usable cgroups. All messages are written for operators.
 pub fn detect(root: &str) -> Result<Cgroups, Error> {
     let mounts = Mounts::read()?;
-    Cgroups::new(mounts.mode().map_err(Error::Unavailable)?, &mounts, root)
+    let mode = mounts.mode().map_err(Error::Unavailable)?;
+    Cgroups::new(mode, &mounts, &nesting::resolve(root, mode)?.to_string_lossy())
 }
 
 /// Moves a process that outlives the agent to the shims' cgroup under `root`, wherever that cgroup exists.
 pub fn move_to_shims(root: &str, pid: u32) {
     let Ok(mounts) = fault::retry_briefly(Mounts::read) else { return };
+    let Ok(mode) = mounts.mode() else { return };
+    let Ok(root) = fault::retry_briefly(|| nesting::resolve(root, mode)) else { return };
+
     for mount in mounts.unified.iter().chain(mounts.v1.values()) {
-        let procs = mount.join(root.trim_start_matches('/')).join(SHIMS).join("cgroup.procs");
+        let procs = mount.join(&root).join(SHIMS).join("cgroup.procs");
         if let Err(error) = fault::retry_briefly(|| fs::write(&procs, pid.to_string()))
             && error.kind() != io::ErrorKind::NotFound
         {

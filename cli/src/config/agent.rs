@@ -59,8 +59,8 @@ pub(crate) struct Agent {
     pub(crate) resources: BTreeMap<String, String>,
     /// Node attributes such as `class`. They override detected attributes of the same name.
     pub(crate) attributes: BTreeMap<String, String>,
-    /// The agent's cgroup, relative to the cgroup mount. If `None`, uses `berth-NAME`. Agents on the same
-    /// host need different cgroups.
+    /// The agent's cgroup, relative to the cgroup mount. If `None`, uses `berth-NAME`, in a container below that
+    /// container's cgroup. Agents on the same host need different cgroups.
     pub(crate) cgroup: Option<String>,
     /// Docker Engine socket. If `None`, uses `DOCKER_HOST`, falling back to the default socket.
     pub(crate) docker_socket: Option<String>,

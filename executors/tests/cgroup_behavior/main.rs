@@ -10,6 +10,7 @@
 #![allow(clippy::unwrap_used, reason = "a test program")]
 
 mod cgroups;
+mod container;
 mod executor;
 mod workloads;
 
@@ -54,7 +55,7 @@ fn main() -> ExitCode {
 
     let mut passed = 0;
     let mut failed = 0;
-    for (name, case) in cgroups::CASES.iter().chain(executor::CASES) {
+    for (name, case) in cgroups::CASES.iter().chain(container::CASES).chain(executor::CASES) {
         let started = Instant::now();
         let ok = catch_unwind(case).is_ok();
         println!("{} {name} ({} ms)", if ok { "ok    " } else { "FAILED" }, started.elapsed().as_millis());

@@ -13,8 +13,8 @@ pub(crate) fn command(workload: &str) -> Vec<String> {
     vec![std::env::current_exe().unwrap().to_str().unwrap().to_owned(), format!("workload:{workload}")]
 }
 
-/// Runs a workload: `exit N`, `sleep`, `hog MIB`, `keep-hog MIB`, `daemons N`, `count FILE`, `burn MS` or
-/// `spin THREADS`.
+/// Runs a workload: `exit N`, `sleep`, `hog MIB`, `keep-hog MIB`, `daemons N`, `count FILE`, `burn MS`,
+/// `spin THREADS`, or one of the two halves of a container.
 pub(crate) fn run(workload: &str) -> ExitCode {
     let (name, argument) = workload.split_once(' ').unwrap_or((workload, ""));
     let number = argument.parse::<u64>().unwrap_or(0);
@@ -38,6 +38,8 @@ pub(crate) fn run(workload: &str) -> ExitCode {
         }
         "spin" => spin(number),
         "count" => count(argument),
+        "runtime" => return crate::container::run_runtime(argument),
+        "agent" => crate::container::run_agent(argument),
         "burn" => {
             let until = Instant::now() + Duration::from_millis(number);
             while Instant::now() < until {}

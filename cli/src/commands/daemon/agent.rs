@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use berth_daemon::config::Flag;
 use berth_daemon::shutdown;
 use berth_daemon::tasks::Tasks;
+use berth_executors::cgroups;
+use berth_shim::fault;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -54,6 +56,16 @@ impl Agent {
         let mut policy = loaded.node_policy();
         if let Some(file) = config.filter(|path| !path.as_os_str().is_empty()) {
             policy.private_files.push(std::path::absolute(file)?);
+        }
+
+        if loaded.agent.cgroup.is_none()
+            && let Err(error) = fault::retry(cgroups::nest_in_container)
+        {
+            // After a node error, the agent could still create cgroups, but outside the container's limits.
+            if fault::is_node_error(&error) {
+                return Err(Failure::other(format!("cannot start the agent: {error}")));
+            }
+            tracing::warn!(%error, "cannot use the container's cgroup; run the container as privileged root");
         }
 
         let tasks = Tasks::new();
