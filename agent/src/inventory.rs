@@ -108,7 +108,10 @@ impl Inventory {
 
     fn allocatable(&self) -> io::Result<NamedResources> {
         let reserved_cpu = self.capacity.reserved_cpu_milli.unwrap_or(RESERVED_CPU);
-        let cpu = self.capacity.cpu_milli.unwrap_or_else(|| cpu_milli().saturating_sub(reserved_cpu));
+        let cpu = match self.capacity.cpu_milli {
+            Some(configured) => configured,
+            None => cpu_milli()?.saturating_sub(reserved_cpu),
+        };
         let memory = match self.capacity.memory {
             Some(configured) => configured,
             None => memory()?.saturating_sub(self.capacity.reserved_memory_bytes()?),
@@ -136,9 +139,31 @@ pub(crate) fn disk_shortage(dir: &Path) -> io::Result<Option<String>> {
 }
 
 /// Returns the millicores available to this process, given its CPU affinity and cgroup quota.
-fn cpu_milli() -> u64 {
+fn cpu_milli() -> io::Result<u64> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    u64::try_from(cores).unwrap_or(1).saturating_mul(1000)
+    if cores > 1 {
+        return Ok(u64::try_from(cores).unwrap_or(1).saturating_mul(1000));
+    }
+
+    // The standard library rounds a quota down to whole cores, but never below one.
+    let mut millicores: u64 = 1000;
+    for dir in own_cgroups("cpu")? {
+        millicores = millicores.min(cpu_quota(&dir)?.unwrap_or(u64::MAX));
+    }
+    Ok(millicores)
+}
+
+/// Returns the CPU quota of a v1 or v2 cgroup in millicores, or `None` if it has none.
+fn cpu_quota(dir: &Path) -> io::Result<Option<u64>> {
+    let mut text = String::new();
+    for file in ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"] {
+        text += &read(dir.join(file))?.unwrap_or_default();
+    }
+
+    // Either version gives the quota and then the period. An unlimited quota is `max` or -1.
+    let mut numbers = text.split_whitespace().map(str::parse::<u64>);
+    let (Some(Ok(quota)), Some(Ok(period))) = (numbers.next(), numbers.next()) else { return Ok(None) };
+    Ok(quota.saturating_mul(1000).checked_div(period))
 }
 
 /// Returns the host's memory in bytes, or this process's cgroup limit if that is lower.
@@ -155,22 +180,28 @@ fn mem_total(meminfo: &str) -> Option<u64> {
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors.
 fn cgroup_memory_limit() -> io::Result<Option<u64>> {
-    let (Some(mounts), Some(groups)) = (mounts()?, read("/proc/self/cgroup")?) else { return Ok(None) };
-    let hierarchies = [
-        (mounts.v1.get("memory"), find_cgroup(&groups, Some("memory")), "memory.limit_in_bytes"),
-        (mounts.unified.as_ref(), find_cgroup(&groups, None), "memory.max"),
-    ];
-
-    let mut limits = Vec::new();
-    for (mount, group, file) in hierarchies {
-        let (Some(mount), Some(group)) = (mount, group) else { continue };
-        // Inside a container, `group` may be the cgroup's path on the host. In that case, the mount point itself is
-        // our cgroup.
-        for dir in mount.join(group).ancestors().take_while(|dir| dir.starts_with(mount)) {
+    let mut limits: Vec<u64> = Vec::new();
+    for dir in own_cgroups("memory")? {
+        for file in ["memory.max", "memory.limit_in_bytes"] {
             limits.extend(read(dir.join(file))?.and_then(|text| text.trim().parse::<u64>().ok()));
         }
     }
     Ok(limits.into_iter().filter(|limit| *limit < NO_LIMIT).min())
+}
+
+/// Returns the directories of this process's cgroup and its ancestors, in the hierarchy that has `controller`.
+fn own_cgroups(controller: &str) -> io::Result<Vec<PathBuf>> {
+    let (Some(mounts), Some(groups)) = (mounts()?, read("/proc/self/cgroup")?) else { return Ok(Vec::new()) };
+    let (mount, group) = match mounts.v1.get(controller) {
+        Some(mount) => (Some(mount), find_cgroup(&groups, Some(controller))),
+        None => (mounts.unified.as_ref(), find_cgroup(&groups, None)),
+    };
+    let (Some(mount), Some(group)) = (mount, group) else { return Ok(Vec::new()) };
+
+    // Inside a container, `group` may be the cgroup's path on the host. In that case, the mount point itself is
+    // our cgroup.
+    let own = mount.join(group);
+    Ok(own.ancestors().take_while(|dir| dir.starts_with(mount)).map(Path::to_path_buf).collect())
 }
 
 /// Returns the relative path of the cgroup for a v1 `controller`, or for `None`, that in the v2 hierarchy.
@@ -287,6 +318,24 @@ mod tests {
         let health = Health::Ready { detail: "cgroup v2".into(), missing: missing.clone() };
         let facts = inventory().facts([(ExecutorKind::Exec, health)].into_iter()).unwrap();
         assert_eq!(facts.executors[&ExecutorKind::Exec].missing, missing);
+    }
+
+    #[test]
+    fn reads_the_cpu_quota_of_either_cgroup_version() {
+        let period = ("cpu.cfs_period_us", "100000\n");
+        for (files, expected) in [
+            (vec![("cpu.max", "50000 100000\n")], Some(500)),
+            (vec![("cpu.max", "max 100000\n")], None),
+            (vec![("cpu.cfs_quota_us", "25000\n"), period], Some(250)),
+            (vec![("cpu.cfs_quota_us", "-1\n"), period], None),
+            (Vec::new(), None),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            for (name, text) in &files {
+                fs::write(dir.path().join(name), text).unwrap();
+            }
+            assert_eq!(cpu_quota(dir.path()).unwrap(), expected, "{files:?}");
+        }
     }
 
     #[test]
