@@ -72,10 +72,17 @@ impl Agent {
         shutdown::on_signals(&tasks)?;
         let mut host_shutdown = signal(SignalKind::user_defined1())?;
 
-        let started =
-            daemons::start_agent(&loaded.agent, &policy, &loaded.log, TaskLifetime::OutliveAgent, &tasks)
-                .await
-                .map_err(|failure| daemons::first_cause(&tasks, failure))?;
+        // An agent may wait for its cluster for any length of time, and must not hold up a shutdown meanwhile.
+        let starting =
+            daemons::start_agent(&loaded.agent, &policy, &loaded.log, TaskLifetime::OutliveAgent, &tasks);
+        let started = tokio::select! {
+            biased;
+            started = Box::pin(starting) => started.map_err(|failure| daemons::first_cause(&tasks, failure))?,
+            _ = host_shutdown.recv() => {
+                tasks.begin_shutdown();
+                return wait_for_shutdown(&tasks).await;
+            }
+        };
 
         for missing in &started.missing {
             tracing::warn!(missing, "task isolation is reduced on this node");
