@@ -9,6 +9,8 @@ For each path, the first of these that matches decides:
 
 A symlink is uploaded as its target's content, so the target must be selected too, or be tracked elsewhere in
 the repository. Any other symlink, and any `.env` file, needs a `!` pattern in `.berthignore` that names it.
+
+Both SDKs run the cases in `sdk/tests/vectors/selection.toml`.
 """
 
 from __future__ import annotations
@@ -117,9 +119,15 @@ class Selection:
                 self.left_out.append(path)
 
     def _git(self, *arguments: str) -> str:
-        environment = {name: value for name, value in os.environ.items() if name != "GIT_DIR"}
+        """Runs Git so that it starts no program which the repository's configuration names (ADR 239)."""
+        # A partial clone fetches missing objects on demand, through a program of its choice.
+        environment = {**os.environ, "GIT_ALLOW_PROTOCOL": "", "GIT_NO_LAZY_FETCH": "1"}
+        environment.pop("GIT_DIR", None)
+
+        # With `cwd=`, a relative entry of PATH would find a `git` among the files.
+        command = ["git", "-C", str(self._root), "-c", "core.fsmonitor=", *arguments]
         try:
-            git = subprocess.run(["git", *arguments], cwd=self._root, env=environment, capture_output=True)
+            git = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True)
         except OSError:
             return ""
         return os.fsdecode(git.stdout) if git.returncode == 0 else ""

@@ -1,6 +1,6 @@
 //! Directories that are uploaded with a spec. The API reference specifies the format of their manifest.
 
-mod selection;
+pub(crate) mod selection;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

@@ -1,9 +1,9 @@
 //! Names a directory in a way that is the same in every checkout of its repository (ADR 114).
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use berth_client::api::JobSource;
+use berth_client::git_command;
 
 use crate::failure::Failure;
 use crate::host::host_name;
@@ -36,8 +36,7 @@ impl Checkout {
         };
         let prefix = absolute.strip_prefix(root).unwrap_or(&absolute).to_owned();
 
-        let describe = ["describe", "--always", "--dirty", "--exclude=*", "--abbrev=12"];
-        let commit = tree.and_then(|tree| git(tree, &describe).ok());
+        let commit = tree.and_then(describe_commit);
         Ok(Checkout { dir: dir.to_owned(), repository, prefix, commit })
     }
 
@@ -77,6 +76,31 @@ impl Checkout {
     }
 }
 
+/// Returns the commit that is checked out, followed by `-dirty` if tracked files may have been modified.
+fn describe_commit(tree: &Path) -> Option<String> {
+    let commit = git(tree, &["rev-parse", "--verify", "--short=12", "HEAD"]).ok()?;
+    Some(if is_clean(tree) { commit } else { format!("{commit}-dirty") })
+}
+
+/// Returns true if no tracked file was modified. Unlike `git describe --dirty`, it runs no filter and no hook, and does
+/// not enter submodules, which have filters of their own (ADR 239).
+fn is_clean(tree: &Path) -> bool {
+    let Ok(settings) = git(tree, &["config", "--list", "--name-only", "-z"]) else { return false };
+
+    let mut overrides = Vec::new();
+    for name in settings.split('\0').filter(|name| name.starts_with("filter.")) {
+        // `-c` cannot spell such a name, so the filter would stay in effect.
+        if name.contains(['=', char::REPLACEMENT_CHARACTER]) {
+            return false;
+        }
+        overrides.push(format!("{name}="));
+    }
+
+    let mut arguments: Vec<&str> = overrides.iter().flat_map(|setting| ["-c", setting.as_str()]).collect();
+    arguments.extend(["--no-optional-locks", "status", "--porcelain", "-uno", "--ignore-submodules=dirty"]);
+    git(tree, &arguments).is_ok_and(|changes| changes.is_empty())
+}
+
 /// Returns the URL of the remote `origin`, or else the work tree's path, which is the `origin` of its clones.
 fn origin(tree: &Path) -> Result<String, Failure> {
     let path = tree.display().to_string();
@@ -104,11 +128,7 @@ fn normalize(url: &str, local_host: &str) -> String {
 }
 
 fn git(tree: &Path, arguments: &[&str]) -> Result<String, Failure> {
-    let mut command = Command::new("git");
-    // Git sets GIT_DIR for its hooks, and it would override the directory.
-    command.current_dir(tree).env_remove("GIT_DIR").args(arguments).stdin(Stdio::null());
-
-    let cause = match command.output() {
+    let cause = match git_command(tree).args(arguments).output() {
         Ok(output) if output.status.success() => {
             return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
         }
@@ -137,6 +157,28 @@ mod tests {
         git(tree, &["update-index", "--skip-worktree", "jobs/sparse.yaml"]).unwrap();
         let checkout = Checkout::identify(&tree.join("jobs"), None).unwrap();
         assert_eq!(checkout.omitted_paths(), [tree.join("jobs/module"), tree.join("jobs/sparse.yaml")]);
+    }
+
+    #[test]
+    fn identifying_a_directory_runs_no_program_that_it_names() {
+        let home = tempfile::tempdir().unwrap();
+        let tree = home.path().join("p");
+        let script = r#"git init -q p; cd p; echo a > a; echo '* filter=x' > .gitattributes; git add .
+            git -c user.name=a -c user.email=a@example.com commit -qm a
+            mkdir -p .git/hooks; hook=$PWD/.git/hooks/post-index-change
+            printf '#!/bin/sh\ntouch %s/../ran\n' "$PWD" > "$hook"; chmod +x "$hook"
+            for name in core.fsmonitor filter.x.clean filter.x.process; do git config $name "$hook"; done
+            git config filter.x.required true; touch -t 200001010000 a"#;
+        let status = std::process::Command::new("sh").args(["-ec", script]).current_dir(&home).status();
+        assert!(status.unwrap().success());
+
+        let checkout = Checkout::identify(&tree, None).unwrap();
+        assert!(checkout.omitted_paths().is_empty());
+        assert_eq!(checkout.commit.unwrap().len(), 12);
+
+        std::fs::write(tree.join("a"), "b\n").unwrap();
+        assert!(Checkout::identify(&tree, None).unwrap().commit.unwrap().ends_with("-dirty"));
+        assert!(!home.path().join("ran").exists());
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Decides which files of a directory are uploaded (`docs/adr/0139`). The Python SDK's `_selection.py` has the same rules.
+//! Decides which files of a directory are uploaded (`docs/adr/0139`). The Python SDK's `_selection.py` has the same rules,
+//! and both run the cases in `sdk/tests/vectors/selection.toml`.
 //!
 //! For each path, the first of these that matches decides:
 //!
@@ -225,13 +226,22 @@ pub(super) fn is_env_file(path: &Path) -> bool {
     name == b".env" || name.starts_with(b".env.")
 }
 
+/// Returns a Git command for the repository around `dir` that starts no program which the repository's configuration
+/// names (ADR 239). That holds for subcommands that neither read the contents of tracked files nor write the index.
+pub fn git_command(dir: &Path) -> Command {
+    let mut command = Command::new("git");
+    // With `current_dir`, a relative entry of PATH would find a `git` among the files.
+    command.arg("-C").arg(dir).args(["-c", "core.fsmonitor="]).stdin(Stdio::null());
+    // A partial clone fetches missing objects on demand, through a program of its choice.
+    command.env("GIT_ALLOW_PROTOCOL", "").env("GIT_NO_LAZY_FETCH", "1");
+    // Git sets GIT_DIR for its hooks, and it would override the directory.
+    command.env_remove("GIT_DIR");
+    command
+}
+
 /// Returns the output of a Git command, or `None` if Git is missing or fails.
 fn git(dir: &Path, arguments: &[&str]) -> Option<Vec<u8>> {
-    let mut command = Command::new("git");
-    // Git sets GIT_DIR for its hooks, and it would override the directory.
-    command.current_dir(dir).env_remove("GIT_DIR").args(arguments).stdin(Stdio::null());
-
-    let output = command.output().ok()?;
+    let output = git_command(dir).args(arguments).output().ok()?;
     if !output.status.success() {
         return None;
     }
@@ -242,42 +252,28 @@ fn git(dir: &Path, arguments: &[&str]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// Runs a script in a new directory, and selects the files of its subdirectory `p`.
-    fn select_after(script: &str) -> (String, String) {
-        let home = tempfile::tempdir().unwrap();
-        let script = format!("mkdir p; {script}");
-        assert!(Command::new("sh").args(["-ec", &script]).current_dir(&home).status().unwrap().success());
-        let mut found = select(&home.path().join("p")).unwrap();
-        found.files.sort();
-        let join = |paths: Vec<PathBuf>| {
-            Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(" ")
-        };
-        (join(found.files), join(Vec::from_iter(found.left_out)))
+    const VECTORS: &str = include_str!("../../../../tests/vectors/selection.toml");
+
+    fn join<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> String {
+        let names = BTreeSet::from_iter(paths.into_iter().map(|path| path.display().to_string()));
+        Vec::from_iter(names).join(" ")
     }
 
     #[test]
-    fn follows_the_patterns_and_the_index_of_git() {
-        let script = r"git init -q; printf '*.csv\n!keep.csv\n/p/data\n{a,b}\n' > .gitignore; echo own > .git/info/exclude
-            cd p; mkdir data sub; touch a own x.csv keep.csv data/seed data/big sub/y.csv sub/z; git add -f data/seed
-            printf '!y.csv\nz\n' > sub/.gitignore";
-        let (files, left_out) = select_after(script);
-        assert_eq!(files, "a data/seed keep.csv sub/.gitignore sub/y.csv");
-        assert_eq!(left_out, "data/big own sub/z x.csv");
-    }
+    fn selects_the_files_of_the_shared_vectors() {
+        let cases: toml::Table = toml::from_str(VECTORS).unwrap();
+        for (name, case) in &cases {
+            let text = |key: &str| case[key].as_str().unwrap();
+            let home = tempfile::tempdir().unwrap();
+            let script = format!("mkdir p; {}", text("script"));
+            let status = Command::new("sh").args(["-ec", &script]).current_dir(&home).status().unwrap();
+            assert!(status.success(), "{name}");
 
-    #[test]
-    fn only_berthignore_lifts_the_built_in_exclusions() {
-        let script = r"echo '*' > .gitignore; cd p; mkdir env data; touch .env .env.ci env/pyvenv.cfg data/a notes
-            printf '!.env\n!env\ndata\n' > .gitignore; printf '!.env.ci\n!data\nnotes\n' > .berthignore";
-        let (files, left_out) = select_after(script);
-        assert_eq!(files, ".berthignore .env.ci .gitignore data/a");
-        assert_eq!(left_out, ".env notes");
-    }
-
-    #[test]
-    fn ignored_and_dangling_symlinks_are_left_out() {
-        let script =
-            "cd p; echo data > .gitignore; ln -s /usr data; ln -s nowhere .#flows.py; ln -s .gitignore link";
-        assert_eq!(select_after(script), (".gitignore link".to_owned(), ".#flows.py data".to_owned()));
+            let dir = home.path().join("p");
+            let found = select(&dir).unwrap();
+            assert_eq!(join(&found.files), text("files"), "{name}");
+            assert_eq!(join(&found.left_out), text("left_out"), "{name}");
+            assert!(!home.path().join("ran").exists(), "{name}");
+        }
     }
 }
