@@ -32,10 +32,11 @@ def sign_up(client: berth.Client, customer: str, plan: str) -> None:
 
 
 def extract(client: berth.Client, customer: str, pages: str) -> None:
-    job = berth.Job("extract", tenant=tenant_of(customer), upload=pages)
+    job = berth.Job("extract", tenant=tenant_of(customer), data=pages)
     job.add(
         "text",
-        exec={"command": ["python3", "-c", EXTRACTOR, "${spec.dir}"]},
+        # Without -I, Python would import modules from the customer's files.
+        exec={"command": ["python3", "-I", "-c", EXTRACTOR, "${spec.dir}"]},
         resources={"cpu": "500m", "memory": "128Mi"},
     )
     run = client.start(job)

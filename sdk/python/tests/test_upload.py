@@ -54,6 +54,31 @@ def test_rejects_directory_that_cannot_be_uploaded(client: berth.Client, tmp_pat
         client.apply(job)
 
 
+def test_data_reaches_the_task_as_it_is(client: berth.Client, tmp_path: Path) -> None:
+    directory = tmp_path / "customer"
+    directory.mkdir()
+    (tmp_path / "other.html").write_text("another customer's page")
+    (directory / "l.html").symlink_to("../other.html")
+    # The client would fail if it resolved these dependencies.
+    files = {".berthignore": "*\n!l.html", ".env": "", "a.html": "", "requirements.txt": "./absent"}
+    for name, text in files.items():
+        (directory / name).write_text(text)
+
+    job = berth.Job("data", data=directory)
+    job.add("list", exec={"command": ["ls", "-A", "${spec.dir}"]})
+    assert {line.text for line in client.logs(client.run(job))} == set(files)
+
+    job.add("code", python={"code": "pass"})
+    client.validate(job)
+
+
+def test_rejects_an_empty_path_and_two_directories() -> None:
+    with pytest.raises(berth.Invalid, match="is empty"):
+        berth.Job("empty", data="")
+    with pytest.raises(berth.Invalid, match="either"):
+        berth.Spec("", upload=".", data=".")
+
+
 def test_name_matches_the_rust_sdk() -> None:
     # The name is the tenant and a digest. These paths sort differently by bytes than by components.
     upload = Upload(None, dict.fromkeys(["é", "a/b", "a.py", "a b"], "x"))

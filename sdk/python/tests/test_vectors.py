@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from berth._selection import Selection
+from berth._selection import DataSelection, Selection
 
 VECTORS = Path(__file__).parents[2] / "tests/vectors"
 
@@ -29,6 +29,10 @@ def test_selection(case: dict[str, str], tmp_path: Path) -> None:
     project = Selection(tmp_path / "p")
     assert join(project) == case["files"]
     assert join(project.left_out) == case["left_out"]
+    if "data" in case:
+        data = DataSelection(tmp_path / "p")
+        assert join(data) == case["data"]
+        assert join(data.left_out) == case["data_left_out"]
     assert not (tmp_path / "ran").exists()
 
 

@@ -915,12 +915,16 @@ class AsyncClient:
         return jobs_pb2.SubmitRequest(tenant=spec.tenant, job=spec.name, spec=spec)
 
     async def _read_upload(self, source: Spec | Job, spec: JobSpec) -> _upload.Upload | None:
+        if source.upload and source.data:
+            raise Invalid(f"`{source.name}` uploads the project of its functions, so it cannot upload `data`")
+
         extra_files = {} if isinstance(source, Spec) else {**source.extra_files}
         extra_files.update(await _pins.resolve(self._pool, spec, source.upload))
-        if source.upload is None and not extra_files:
+        directory = source.upload or source.data
+        if directory is None and not extra_files:
             return None
 
-        upload = await asyncio.to_thread(_upload.Upload, source.upload, extra_files)
+        upload = await asyncio.to_thread(_upload.Upload, directory, extra_files, is_data=bool(source.data))
         if upload.description:
             print(upload.description, file=sys.stderr)
         return upload

@@ -133,6 +133,31 @@ class Selection:
         return os.fsdecode(git.stdout) if git.returncode == 0 else ""
 
 
+class DataSelection:
+    """Like `Selection`, for a directory that someone else has filled. Nothing in it has a meaning (ADR 239).
+
+    It yields every regular file. Symlinks, pipes, sockets and devices are left out.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._root = directory
+        self.left_out: list[Path] = []
+
+    def __iter__(self) -> Iterator[Path]:
+        pending = [Path()]
+        while pending:
+            directory = pending.pop()
+            with os.scandir(self._root / directory) as entries:
+                for entry in entries:
+                    path = directory / entry.name
+                    if entry.is_dir(follow_symlinks=False):
+                        pending.append(path)
+                    elif entry.is_file(follow_symlinks=False):
+                        yield path
+                    else:
+                        self.left_out.append(path)
+
+
 def is_env_file(path: Path) -> bool:
     return path.name == ".env" or path.name.startswith(".env.")
 

@@ -27,32 +27,46 @@ MOUNT_POINT = "/berth/files"
 class Spec:
     """A spec in YAML or JSON. `name` identifies it in error messages.
 
-    The directory `upload` is uploaded with the spec, and is available to tasks as `${spec.dir}`.
+    One directory can be uploaded with the spec, and is available to tasks as `${spec.dir}`. `upload` is your
+    own project, whose ignore files and declared dependencies apply. `data` may come from anyone: all of its
+    regular files are uploaded, none is interpreted, and symlinks are left out.
     """
 
-    def __init__(self, text: str, name: str = "spec", *, upload: StrPath | None = None) -> None:
+    def __init__(
+        self, text: str, name: str = "spec", *, upload: StrPath | None = None, data: StrPath | None = None
+    ) -> None:
         self.text = text
         self.name = name
-        self.upload = None if upload is None else Path(upload).absolute()
+        self.upload, self.data = _directories(upload, data)
         self._directory = ""
 
     def __repr__(self) -> str:
         return f"<Spec {self.name}>"
 
     @staticmethod
-    def read(path: StrPath, *, upload: StrPath | None = None) -> Spec:
-        """Reads a file. Without `upload`, `${spec.dir}` is its directory, which must exist on the nodes."""
-        spec = Spec(Path(path).read_text("utf-8"), os.fspath(path), upload=upload)
+    def read(path: StrPath, *, upload: StrPath | None = None, data: StrPath | None = None) -> Spec:
+        """Reads a file. Without an upload, `${spec.dir}` is its directory, which must exist on the nodes."""
+        spec = Spec(Path(path).read_text("utf-8"), os.fspath(path), upload=upload, data=data)
         spec._directory = str(Path(path).resolve().parent)
         return spec
 
 
 class Job:
-    """A spec built in Python. Its fields have the same names and structure as in YAML."""
+    """A spec built in Python. Its fields have the same names and structure as in YAML.
 
-    def __init__(self, name: str, *, upload: StrPath | None = None, **fields: Unpack[JobFields]) -> None:
+    `upload` and `data` are those of `Spec`.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        upload: StrPath | None = None,
+        data: StrPath | None = None,
+        **fields: Unpack[JobFields],
+    ) -> None:
         self.name = name
-        self.upload = None if upload is None else Path(upload).absolute()
+        self.upload, self.data = _directories(upload, data)
         self._document: dict[str, Any] = {"apiVersion": "berth/v1", "kind": "Job", "name": name, **fields}
         self._module = _context.running_module()
         self._source_map = SourceMap(_context.call_sites([*fields, "name"]))
@@ -96,9 +110,17 @@ class Job:
         return self._document
 
 
+def _directories(upload: StrPath | None, data: StrPath | None) -> list[Path | None]:
+    if upload is not None and data is not None:
+        raise Invalid("a job uploads one directory; pass either `upload` or `data`")
+    if "" in (upload, data):
+        raise Invalid("the path of the directory to upload is empty; for the current one, pass '.'")
+    return [None if path is None else Path(path).absolute() for path in (upload, data)]
+
+
 def spec_dir(spec: Spec | Job) -> str:
     """Returns the path that `${spec.dir}` stands for, or an empty string if there is none."""
-    if spec.upload:
+    if spec.upload or spec.data:
         return MOUNT_POINT
     return spec._directory if isinstance(spec, Spec) else ""
 

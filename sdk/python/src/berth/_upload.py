@@ -12,7 +12,7 @@ from itertools import islice
 from pathlib import Path
 
 from ._errors import Invalid
-from ._selection import Selection, is_env_file
+from ._selection import DataSelection, Selection, is_env_file
 
 _BYTES_MAX = 1 << 30
 _ENTRIES_MAX = 10_000
@@ -22,7 +22,13 @@ _NAMES_SHOWN = 8
 class Upload:
     """A directory and generated files, as blobs. Files on disk are read again if the servers need them."""
 
-    def __init__(self, directory: Path | None, extra_files: Mapping[str, str | bytes] | None = None) -> None:
+    def __init__(
+        self,
+        directory: Path | None,
+        extra_files: Mapping[str, str | bytes] | None = None,
+        *,
+        is_data: bool = False,
+    ) -> None:
         self.description = ""
         """What the directory contributes and what it does not, for the user."""
         self.sizes: dict[str, int] = {}
@@ -31,7 +37,7 @@ class Upload:
         try:
             files: dict[str, Path | bytes] = {}
             if directory:
-                selection = Selection(directory)
+                selection = DataSelection(directory) if is_data else Selection(directory)
                 sizes = _list(directory, selection)
                 files.update((path.as_posix(), directory / path) for path in sizes)
                 self.description = _describe(directory, sizes, sorted(selection.left_out))
@@ -97,21 +103,24 @@ def _describe(directory: Path, sizes: Mapping[Path, int], left_out: list[Path]) 
     return text
 
 
-def _list(directory: Path, selection: Selection) -> dict[Path, int]:
+def _list(directory: Path, selection: Selection | DataSelection) -> dict[Path, int]:
     """Returns the size of each file. Checks the limits before a huge directory is hashed or sent."""
+    remedy = "list what tasks do not need in .berthignore"
+    if isinstance(selection, DataSelection):
+        remedy = "split it, or keep it in a store"
+
     files = list(islice(selection, _ENTRIES_MAX + 1))
     directories = {parent for path in files for parent in path.parents[:-1]}
     if len(files) + len(directories) > _ENTRIES_MAX:
         raise Invalid(
             f"cannot upload {directory}: it has more than {_ENTRIES_MAX} files and directories; "
-            "list some in .berthignore, or put them in an archive"
+            f"put them in an archive, or {remedy}"
         )
 
     sizes = {path: (directory / path).stat().st_size for path in files}
     if sum(sizes.values()) > _BYTES_MAX:
         raise Invalid(
             f"cannot upload {directory}: it exceeds the limit of {_BYTES_MAX >> 20} MiB; "
-            f"its largest file is {max(sizes, key=lambda path: sizes[path])}; "
-            "list what tasks do not need in .berthignore"
+            f"its largest file is {max(sizes, key=lambda path: sizes[path])}; {remedy}"
         )
     return sizes

@@ -45,12 +45,25 @@ impl Upload {
     pub const MOUNT_PATH: &str = UPLOAD_DIR;
 
     /// Reads the files of a directory that Git would track, except `.env` files, virtual environments and caches.
-    /// A `.berthignore` file adds or lifts exclusions. Symlinks to such files are followed.
+    /// A `.berthignore` file adds or lifts exclusions. Symlinks to such files are followed. For a directory that
+    /// someone else has filled, use [`Upload::read_data`].
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if a file cannot be read or the directory is too large.
     pub fn read(dir: &Path) -> Result<Upload, Error> {
-        let selection = selection::select(dir)?;
+        Upload::from_selection(dir, selection::select(dir)?)
+    }
+
+    /// Reads all regular files of a directory that may come from anyone. No file is interpreted, and symlinks are
+    /// [left out](Upload::left_out).
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if a file cannot be read or the directory is too large.
+    pub fn read_data(dir: &Path) -> Result<Upload, Error> {
+        Upload::from_selection(dir, selection::select_data(dir)?)
+    }
+
+    fn from_selection(dir: &Path, selection: selection::Selection) -> Result<Upload, Error> {
         let mut entries: BTreeMap<String, Entry> =
             selection.files.iter().map(|path| describe(dir, path)).collect::<Result<_, _>>()?;
 

@@ -79,6 +79,35 @@ pub(super) fn select(dir: &Path) -> Result<Selection, Error> {
     Ok(search.add_links())
 }
 
+/// Selects every regular file of a directory that someone else has filled. Nothing in it has a meaning (ADR 239).
+pub(super) fn select_data(root: &Path) -> Result<Selection, Error> {
+    let mut found = Selection::default();
+    let mut pending = vec![PathBuf::new()];
+    while let Some(dir) = pending.pop() {
+        let absolute_dir = root.join(&dir);
+        let failed = |error| cannot_upload(&absolute_dir, error);
+
+        for entry in fs::read_dir(&absolute_dir).map_err(failed)? {
+            if found.files.len() > ENTRIES_MAX {
+                return Ok(found);
+            }
+
+            let entry = entry.map_err(failed)?;
+            let path = dir.join(entry.file_name());
+            // This is the type of a symlink itself, and not of its target.
+            let kind = entry.file_type().map_err(failed)?;
+            if kind.is_dir() {
+                pending.push(path);
+            } else if kind.is_file() {
+                found.files.push(path);
+            } else {
+                found.left_out.insert(path);
+            }
+        }
+    }
+    Ok(found)
+}
+
 impl Search<'_> {
     /// Loads the rules and the index of the enclosing Git repository, whose top directory is `top`.
     fn load_repository(&mut self, top: &Path) -> Result<(), Error> {
@@ -273,6 +302,11 @@ mod tests {
             let found = select(&dir).unwrap();
             assert_eq!(join(&found.files), text("files"), "{name}");
             assert_eq!(join(&found.left_out), text("left_out"), "{name}");
+            if let Some(expected) = case.get("data") {
+                let found = select_data(&dir).unwrap();
+                assert_eq!(join(&found.files), expected.as_str().unwrap(), "{name}");
+                assert_eq!(join(&found.left_out), text("data_left_out"), "{name}");
+            }
             assert!(!home.path().join("ran").exists(), "{name}");
         }
     }
