@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn unknown_outcome_error_includes_idempotency_key() {
         let key = IdempotencyKey::new(*b"nightly-20260731");
-        let failure = Failure::from(Error::OutcomeUnknown { key, tried: tried() });
+        let failure = Failure::from(Error::OutcomeUnknown { key: Some(key), tried: tried() });
         let text = failure.render(false);
         assert!(
             text.starts_with("error[E904]: ") && text.contains(&format!("--idempotency-key {key}")),

@@ -6,6 +6,8 @@ use berth_spec::Code;
 use super::Failure;
 use crate::failure::exit::Exit;
 
+const OUTCOME_UNKNOWN: &str = "no leader confirmed the request; it may or may not have been applied";
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let (exit, help) = classify(&error);
@@ -26,8 +28,12 @@ impl From<Error> for Failure {
                     format!("the cluster had no leader for {} ms; nothing was applied", waited.as_millis());
                 failure.notes = endpoint_errors(&tried);
             }
-            Error::OutcomeUnknown { key, tried } => {
+            Error::OutcomeUnknown { key: Some(key), tried } => {
                 return Failure::outcome_unknown(key, endpoint_errors(&tried));
+            }
+            Error::OutcomeUnknown { key: None, tried } => {
+                failure.message = OUTCOME_UNKNOWN.to_owned();
+                failure.notes = endpoint_errors(&tried);
             }
             Error::Overloaded { ref retry_after, .. } => {
                 failure.message = format!("{error}; nothing was applied");
@@ -56,13 +62,12 @@ impl Failure {
 
     /// The failure of a write that may have been applied. `notes` say what each server did.
     pub(super) fn outcome_unknown(key: IdempotencyKey, notes: Vec<String>) -> Failure {
-        let message = "no leader confirmed the request; it may or may not have been applied";
         let help = format!(
             "if the command has that option, repeat it with `--idempotency-key {key}`: it is applied at most once \
              and reports the outcome. For other commands, check the state before retrying"
         );
 
-        let failure = Failure::new(Exit::Unavailable, Code::OutcomeUnknown, message);
+        let failure = Failure::new(Exit::Unavailable, Code::OutcomeUnknown, OUTCOME_UNKNOWN);
         let failure = Failure { notes, key: Some(Box::new(key)), ..failure };
         failure.note(format!("idempotency key: {key}")).help(help)
     }
@@ -85,8 +90,8 @@ fn classify(error: &Error) -> (Exit, Option<&'static str>) {
                  status`. It is safe to retry",
             ),
         ),
-        // No generic help here, because this error gets its own help text with the idempotency key.
-        Error::OutcomeUnknown { .. } => (Exit::Unavailable, None),
+        // An error that has an idempotency key gets another help text, which names the key.
+        Error::OutcomeUnknown { .. } => (Exit::Unavailable, Some("check the state before retrying")),
         Error::Overloaded { .. } => (Exit::Unavailable, Some("it is safe to retry")),
         Error::AwaitingResume(_) => {
             (Exit::Unavailable, Some("do not submit the work again, because it may still be running"))

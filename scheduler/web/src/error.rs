@@ -71,7 +71,9 @@ impl From<Error> for ApiError {
                 StatusCode::BAD_REQUEST
             }
             Error::OutcomeUnknown { key, .. } => {
-                error["idempotency_key"] = key.to_string().into();
+                if let Some(key) = key {
+                    error["idempotency_key"] = key.to_string().into();
+                }
                 StatusCode::GATEWAY_TIMEOUT
             }
             Error::AmbiguousRun(_) => StatusCode::BAD_REQUEST,

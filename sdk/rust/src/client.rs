@@ -170,7 +170,7 @@ impl Client {
     }
 
     /// Sends a request that has no idempotency key and is unsafe to repeat. It is not retried once it may
-    /// have reached a server.
+    /// have reached a server, and then fails with [`Error::OutcomeUnknown`].
     pub(crate) async fn send_once<R, F, A>(&self, request: F) -> Result<R, Error>
     where
         F: Fn(Connection) -> A,
@@ -193,11 +193,11 @@ impl Client {
             // These errors prove only that this call was not applied. An earlier call may have used the same
             // key, so the outcome of the write is unknown.
             Error::Unreachable { tried } | Error::NoLeader { tried, .. } if may_be_repeated => {
-                Error::OutcomeUnknown { key, tried }
+                Error::OutcomeUnknown { key: Some(key), tried }
             }
             Error::Overloaded { message, .. } if may_be_repeated => {
                 let tried = vec![ServerFailure { endpoint: self.preferred(), reason: message }];
-                Error::OutcomeUnknown { key, tried }
+                Error::OutcomeUnknown { key: Some(key), tried }
             }
             error => error,
         })
@@ -373,7 +373,7 @@ impl PendingRequest<'_> {
         self.record_failure(reason);
 
         if self.once && maybe_applied {
-            return Err(GiveUp::Unreachable);
+            return Err(GiveUp::OutcomeUnknown);
         }
 
         let options = Candidates {
@@ -405,12 +405,10 @@ impl PendingRequest<'_> {
 
     fn final_error(&mut self, why: GiveUp) -> Error {
         let tried = std::mem::take(&mut self.tried);
-        match (why, self.key) {
-            (GiveUp::OutcomeUnknown, Some(key)) => Error::OutcomeUnknown { key, tried },
-            (GiveUp::NoLeader, _) => Error::NoLeader { tried, waited: self.started.elapsed() },
-            (GiveUp::OutcomeUnknown | GiveUp::Unreachable | GiveUp::Overloaded, _) => {
-                Error::Unreachable { tried }
-            }
+        match why {
+            GiveUp::OutcomeUnknown => Error::OutcomeUnknown { key: self.key, tried },
+            GiveUp::NoLeader => Error::NoLeader { tried, waited: self.started.elapsed() },
+            GiveUp::Unreachable | GiveUp::Overloaded => Error::Unreachable { tried },
         }
     }
 }

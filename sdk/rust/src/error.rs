@@ -20,8 +20,10 @@ pub enum Error {
     NoLeader { tried: Vec<ServerFailure>, waited: Duration },
     /// No leader has confirmed the result of a request that may have been applied: its response was lost, or
     /// the application supplied `key`. Retry with `key` to find out whether the request was applied.
+    ///
+    /// A request that takes no key, such as a key rotation, is not safe to repeat. Check the cluster's state instead.
     #[error("the request may or may not have been applied: {}", FailureList(.tried))]
-    OutcomeUnknown { key: IdempotencyKey, tried: Vec<ServerFailure> },
+    OutcomeUnknown { key: Option<IdempotencyKey>, tried: Vec<ServerFailure> },
     /// The cluster stayed overloaded until the deadline. The request was not applied.
     #[error("{message}")]
     Overloaded { message: String, retry_after: Duration },
@@ -167,7 +169,7 @@ impl Error {
             self,
             Error::Unreachable { .. }
                 | Error::NoLeader { .. }
-                | Error::OutcomeUnknown { .. }
+                | Error::OutcomeUnknown { key: Some(_), .. }
                 | Error::Overloaded { .. }
                 | Error::LogsUnavailable(_)
                 | Error::AwaitingResume(_)

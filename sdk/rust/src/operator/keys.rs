@@ -8,7 +8,7 @@ use berth_api::v1::{
 
 use crate::client::idempotency_key::IdempotencyKey;
 use crate::client::{Client, call};
-use crate::error::Error;
+use crate::error::{Error, ServerFailure};
 
 impl Client {
     /// Returns the cluster's CAs and the progress of a rotation.
@@ -44,13 +44,27 @@ impl Client {
         let rotated =
             self.send_once(call!(KeysClient::rotate_secrets_key, RotateSecretsKeyRequest {})).await?;
 
+        // The key has changed, so the error must not say that nothing was applied.
+        match self.reencrypt_secrets().await {
+            Ok(()) => Ok(rotated.secrets_key_number),
+            Err(error) if error.is_retryable() => {
+                let reason =
+                    format!("the key has changed, but some secrets may still use the old one: {error}");
+                let tried = vec![ServerFailure { endpoint: self.preferred(), reason }];
+                Err(Error::OutcomeUnknown { key: None, tried })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn reencrypt_secrets(&self) -> Result<(), Error> {
         let mut page_token = String::new();
         loop {
             let request = ReencryptSecretsRequest { page_token };
             let page =
                 self.write(IdempotencyKey::random(), call!(KeysClient::reencrypt_secrets, request)).await?;
             if page.next_page_token.is_empty() {
-                return Ok(rotated.secrets_key_number);
+                return Ok(());
             }
             page_token = page.next_page_token;
         }

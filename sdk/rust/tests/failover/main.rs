@@ -19,7 +19,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use berth_client::{
-    Client, Config, Error, IdempotencyKey, LogItem, LogQuery, LogStream, Submit, WatchFilter, WatchMessage,
+    Client, Config, Error, IdempotencyKey, LogItem, LogQuery, LogStream, RetryMode, Submit, WatchFilter,
+    WatchMessage,
 };
 use berth_proto::v1::{ErrorCode, EventId};
 use futures_util::StreamExt;
@@ -112,7 +113,19 @@ async fn unknown_outcome_returns_the_key() {
     let key = IdempotencyKey::random();
     let submit = Submit::job("acme", "nightly").key(key);
     let error = Client::connect(config).unwrap().submit(submit).await.unwrap_err();
-    assert!(matches!(error, Error::OutcomeUnknown { key: k, .. } if k == key), "{error:?}");
+    assert!(matches!(error, Error::OutcomeUnknown { key: Some(k), .. } if k == key), "{error:?}");
+}
+
+#[tokio::test]
+async fn request_that_is_sent_once_has_an_unknown_outcome() {
+    let server = ScriptedServer::start([Step::Fail(ErrorCode::OutcomeUnknown), Step::Submitted]).await;
+    let client = client(&[server.address()]);
+    let sent = client.call_encoded("berth.v1.Jobs/Submit", Vec::new().into(), RetryMode::Never).await;
+
+    let error = sent.unwrap_err();
+    assert!(matches!(error, Error::OutcomeUnknown { key: None, .. }), "{error:?}");
+    assert!(!error.is_retryable());
+    assert_eq!(server.keys().len(), 1);
 }
 
 /// The caller may have used its own key in an earlier call, so the client cannot claim that nothing was
@@ -125,7 +138,7 @@ async fn outcome_of_supplied_key_is_unknown_until_a_leader_answers() {
         let client =
             Client::connect(Config::new([server.address()]).deadline(Duration::from_millis(500))).unwrap();
         let error = client.submit(Submit::job("acme", "nightly").key(key)).await.unwrap_err();
-        assert!(matches!(error, Error::OutcomeUnknown { key: k, .. } if k == key), "{error:?}");
+        assert!(matches!(error, Error::OutcomeUnknown { key: Some(k), .. } if k == key), "{error:?}");
         let error = client.submit(Submit::job("acme", "nightly")).await.unwrap_err();
         // An attempt that the deadline cuts short is in doubt whatever its key.
         assert!(
@@ -150,7 +163,7 @@ async fn inconclusive_rejection_leaves_outcome_unknown() {
         let submit = Submit::job("acme", "nightly").key(key);
         let error = client(&[first.address(), second.address()]).submit(submit).await.unwrap_err();
         let Error::OutcomeUnknown { key: returned_key, tried } = error else { panic!("{error:?}") };
-        assert_eq!(returned_key, key);
+        assert_eq!(returned_key, Some(key));
         assert_eq!(tried.len(), 2, "{tried:?}");
     }
 }

@@ -1,8 +1,8 @@
 """Keeps a task's secrets out of its result, which anyone who may view the run can read.
 
 `CheckingEncoder` fails the task if its result contains a secret, either verbatim or in a common escaped form,
-such as `p%40ss` for `p@ss`. Nodes and servers search outputs too, but cannot see through compression or Base64, so
-binary data is checked here before it is encoded.
+such as `p%40ss` for `p@ss`. Nodes and servers search outputs too, but cannot see through compression or
+Base64, so binary data is checked here before it is encoded.
 """
 
 from __future__ import annotations
