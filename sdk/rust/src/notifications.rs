@@ -60,12 +60,13 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if a notification does not exist.
     pub async fn retry_notifications(&self, ids: Vec<u64>) -> Result<Vec<u64>, Error> {
-        self.send_retry(RetryNotificationsRequest { ids, all: false }).await
+        self.send_retry(RetryNotificationsRequest { ids, all: false, tenant: String::new() }).await
     }
 
-    /// Retries all undelivered notifications immediately and returns their IDs.
-    pub async fn retry_all_notifications(&self) -> Result<Vec<u64>, Error> {
-        self.send_retry(RetryNotificationsRequest { ids: Vec::new(), all: true }).await
+    /// Retries the undelivered notifications of a tenant, or of all visible tenants, and returns their IDs.
+    pub async fn retry_all_notifications(&self, tenant: Option<&str>) -> Result<Vec<u64>, Error> {
+        let tenant = tenant.unwrap_or_default().to_owned();
+        self.send_retry(RetryNotificationsRequest { ids: Vec::new(), all: true, tenant }).await
     }
 
     async fn send_retry(&self, request: RetryNotificationsRequest) -> Result<Vec<u64>, Error> {

@@ -31,6 +31,9 @@ pub(crate) enum Notify {
         /// Resend all undelivered notifications
         #[arg(long)]
         all: bool,
+        /// With --all, only resend notifications for this tenant's jobs
+        #[arg(long, env = "BERTH_TENANT")]
+        tenant: Option<String>,
     },
     /// Have the leader send a test notification to a channel; exits with code 1 if it is not delivered
     Test {
@@ -72,9 +75,9 @@ impl Notify {
                 let json = || json!({ "deliveries": json::render_all(&notifications) });
                 session.output.data(|| view::list(&notifications, units::now_ms()), json)
             }
-            Notify::Retry { ids, all } => {
+            Notify::Retry { ids, all, tenant } => {
                 let sent = if all {
-                    client.retry_all_notifications().await?
+                    client.retry_all_notifications(tenant.as_deref()).await?
                 } else {
                     client.retry_notifications(ids.clone()).await?
                 };

@@ -68,7 +68,7 @@ impl Notifications for Api {
         &self,
         request: Request<v1::RetryNotificationsRequest>,
     ) -> Result<Response<v1::RetryNotificationsReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         if request.ids.is_empty() != request.all || request.ids.len() > IDS_MAX {
             return Err(invalid("ids", "must list 1 to 1,000 notifications, or be empty if `all` is set"));
         }
