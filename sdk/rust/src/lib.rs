@@ -70,7 +70,7 @@ pub use jobs::batch::{Backfill, BackfillMode, BatchAction, BatchFilter, Repair};
 pub use jobs::spec::Validation;
 pub use jobs::upload::Upload;
 #[doc(hidden)]
-pub use jobs::upload::selection::git_command;
+pub use jobs::upload::selection::{Listing, git_command, list_files};
 pub use jobs::{Submit, Submitted};
 pub use logs::decoder::{LogDecoder, LogText};
 pub use logs::{LogFrom, LogItem, LogQuery, LogStream, Logs};

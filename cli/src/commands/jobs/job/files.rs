@@ -1,16 +1,15 @@
 //! Arguments that select spec files, and the search of directories for them.
 
-use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use berth_client::{Listing, list_files};
 use berth_types::name::pluralize;
 use clap::{Args, ValueHint};
 
 use super::specs::Batch;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::spec_file::{self, Loader, Spec, UploadArgs, cannot_read};
+use crate::spec_file::{self, Loader, Spec, UploadArgs};
 
 /// Maximum number of skipped files that the note names. JSON output lists all of them.
 const SKIPPED_SHOWN: usize = 20;
@@ -43,7 +42,16 @@ impl SpecFiles {
         for path in &self.paths {
             let is_dir = Path::new(path).is_dir();
             let count_before = batch.count();
-            let files = if is_dir { find_candidates(Path::new(path))? } else { vec![path.clone()] };
+            let files = if is_dir {
+                let Candidates { files, ignored } = find_candidates(Path::new(path))?;
+                if !ignored.is_empty() {
+                    output.info(&ignored_note(&ignored));
+                }
+                files
+            } else {
+                vec![path.clone()]
+            };
+
             for file in files {
                 let loaded = if is_dir { load_candidate(&mut loader, &file) } else { loader.load(&file) };
                 match loaded {
@@ -86,52 +94,93 @@ fn load_candidate(loader: &mut Loader, file: &str) -> Result<Vec<Spec>, Failure>
 }
 
 fn skipped_note(files: &[String]) -> String {
-    let count = files.len();
-    let shown = berth_spec::escape(&files[..count.min(SKIPPED_SHOWN)].join(", "));
-    let more = if count > SKIPPED_SHOWN { ", ..." } else { "" };
-    format!("note: skipped {} with tests or without jobs: {shown}{more}", pluralize(count, "file"))
+    format!("note: skipped {} with tests or without jobs: {}", pluralize(files.len(), "file"), list(files))
 }
 
-/// Returns the YAML and Python files below a directory, sorted by name, except hidden files and installed packages.
-fn find_candidates(dir: &Path) -> Result<Vec<String>, Failure> {
-    let read_error = |error| cannot_read(&dir.display().to_string(), &error);
-    let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(read_error)?;
-    let paths: BTreeSet<PathBuf> = entries.iter().map(fs::DirEntry::path).collect();
+fn ignored_note(paths: &[String]) -> String {
+    format!("note: skipped what Git or .berthignore excludes: {}; name a path to include it", list(paths))
+}
 
-    let mut files = Vec::new();
-    for path in paths {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with('.') || name == "node_modules" || path.join("pyvenv.cfg").exists() {
-            continue;
-        }
+fn list(paths: &[String]) -> String {
+    let shown = berth_spec::escape(&paths[..paths.len().min(SKIPPED_SHOWN)].join(", "));
+    let more = if paths.len() > SKIPPED_SHOWN { ", ..." } else { "" };
+    format!("{shown}{more}")
+}
 
-        let is_candidate = [".yaml", ".yml", ".py"].iter().any(|extension| name.ends_with(extension));
-        // Do not follow symlinks to directories, which could form a cycle. Keep a dangling symlink with a
-        // spec's extension, so that it causes an error instead of being silently ignored.
-        if path.is_dir() && !path.is_symlink() {
-            files.extend(find_candidates(&path)?);
-        } else if is_candidate && (path.is_file() || !path.exists()) {
-            files.push(path.display().to_string());
-        }
-    }
-    Ok(files)
+/// The result of searching a directory, sorted by name. Hidden files and installed packages are in neither list.
+#[derive(Debug)]
+struct Candidates {
+    /// The YAML and Python files.
+    files: Vec<String>,
+    /// The YAML and Python files and the directories that an upload would leave out.
+    ignored: Vec<String>,
+}
+
+fn find_candidates(dir: &Path) -> Result<Candidates, Failure> {
+    let Listing { mut files, ignored } = list_files(dir)?;
+    files.sort();
+
+    let is_visible = |path: &PathBuf| !path.iter().any(|name| name.as_encoded_bytes().starts_with(b"."));
+    let files = files.into_iter().filter(is_visible).map(|path| dir.join(path));
+    let ignored = ignored.into_iter().filter(is_visible).map(|path| dir.join(path));
+
+    let to_text = |path: PathBuf| path.display().to_string();
+    Ok(Candidates {
+        files: files.filter(|path| is_candidate(path)).map(to_text).collect(),
+        ignored: ignored.filter(|path| path.is_dir() || is_candidate(path)).map(to_text).collect(),
+    })
+}
+
+/// Returns true for a file with a spec's extension. A dangling symlink counts, so that it causes an error instead of
+/// being silently ignored.
+fn is_candidate(path: &Path) -> bool {
+    let extension = path.extension().and_then(|extension| extension.to_str());
+    matches!(extension, Some("yaml" | "yml" | "py")) && (path.is_file() || !path.exists())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+
+    fn create(dir: &Path, names: &[&str]) {
+        for name in names {
+            fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
+            fs::write(dir.join(name), "").unwrap();
+        }
+    }
 
     #[test]
     fn finds_candidates_outside_hidden_files_and_virtualenvs() {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path();
-        for name in ["b.py", "a/c.yml", "a/notes.txt", ".git/x.yaml", ".x.yaml", "env/pyvenv.cfg", "env/x.py"]
-        {
-            fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
-            fs::write(dir.join(name), "").unwrap();
-        }
+        create(
+            dir,
+            &["b.py", "a/c.yml", "a/notes.txt", ".git/x.yaml", ".x.yaml", "env/pyvenv.cfg", "env/x.py"],
+        );
         std::os::unix::fs::symlink(dir, dir.join("a/up")).unwrap();
-        let expected = ["a/c.yml", "b.py"].map(|name| dir.join(name).display().to_string());
-        assert_eq!(find_candidates(dir).unwrap(), expected);
+
+        let found = find_candidates(dir).unwrap();
+        assert_eq!(found.files, ["a/c.yml", "b.py"].map(|name| dir.join(name).display().to_string()));
+        assert!(found.ignored.is_empty());
+    }
+
+    #[test]
+    fn skips_what_an_upload_skips_unless_it_is_named() {
+        for pattern in ["scratch/", "/scratch", "scratch/*", "scratch/**"] {
+            let home = tempfile::tempdir().unwrap();
+            let dir = home.path();
+            let path = |name: &str| dir.join(name).display().to_string();
+            create(dir, &[".git/config", "a.yaml", "scratch/b.yaml", "debug.log"]);
+            fs::write(dir.join(".gitignore"), format!("*.log\n{pattern}\n")).unwrap();
+
+            let found = find_candidates(dir).unwrap();
+            assert_eq!(found.files, [path("a.yaml")], "{pattern}");
+            assert!(matches!(&found.ignored[..], [only] if only.starts_with(&path("scratch"))), "{found:?}");
+
+            let named = find_candidates(&dir.join("scratch")).unwrap();
+            assert_eq!(named.files, [path("scratch/b.yaml")], "{pattern}");
+        }
     }
 }

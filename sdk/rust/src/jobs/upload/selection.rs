@@ -48,8 +48,16 @@ pub(super) struct Selection {
     pub(super) left_out: BTreeSet<PathBuf>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Upload,
+    /// See [`list_files`].
+    Listing,
+}
+
 struct Search<'a> {
     root: &'a Path,
+    purpose: Purpose,
     /// The patterns of the directories around the current one, outermost first.
     berth_rules: Vec<Gitignore>,
     git_rules: Vec<Gitignore>,
@@ -61,9 +69,33 @@ struct Search<'a> {
 }
 
 pub(super) fn select(dir: &Path) -> Result<Selection, Error> {
+    search(dir, Purpose::Upload)
+}
+
+/// The entries below a directory, by what the rules of an upload say about them. Paths are relative to it.
+#[derive(Debug)]
+pub struct Listing {
+    /// Everything but directories that the rules admit, including symlinks of any kind.
+    pub files: Vec<PathBuf>,
+    /// The files and whole directories that the rules exclude, except for caches and environments.
+    pub ignored: BTreeSet<PathBuf>,
+}
+
+/// Lists a directory by the rules of an upload, but without its limits. The directory itself was asked for, so it does
+/// not matter whether the ignore files above it exclude it.
+///
+/// # Errors
+/// Returns [`Error::Invalid`] if a directory or an ignore file cannot be read.
+pub fn list_files(dir: &Path) -> Result<Listing, Error> {
+    let found = search(dir, Purpose::Listing)?;
+    Ok(Listing { files: found.files, ignored: found.left_out })
+}
+
+fn search(dir: &Path, purpose: Purpose) -> Result<Selection, Error> {
     let root = dir.canonicalize().map_err(|error| cannot_upload(dir, error))?;
     let mut search = Search {
         root: &root,
+        purpose,
         berth_rules: Vec::new(),
         git_rules: Vec::new(),
         tracked: BTreeSet::new(),
@@ -73,6 +105,17 @@ pub(super) fn select(dir: &Path) -> Result<Selection, Error> {
 
     if let Some(top) = root.ancestors().find(|dir| dir.join(".git").exists()) {
         search.load_repository(top)?;
+    }
+
+    // Patterns such as `generated/*` exclude a whole directory, although they match only its entries. Such a pattern
+    // matches a name that nobody has chosen.
+    if purpose == Purpose::Listing {
+        let any_entry = root.join("\u{1}");
+        for rules in [&mut search.git_rules, &mut search.berth_rules] {
+            if matching(rules, &any_entry, false).is_some_and(|glob| !glob.is_whitelist()) {
+                rules.clear();
+            }
+        }
     }
 
     search.visit(Path::new(""), false)?;
@@ -160,7 +203,7 @@ impl Search<'_> {
         self.push_rules(&absolute_dir)?;
 
         for entry in fs::read_dir(&absolute_dir).map_err(failed)? {
-            if self.found.files.len() > ENTRIES_MAX {
+            if self.purpose == Purpose::Upload && self.found.files.len() > ENTRIES_MAX {
                 break;
             }
 
@@ -187,6 +230,8 @@ impl Search<'_> {
                 self.found.left_out.insert(path);
             } else if is_dir {
                 self.visit(&path, is_ignored && !is_included)?;
+            } else if self.purpose == Purpose::Listing {
+                self.found.files.push(path);
             } else if absolute.is_symlink() && absolute.is_file() && !is_named {
                 self.links.push(path);
             } else if absolute.is_file() {
