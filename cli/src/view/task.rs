@@ -169,7 +169,7 @@ pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
                 attempt_duration(earlier, now_ms),
                 match earlier.preemption() {
                     PreemptionCause::Unspecified => labels::reason(earlier.reason.as_ref()),
-                    cause => format!("preempted({cause})"),
+                    cause @ PreemptionCause::Reclaim => format!("preempted({cause})"),
                 },
             ]);
         }

@@ -19,7 +19,7 @@ fn selected(variables: &[(&str, &str)], url: &str) -> Option<String> {
 #[test]
 fn each_scheme_has_its_own_variable() {
     let node = ("BERTH_NODE_HTTPS_PROXY", "node");
-    let cases: [(&[(&str, &str)], Option<&str>); 8] = [
+    let cases: [(&[_], _); 8] = [
         (&[("HTTPS_PROXY", "a")], Some("a")),
         (&[("HTTP_PROXY", "a")], None),
         (&[("HTTPS_PROXY", "a"), ("https_proxy", "b")], Some("b")),
