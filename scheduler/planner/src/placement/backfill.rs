@@ -535,15 +535,19 @@ impl<'a> Backfill<'a> {
     }
 
     /// Returns whether a recorded reservation would block a higher-priority task of the same tenant.
+    ///
+    /// It does not block the steps whose own reservations are served `earlier`. One that is served later could lose its
+    /// nodes to this one, and would then be recorded and dropped in turn forever.
     pub(super) fn blocks_higher_priority(
         &self,
         model: &mut ClusterModel<'a>,
         pending: &PendingStep<'_>,
         reserved: &[Slot],
+        earlier: &BTreeSet<StepHandle>,
     ) -> bool {
         self.higher_priorities(model, pending).iter().any(|(step, eligible)| {
             let competes = reserved.is_empty() || reserved.iter().any(|node| eligible.contains(*node));
-            competes && model.state.tables().reservations().get(step).is_none()
+            competes && !earlier.contains(step)
         })
     }
 

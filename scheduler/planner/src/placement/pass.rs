@@ -137,12 +137,16 @@ impl<'a> Pass<'a> {
     /// A step gives up this head start if it would block a higher-priority task of its own tenant. It then competes in
     /// the normal order.
     fn serve_waiting(&mut self, model: &mut ClusterModel<'a>, order: Order<'a>) -> BTreeSet<StepHandle> {
+        let preemptors = reservations(model, ReservationKind::Preempts);
+        let mut earlier: BTreeSet<StepHandle> = preemptors.iter().map(|(step, ..)| *step).collect();
+
         let mut waiting = BTreeSet::new();
         for (step, reservation, nodes) in reservations(model, ReservationKind::Waits) {
             self.serve_ahead_of(model, order, step, &nodes);
 
             let Some(mut pending) = model.try_pending(step) else { continue };
-            let yields_turn = self.backfill.blocks_higher_priority(model, &pending, &nodes);
+            let yields_turn = self.backfill.blocks_higher_priority(model, &pending, &nodes, &earlier);
+            earlier.insert(step);
             if !yields_turn && !matches!(self.serve(model, &mut pending, &[], None), ServeResult::Assigned) {
                 self.backfill.add_recorded(&pending, reservation);
                 waiting.insert(step);

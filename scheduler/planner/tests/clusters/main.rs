@@ -93,6 +93,12 @@ fn limits_and_guarantees_hold_and_preemption_ends() {
     check(properties::guarantees, 8, &common, &rare);
 }
 
+/// A borrower's step and a guaranteed step of lower priority, both of one tenant, reserve the same node at the same time.
+#[test]
+fn simultaneous_reservations_of_one_tenant_settle() {
+    assert_eq!(properties::guarantees(&mut Random(107)).violations, Vec::<String>::new());
+}
+
 #[test]
 fn backlogged_tenants_converge_to_their_weights() {
     check(properties::weights, 2, &["share"], &["share of a child", "GPU", "gang"]);
