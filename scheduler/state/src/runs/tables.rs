@@ -70,7 +70,7 @@ tables! {
         charge memory = |&((job, _), _), outcome, state| Some((state.job(job).tenant, outcome.memory()));
     },
     /// The dates and values for which a job is due but has no run, because an upstream run is lacking or there was no room.
-    81: open_dates: ColdTable<((JobHandle, Timestamp), ParamsKey), OpenDate> {
+    23: open_dates: ColdTable<((JobHandle, Timestamp), ParamsKey), OpenDate> {
         charge memory = |&((job, _), _), open, state| Some((state.job(job).tenant, open.memory()));
     },
     /// Runs that have not been compacted.
