@@ -77,7 +77,7 @@ pub struct Policy {
     /// The ports that the other sections of the configuration assign to Berth.
     #[serde(skip)]
     pub berth_ports: Vec<u16>,
-    /// The agent's files that may hold secrets, which `exec` tasks must not read whatever their mode.
+    /// The agent's files that may hold secrets, which tasks must not read whatever their mode.
     #[serde(skip)]
     pub private_files: Vec<PathBuf>,
     /// Set only by `berth dev`.

@@ -35,11 +35,44 @@ pub(crate) fn select(
     Ok(selected)
 }
 
+/// Fails if one of the `mounted` host paths contains one of the agent's private files. Can block on an unresponsive mount.
+pub(crate) fn check_private_files(mounted: &[PathBuf], private_files: &[PathBuf]) -> io::Result<()> {
+    for path in mounted {
+        let Some(real_path) = if_visible(path.canonicalize())? else { continue };
+        for file in private_files {
+            if if_visible(file.canonicalize())?.is_some_and(|real_file| real_file.starts_with(&real_path)) {
+                return Err(io::Error::other(format!(
+                    "{} contains {}, which tasks must not read; move that file to /etc/berth",
+                    path.display(),
+                    file.display()
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn rejects_a_path_that_contains_a_private_file() {
+        let home = tempfile::tempdir().unwrap();
+        let [tools, agent, link] = ["tools", "agent", "link"].map(|name| home.path().join(name));
+        fs::create_dir(&tools).unwrap();
+        fs::create_dir(&agent).unwrap();
+        fs::write(agent.join("berth.toml"), "").unwrap();
+        std::os::unix::fs::symlink(&agent, &link).unwrap();
+
+        let private_files = [agent.join("berth.toml")];
+        check_private_files(&[tools], &private_files).unwrap();
+        for path in [agent, link, home.path().to_owned()] {
+            check_private_files(&[path], &private_files).unwrap_err();
+        }
+    }
 
     #[test]
     fn mounts_each_safe_path_once() {

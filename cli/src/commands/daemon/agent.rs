@@ -57,6 +57,9 @@ impl Agent {
         if let Some(file) = config.filter(|path| !path.as_os_str().is_empty()) {
             policy.private_files.push(std::path::absolute(file)?);
         }
+        for file in policy.registries.iter().filter_map(|registry| registry.auth_file.as_ref()) {
+            policy.private_files.push(std::path::absolute(file)?);
+        }
 
         if loaded.agent.cgroup.is_none()
             && let Err(error) = fault::retry(cgroups::nest_in_container)

@@ -471,7 +471,11 @@ impl Attempt {
         let work_dir = PathBuf::from(work_dir);
         let paths = self.shared.config.policy.host_paths_for(&self.launch);
         let dir = self.launch.dir.clone();
-        let selecting = spawn_blocking(move || host_paths::select(&paths, &dir, &work_dir, &occupied));
+        let private_files = self.shared.config.policy.private_files.clone();
+        let selecting = spawn_blocking(move || {
+            let selected = host_paths::select(&paths, &dir, &work_dir, &occupied)?;
+            host_paths::check_private_files(&selected, &private_files).map(|()| selected)
+        });
         let selected = selecting.await.expect("the blocking task does not panic")?;
 
         // Exclude submounts, because older engines would leave them writable.

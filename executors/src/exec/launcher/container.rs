@@ -150,5 +150,9 @@ fn mountable_host_paths(
     occupied.extend(sandbox.volumes.iter().map(|volume| volume.target.clone()));
 
     let image_dir = Path::new(&image.config.work_dir);
-    host_paths::select(&sandbox.read_only_paths, &launch.dir, image_dir, &occupied)
+    let selected = host_paths::select(&sandbox.read_only_paths, &launch.dir, image_dir, &occupied)?;
+
+    host_paths::check_private_files(&selected, &sandbox.private_files)?;
+    host_paths::check_private_files(&sandbox.writable_paths, &sandbox.private_files)?;
+    Ok(selected)
 }

@@ -113,33 +113,40 @@ fn task_cannot_read_the_agents_configuration() {
             Ok(fs::set_permissions(etc.join(name), Permissions::from_mode(0o644))?)
         };
         write("public", "# for everyone\n")?;
-        write("plain.toml", "# the plain token\n")?;
+        write("registry.json", "# the registry's password\n")?;
+        let auth_file = etc.join("registry.json").display().to_string();
+        let policy =
+            format!("[policy]\nregistries = [{{ host = 'r.example', auth_file = '{auth_file}' }}]\n");
+        write("plain.toml", &format!("# the plain token\n{policy}"))?;
 
         // This is how Kubernetes lays out a mounted Secret.
-        fs::create_dir_all(etc.join("secret/..1"))?;
-        write("secret/..1/berth.toml", "# the mounted token\n")?;
+        fs::create_dir_all(etc.join("secret/..1/conf"))?;
+        write("secret/..1/conf/berth.toml", &format!("# the mounted token\n{policy}"))?;
+        write("secret/..1/ca.pem", "# the CA\n")?;
         symlink("..1", etc.join("secret/..data"))?;
-        symlink("..data/berth.toml", etc.join("secret/berth.toml"))?;
+        symlink("..data/conf", etc.join("secret/conf"))?;
+        symlink("..data/ca.pem", etc.join("secret/ca.pem"))?;
 
         let script = format!("grep -rh '^#' '{}'; true", etc.display());
         fs::write(
             server.dir.join("read.yaml"),
             berth_spec::to_yaml(&specs::shell("read", 1, "100m", &script)?),
         )?;
-        let host_path = etc.display().to_string();
+        let host_paths = format!("{0},{0}/secret/ca.pem", etc.display());
         for (file, own, other) in [
             ("plain.toml", "plain token", "mounted token"),
-            ("secret/berth.toml", "mounted token", "plain token"),
+            ("secret/conf/berth.toml", "mounted token", "plain token"),
         ] {
             let config = etc.join(file).display().to_string();
             let variables =
-                [("BERTH_CONFIG", config.as_str()), ("BERTH_POLICY_HOST_PATHS", host_path.as_str())];
+                [("BERTH_CONFIG", config.as_str()), ("BERTH_POLICY_HOST_PATHS", host_paths.as_str())];
             let mut node = server.node_with("n1", &variables).await?;
             check_output(&server.local(&["job", "run", "read.yaml", "--wait"])?, exit::OK, &[])?;
 
             let logs = server.local(&["logs", "read"])?;
-            check_output(&logs, exit::OK, &["for everyone", other])?;
-            ensure!(!String::from_utf8_lossy(&logs.stdout).contains(own), "{logs:?}");
+            check_output(&logs, exit::OK, &["for everyone", "the CA", other])?;
+            let text = String::from_utf8_lossy(&logs.stdout);
+            ensure!(!text.contains(own) && !text.contains("password"), "{text}");
             node.stop().await?;
         }
         Ok(())

@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::fs;
 use std::io;
-use std::iter;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -121,17 +120,36 @@ impl Plan {
     pub(super) fn hide_private_files(&mut self, sandbox: &SandboxSpec) -> io::Result<()> {
         let mut hidden: BTreeSet<PathBuf> = BTreeSet::new();
         for file in &sandbox.private_files {
-            hidden.extend(private_path(file, &sandbox.read_only_paths)?);
+            hidden.extend(private_path(file)?);
         }
         hidden.retain(|path| self.is_visible(path));
 
         for path in hidden {
             if is_host_dir(&path)? {
-                self.hide(&path, iter::empty())?;
+                self.hide_volume(&path, sandbox)?;
             } else {
                 let op = MountOp::Bind { from: c"/dev/null".into(), at: self.staged_path(&path)? };
                 self.root.writable.push(op);
             }
+        }
+        Ok(())
+    }
+
+    /// Hides a Kubernetes volume, except for those of its files that the task is given by name, such as a CA bundle.
+    fn hide_volume(&mut self, volume: &Path, sandbox: &SandboxSpec) -> io::Result<()> {
+        let mut files: BTreeSet<&PathBuf> = BTreeSet::new();
+        for path in sandbox.read_only_paths.iter().filter(|path| path.starts_with(volume)) {
+            if !sandbox.private_files.contains(path) && look_up(path)?.is_some_and(|found| found.is_file()) {
+                files.insert(path);
+            }
+        }
+
+        let dirs: Vec<PathBuf> = files.iter().filter_map(|file| file.parent()).map(Path::to_owned).collect();
+        self.hide(volume, dirs.iter())?;
+        for file in files {
+            let at = self.staged_path(file)?;
+            self.root.writable.push(MountOp::File(at.clone()));
+            self.root.writable.push(MountOp::Bind { from: c_string(file)?, at });
         }
         Ok(())
     }
@@ -307,15 +325,14 @@ impl Plan {
 
 /// Returns what must be covered to hide a file, without symlinks, or `None` if the file is gone.
 ///
-/// An update of a Kubernetes volume would bring a new copy of the file into view. So the whole volume is covered,
-/// unless it has one of the `needed` paths.
-fn private_path(file: &Path, needed: &[PathBuf]) -> io::Result<Option<PathBuf>> {
-    let Some(dir) = file.parent() else { return Ok(None) };
-    let is_volume = look_up(&dir.join(KUBERNETES_DATA))?.is_some();
-    let is_needed = needed.iter().any(|path| path.starts_with(dir));
-
-    let path = if is_volume && !is_needed { dir } else { file };
-    if_visible(fs::canonicalize(path))
+/// An update of a Kubernetes volume would bring a new copy of the file into view, so the whole volume is covered.
+fn private_path(file: &Path) -> io::Result<Option<PathBuf>> {
+    for dir in file.ancestors().skip(1) {
+        if look_up(&dir.join(KUBERNETES_DATA))?.is_some() {
+            return if_visible(fs::canonicalize(dir));
+        }
+    }
+    if_visible(fs::canonicalize(file))
 }
 
 /// Returns `None` if the host lacks a path or hides it from the agent, in which case a sandbox goes without it.
