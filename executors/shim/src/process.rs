@@ -125,8 +125,8 @@ impl AsFd for Pidfd {
 pub fn boot_id() -> io::Result<String> {
     let kernel = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
 
-    // A PID namespace ends with its init. Its inode number is no identity, because the next container may get the same.
-    // The mount option `hidepid` hides the init from other users than root.
+    // The start time of PID 1 identifies the container, whereas the PID namespace's inode number may be reused. With the
+    // mount option `hidepid`, only root can see PID 1.
     let init_started = fault::if_visible(Process::from_pid(1))?.map_or(0, |init| init.start_ticks);
     Ok(format!("{}-{init_started}", kernel.trim()))
 }

@@ -132,6 +132,8 @@ pub(super) async fn recover_all(
     within: Duration,
 ) -> Vec<Recovery> {
     let deadline = Instant::now() + within;
+    remove_lost(shared, known, deadline).await;
+
     let all_finished = known.iter().all(|known| matches!(known.state, RecordedState::Finished(_)));
     let listed = if all_finished { None } else { list(shared, deadline).await };
 
@@ -143,6 +145,18 @@ pub(super) async fn recover_all(
         });
     }
     outcomes
+}
+
+/// Removes the containers of an earlier boot, so that none runs beside its retry. They survive if the agent's own
+/// container was replaced, and the engine is outside it.
+async fn remove_lost(shared: &Shared, known: &[RecordedAttempt], deadline: Instant) {
+    let is_lost = |record: &ContainerRecord| is_from_other_boot(record, shared.boot_id.as_deref());
+    for known in known.iter().filter(|known| known.record.as_ref().is_some_and(is_lost)) {
+        // After a real reboot, the engine may not have started yet. The container is then removed with its attempt.
+        if !matches!(timeout_at(deadline, shared.engine.remove(&known.container)).await, Ok(Ok(()))) {
+            tracing::warn!(container = known.container, "cannot remove a container of an earlier boot yet");
+        }
+    }
 }
 
 /// Recovers an attempt using only the files in its directory, without contacting the engine.

@@ -454,16 +454,15 @@ impl Record for ContainerRecord {
     const KIND: &'static str = "container";
 }
 
+/// The container still runs, as it does if only the agent's own container was replaced.
 #[test]
-fn container_stopped_by_reboot_is_reported_as_lost() {
+fn container_of_an_earlier_boot_is_removed_and_reported_as_lost() {
     let fixture = fixture!();
     let mut agent = fixture.start();
     let launch = fixture.command(&["sleep", "300"]);
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
     drop(agent);
-    kill(&fixture, &launch);
-    wait_for("the kill", || !is_running(&fixture, &launch));
 
     // Simulate a reboot: the record now says that the container started long ago, under another boot ID.
     let record = launch.dir.join("container.rec");
@@ -477,9 +476,7 @@ fn container_stopped_by_reboot_is_reported_as_lost() {
         [Recovered::Ended { end, .. }] => assert_eq!(end.reason, EndReason::NodeLost),
         other => panic!("{other:?}"),
     }
-    assert_eq!(fixture.containers(), [fixture.container(&launch)]);
-    restarted.executor.remove(launch.attempt);
-    wait_for("the removal", || fixture.containers().is_empty());
+    assert!(fixture.containers().is_empty());
 }
 
 #[test]
