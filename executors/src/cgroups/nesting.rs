@@ -44,22 +44,29 @@ pub fn nest_in_container() -> Result<(), Error> {
 
     let main = own.join(MAIN);
     fs::create_dir_all(&main).map_err(|source| Error::Create { path: main.clone(), source })?;
+
+    // Once the controllers are enabled, the kernel keeps new processes, such as those of `docker exec`, out of `own`.
+    let mut enabled = Ok(());
     for _ in 0..PASSES_MAX {
-        // A process outside this PID namespace is listed as 0, and cannot be moved.
-        let listed = controllers::read(&own, "cgroup.procs")?;
-        let pids: Vec<&str> = listed.lines().filter(|pid| *pid != "0").collect();
-        if pids.is_empty() {
+        move_processes(&own, &main)?;
+        enabled = controllers::enable_for_tasks(&own);
+        if enabled.is_ok() {
             break;
         }
+    }
+    enabled
+}
 
-        for pid in pids {
-            match fs::write(main.join("cgroup.procs"), pid) {
-                Err(source) if fault::errno_of(&source) != Some(Errno::ESRCH) => {
-                    return Err(Error::Move { path: main, source });
-                }
-                // The process may have exited since it was listed.
-                Ok(()) | Err(_) => {}
+fn move_processes(from: &Path, to: &Path) -> Result<(), Error> {
+    // A process outside this PID namespace is listed as 0, and cannot be moved.
+    let listed = controllers::read(from, "cgroup.procs")?;
+    for pid in listed.lines().filter(|pid| *pid != "0") {
+        match fs::write(to.join("cgroup.procs"), pid) {
+            Err(source) if fault::errno_of(&source) != Some(Errno::ESRCH) => {
+                return Err(Error::Move { path: to.to_owned(), source });
             }
+            // The process may have exited since it was listed.
+            Ok(()) | Err(_) => {}
         }
     }
     Ok(())

@@ -78,9 +78,11 @@ impl Agent {
         // An agent may wait for its cluster for any length of time, and must not hold up a shutdown meanwhile.
         let starting =
             daemons::start_agent(&loaded.agent, &policy, &loaded.log, TaskLifetime::OutliveAgent, &tasks);
+        let stopping = tasks.token();
         let started = tokio::select! {
             biased;
             started = Box::pin(starting) => started.map_err(|failure| daemons::first_cause(&tasks, failure))?,
+            () = stopping.cancelled() => return wait_for_shutdown(&tasks).await,
             _ = host_shutdown.recv() => {
                 tasks.begin_shutdown();
                 return wait_for_shutdown(&tasks).await;
