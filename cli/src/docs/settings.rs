@@ -24,7 +24,7 @@ const INTRODUCTION: &str = "# Configuration reference
 
 Settings for `berth server` and `berth agent`, generated from the source code. Put them in a TOML file and pass it with `--config`.
 Environment variables such as `BERTH_SERVER_LISTEN` override the file, and flags override both. `berth config show` prints the source of each value.
-An unknown key in the file is an error, and an unknown `BERTH_*` variable a warning. An empty variable counts as unset, but clears a list or table whose default is empty.
+An unknown key in the file is an error, and an unknown `BERTH_*` variable a warning. An empty variable counts as unset.
 
 The defaults shown are for root. For other users, the socket is in a per-user directory.
 ";

@@ -204,7 +204,7 @@ fn from_env(
         let Some((key, kind)) = keys.by_variable(&name) else { continue };
 
         // Templates leave the variable of an unused setting empty.
-        if value.is_empty() && !keys.can_be_empty(key) {
+        if value.is_empty() {
             continue;
         }
 

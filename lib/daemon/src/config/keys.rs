@@ -89,15 +89,6 @@ impl Keys {
         self.known.get(key)?.default.as_ref()
     }
 
-    /// Returns true if a key is a list or a table that is empty by default, which shows that it may be.
-    pub(super) fn can_be_empty(&self, key: &str) -> bool {
-        match (self.kind(key), self.default(key)) {
-            (Some(Kind::List), Some(Value::Array(items))) => items.is_empty(),
-            (Some(Kind::Map), Some(Value::Table(entries))) => entries.is_empty(),
-            _ => false,
-        }
-    }
-
     /// Returns whether any key is nested under `path`.
     pub(super) fn is_section(&self, path: &str) -> bool {
         self.known.keys().any(|key| is_nested_under(key, path))

@@ -213,7 +213,7 @@ fn unknown_variable_is_a_warning() {
 }
 
 #[test]
-fn empty_variable_is_unset_unless_it_clears_a_collection() {
+fn empty_variable_is_unset() {
     let text = "labels = { zone = \"a\" }\n[server]\nqueue = 7\nmembers = [\"a:1\"]\n";
     let env = [
         ("BERTH_SERVER_QUEUE", ""),
@@ -226,5 +226,5 @@ fn empty_variable_is_unset_unless_it_clears_a_collection() {
     let Tree { server, labels, .. } = load_from(text, &env, Vec::new()).unwrap().value;
 
     assert_eq!((server.queue, server.insecure, server.shared_dir), (7, false, None));
-    assert!(server.members.is_empty() && labels.is_empty());
+    assert_eq!((server.members.len(), labels.len()), (1, 1));
 }
