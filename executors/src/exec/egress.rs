@@ -36,14 +36,13 @@ impl Egress {
         }
     }
 
-    /// Returns the variables for a program that brings no CAs of its own, or else only those for proxies.
-    pub(super) fn variables(&self, has_own_cas: bool) -> Vec<(String, String)> {
-        let mut variables = self.proxies.for_task();
-        if !has_own_cas {
-            variables.extend(self.ca_file.clone().map(|file| (CA_FILE_VARIABLE.to_owned(), file)));
-            variables.extend(self.ca_dirs.clone().map(|dirs| (CA_DIR_VARIABLE.to_owned(), dirs)));
-        }
-        variables
+    pub(super) fn proxy_variables(&self) -> Vec<(String, String)> {
+        self.proxies.for_task()
+    }
+
+    pub(super) fn ca_variables(&self) -> Vec<(String, String)> {
+        let all = [(CA_FILE_VARIABLE, &self.ca_file), (CA_DIR_VARIABLE, &self.ca_dirs)];
+        all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?))).collect()
     }
 
     /// Returns the paths that a sandbox must see for the variables to work.
@@ -56,7 +55,10 @@ impl Egress {
         let plain = spec.environment.iter().map(|(name, _)| name.as_str());
         let mut names = plain.chain(spec.secret_environment.iter().map(|(name, _)| name.as_str()));
         let has_own_cas = names.any(|name| matches!(name, CA_FILE_VARIABLE | CA_DIR_VARIABLE));
-        spec.environment.extend(self.variables(has_own_cas));
+        spec.environment.extend(self.proxy_variables());
+        if !has_own_cas {
+            spec.environment.extend(self.ca_variables());
+        }
 
         let Some(sandbox) = &mut spec.sandbox else { return };
         let mut paths = self.ca_paths();

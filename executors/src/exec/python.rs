@@ -107,6 +107,8 @@ struct Request<'a> {
     output: PathBuf,
     error_file: PathBuf,
     withholds_proxy_password: bool,
+    /// What never uses a proxy, in the format of `NO_PROXY`.
+    local_destinations: String,
 }
 
 /// The inputs of a build. Their hash is the cache key.
@@ -378,6 +380,7 @@ impl PythonTasks {
             output,
             error_file,
             withholds_proxy_password: egress.withholds_password,
+            local_destinations: Proxies::local_destinations(),
         })?;
 
         let mut read_only_paths = plan.local_sources();
@@ -386,7 +389,10 @@ impl PythonTasks {
         read_only_paths.extend(egress.ca_paths());
 
         // The node's route to the packages is not part of the cache key, so a new password causes no builds.
-        let of_node = egress.variables(config.ca_file.is_some());
+        let mut of_node = egress.proxy_variables();
+        if config.ca_file.is_none() {
+            of_node.extend(egress.ca_variables());
+        }
         variables.extend(of_node.into_iter().map(|(name, value)| (name, vec![Part::Text(value)])));
 
         Ok(BuildSpec {

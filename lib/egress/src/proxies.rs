@@ -16,16 +16,18 @@ const NODE_NO_PROXY: &str = "BERTH_NODE_NO_PROXY";
 /// These names and networks would mean something else to a proxy. A metadata service, for example, would answer with
 /// the identity of the proxy's machine.
 const LOCAL_DOMAINS: [&str; 2] = ["localhost", "metadata.google.internal"];
-const LOCAL_NETWORKS: [IpNet; 9] = [
+const LOCAL_NETWORKS: [IpNet; 11] = [
     // This host.
     v4(Ipv4Addr::UNSPECIFIED, 8),
     v4(Ipv4Addr::new(127, 0, 0, 0), 8),
     v6(Ipv6Addr::UNSPECIFIED, 127),
-    // Link-local addresses, which include most metadata services, and the host endpoints of Azure and AWS.
+    // Link-local addresses, which include most metadata services, and the endpoints of Azure, AWS, Google and Alibaba.
     v4(Ipv4Addr::new(169, 254, 0, 0), 16),
     v6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10),
     v4(Ipv4Addr::new(168, 63, 129, 16), 32),
     v6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0), 32),
+    v6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254), 128),
+    v4(Ipv4Addr::new(100, 100, 100, 200), 32),
     // The networks of tasks, and the virtual addresses of the cluster's services.
     v4(Ipv4Addr::new(198, 18, 0, 0), 16),
     v4(Ipv4Addr::new(198, 19, 0, 0), 16),
@@ -65,7 +67,10 @@ impl Proxies {
     pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Proxies {
         let first_of = |names: &[&str]| {
             let values = names.iter().flat_map(|name| [variable(name), variable(&name.to_uppercase())]);
-            values.flatten().min_by_key(String::is_empty)
+            let values: Vec<String> = values.flatten().collect();
+
+            // The first value that is not empty wins. If all are empty, the proxy is disabled.
+            values.iter().find(|value| !value.is_empty()).or(values.first()).cloned()
         };
         let proxy = |own, of_node| first_of(&[own, "all_proxy"]).or_else(|| variable(of_node));
         let lists: Vec<String> = first_of(&["no_proxy"]).into_iter().chain(variable(NODE_NO_PROXY)).collect();
@@ -88,6 +93,12 @@ impl Proxies {
     #[must_use]
     pub fn without_credentials(self) -> Proxies {
         Proxies { http: without_credentials(&self.http), https: without_credentials(&self.https), ..self }
+    }
+
+    /// Returns the destinations that never use a proxy, in the format of `NO_PROXY`.
+    pub fn local_destinations() -> String {
+        let networks = LOCAL_NETWORKS.iter().map(IpNet::to_string);
+        LOCAL_DOMAINS.map(str::to_owned).into_iter().chain(networks).collect::<Vec<_>>().join(",")
     }
 
     /// Returns true for a variable such as `https_proxy`.

@@ -30,7 +30,8 @@ impl RoutingResolver {
 
     /// Returns the addresses that this host knows for a URL that may use a proxy.
     fn known_addresses(&self, url: &Uri, config: &Config, timeout: NextTimeout) -> ResolvedSocketAddrs {
-        let host = bare_host(url);
+        // A proxy takes `10.0.0.5.` and `127.1.` for addresses, whereas getaddrinfo(3) does so only without the last dot.
+        let host = bare_host(url).trim_end_matches('.');
         let mut addresses = self.empty();
         if let Ok(address) = host.parse::<IpAddr>() {
             addresses.push(SocketAddr::new(address, port(url)));
@@ -43,7 +44,8 @@ impl RoutingResolver {
         }
 
         let timeout = NextTimeout { after: OPTIONAL_LOOKUP_TIMEOUT.into(), ..timeout };
-        DefaultResolver::default().resolve(url, config, timeout).unwrap_or(addresses)
+        let Ok(url) = format!("http://{host}:{}", port(url)).parse::<Uri>() else { return addresses };
+        DefaultResolver::default().resolve(&url, config, timeout).unwrap_or(addresses)
     }
 }
 

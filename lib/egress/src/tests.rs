@@ -63,7 +63,7 @@ fn no_proxy_matches_domains_networks_and_ports() {
 #[test]
 fn loopback_metadata_and_services_never_use_a_proxy() {
     let hosts = "localhost app.localhost 127.0.0.2 [::1] [::ffff:127.0.0.1] 169.254.169.254 [fd00:ec2::254] \
-                 168.63.129.16 metadata.google.internal 198.19.0.7";
+                 168.63.129.16 100.100.100.200 [fd20:ce::254] metadata.google.internal 198.19.0.7";
     for host in hosts.split(' ') {
         assert_eq!(selected(&[("all_proxy", "p")], &format!("http://{host}:8080/")), None, "{host}");
     }
@@ -153,7 +153,7 @@ impl Guard for DenyAll {
 
 #[test]
 fn guard_applies_through_a_proxy_to_all_addresses_that_are_known() {
-    for host in ["10.0.0.1", "[fd12::1]", "0xa.1", "localhost"] {
+    for host in ["10.0.0.1", "[fd12::1]", "0xa.1", "10.0.0.1.", "127.1.", "localhost"] {
         let error = get(&format!("https://{host}/"), "127.0.0.1:1", Some(Box::new(DenyAll))).unwrap_err();
         assert_eq!(error.into_io().to_string(), "denied", "{host}");
     }

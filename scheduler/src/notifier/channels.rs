@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use berth_state::State;
 use berth_types::job_spec::CHANNEL_PREFIX;
 use berth_types::name::NameKind;
-use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use nix::unistd::{Gid, getegid, getgroups};
@@ -284,7 +284,7 @@ fn parse_headers(value: Option<&Value>) -> Result<HeaderMap, String> {
         let header_name = HeaderName::try_from(name).map_err(|_| invalid())?;
         let text = value.as_str().ok_or_else(invalid)?;
         let mut value = HeaderValue::from_str(text).map_err(|_| invalid())?;
-        if header_name == CONTENT_LENGTH || header_name == TRANSFER_ENCODING {
+        if [CONTENT_LENGTH, HOST, TRANSFER_ENCODING].contains(&header_name) {
             return Err(format!("the header `{name}` is set automatically; remove it"));
         }
 

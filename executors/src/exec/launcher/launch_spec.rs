@@ -120,7 +120,8 @@ impl Launcher {
 
         let egress = || Egress::from_env(&config.policy, &launch.params.labels.tenant);
         if spec.files.iter().any(FileSpec::is_download) {
-            spec.node_variables = egress().variables(false);
+            let egress = egress();
+            spec.node_variables = [egress.proxy_variables(), egress.ca_variables()].concat();
         }
         if is_transfer {
             egress().add_to_transfer(&mut spec);

@@ -26,7 +26,7 @@ def log(message):
     print(f"berth: {message}", file=sys.stderr, flush=True)
 
 
-def use_proxies():
+def use_proxies(request):
     """Gives uv the proxies that Berth's own clients would use (`lib/egress`). The task's variables take precedence."""
     own = {name.lower() for name in os.environ}
     for name in ["http_proxy", "https_proxy"]:
@@ -35,7 +35,7 @@ def use_proxies():
             os.environ[name] = url
 
     direct = [os.environ.get("no_proxy") or os.environ.get("NO_PROXY"), os.environ.get("BERTH_NODE_NO_PROXY")]
-    direct += ["localhost,127.0.0.0/8,::1,169.254.0.0/16,metadata.google.internal,198.18.0.0/15"]
+    direct.append(request["local_destinations"])
     with suppress(FileNotFoundError):
         # The cluster's services are listed with their virtual addresses.
         for line in Path("/etc/hosts").read_text(errors="replace").splitlines():
@@ -84,7 +84,7 @@ def configure(plan, manifest, scratch):
 def install(request, scratch, venv):
     plan, root = request["plan"], Path(request["root"] or ".").absolute()
     declaration = dependencies.Declaration(**plan["source"].get("declared", {}))
-    use_proxies()
+    use_proxies(request)
     configure(plan, None, scratch)
     uv = dependencies.Uv(request["uv"], logs=True)
     if request["pins"]:

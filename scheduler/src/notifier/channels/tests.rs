@@ -96,8 +96,12 @@ fn only_operators_let_a_tenant_reach_private_addresses_or_send_email() {
     let public = "kind = 'webhook'\nurl = 'https://example.org'\n";
     assert_eq!(check_tenant_channel("ops", public, false), Ok(()));
     let large_body = format!("body = '[{}0]'", "${text},".repeat(50));
-    for hostile in ["headers = { Content-Length = '1' }", &large_body, &format!("a = {}", "[".repeat(60_000))]
-    {
+    for hostile in [
+        "headers = { Content-Length = '1' }",
+        "headers = { Host = 'a' }",
+        &large_body,
+        &format!("a = {}", "[".repeat(60_000)),
+    ] {
         assert!(check_tenant_channel("ops", &format!("{public}{hostile}"), true).is_err());
     }
 }
