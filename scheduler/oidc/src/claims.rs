@@ -15,14 +15,13 @@ pub(crate) fn user(claims: &Value, config: &Config) -> Result<User, Error> {
 }
 
 fn name(claims: &Value, claim: &str) -> Result<String, Error> {
-    // Some providers let users enter any address, and only mark it as unverified. Cognito's mark is a string.
-    let mark = &claims["email_verified"];
-    let is_verified = mark.is_null() || *mark == true || *mark == "true";
-    let is_unverified = claim == "email" && !is_verified;
-    match claims[claim].as_str() {
-        Some(name) if !is_unverified => Ok(name.to_owned()),
-        _ => Err(Error::Claim(claim.to_owned())),
+    // Some providers let users enter any address. Cognito sends `email_verified` as a string.
+    let verified = &claims["email_verified"];
+    if claim == "email" && !(verified.is_null() || *verified == true || *verified == "true") {
+        return Err(Error::Claim(claim.to_owned()));
     }
+
+    claims[claim].as_str().map(str::to_owned).ok_or_else(|| Error::Claim(claim.to_owned()))
 }
 
 fn groups(claims: &Value, claim: &str) -> Result<Vec<String>, Error> {
@@ -30,7 +29,10 @@ fn groups(claims: &Value, claim: &str) -> Result<Vec<String>, Error> {
         Value::Array(groups) => Ok(groups.iter().filter_map(Value::as_str).map(str::to_owned).collect()),
         Value::String(group) => Ok(vec![group.clone()]),
         // Zitadel maps each role to the organizations that have granted it.
-        Value::Object(groups) => Ok(groups.keys().cloned().collect()),
+        Value::Object(groups) => {
+            let granted = groups.iter().filter(|(_, grant)| grant.is_object() || **grant == true);
+            Ok(granted.map(|(group, _)| group.clone()).collect())
+        }
         // Entra ID replaces more than 200 groups with a reference (OpenID Connect Core 1.0, section 5.6.2).
         _ if !claims["_claim_names"][claim].is_null() => Err(Error::TooManyGroups),
         _ => Err(Error::Claim(claim.to_owned())),
@@ -45,8 +47,7 @@ mod tests {
 
     #[test]
     fn groups_are_a_list_a_map_or_one_name() {
-        let claims =
-            json!({ "a": ["x", 1, "y"], "b": "x", "c": { "x": {} }, "_claim_names": { "d": "src1" } });
+        let claims = json!({ "a": ["x", 1, "y"], "b": "x", "c": { "x": {}, "y": false }, "_claim_names": { "d": "1" } });
         assert_eq!(groups(&claims, "a").unwrap(), ["x", "y"]);
         assert_eq!(groups(&claims, "b").unwrap(), ["x"]);
         assert_eq!(groups(&claims, "c").unwrap(), ["x"]);

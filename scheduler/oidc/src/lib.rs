@@ -22,9 +22,10 @@ use berth_scheduler::auth::sso::{Challenge, IdentityProvider, Proof, ProviderErr
 use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreProviderMetadata};
 use openidconnect::{
     ClaimsVerificationError, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet,
-    EndpointSet, IssuerUrl, Nonce, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, Scope,
+    EndpointSet, HttpResponse, IssuerUrl, Nonce, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, Scope,
     SyncHttpClient as _,
 };
+use serde_json::Value;
 
 use crate::http::HttpClient;
 use crate::id_token::{Expected, IdToken};
@@ -135,7 +136,9 @@ impl Provider {
         {
             return Ok(Arc::clone(metadata));
         }
-        let metadata = CoreProviderMetadata::discover(&self.issuer, &self.http);
+
+        let fetch = |request| self.http.call(request).map(without_unused_metadata);
+        let metadata = CoreProviderMetadata::discover(&self.issuer, &fetch);
         let metadata = Arc::new(metadata.map_err(|error| Error::Discovery(with_causes(&error)))?);
         *self.cache() = Some((Instant::now(), Arc::clone(&metadata)));
         Ok(metadata)
@@ -199,6 +202,29 @@ impl IdentityProvider for Provider {
 
 fn nonce_for(challenge: &PkceCodeChallenge) -> Nonce {
     Nonce::new(challenge.as_str().to_owned())
+}
+
+/// Keeps only those fields of a discovery document that Berth uses or the library requires, so that no other can make it
+/// invalid. Other responses, such as the key set, pass unchanged.
+fn without_unused_metadata(response: HttpResponse) -> HttpResponse {
+    const USED: [&str; 8] = [
+        "issuer",
+        "authorization_endpoint",
+        "token_endpoint",
+        "token_endpoint_auth_methods_supported",
+        "jwks_uri",
+        "response_types_supported",
+        "subject_types_supported",
+        "id_token_signing_alg_values_supported",
+    ];
+
+    response.map(|body| match serde_json::from_slice(&body) {
+        Ok(Value::Object(mut fields)) if fields.contains_key("jwks_uri") => {
+            fields.retain(|name, _| USED.contains(&name.as_str()));
+            Value::Object(fields).to_string().into_bytes()
+        }
+        _ => body,
+    })
 }
 
 #[cfg(test)]
