@@ -525,8 +525,21 @@ fn notifications(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
         .failed_notifications
         .iter()
         .filter(|notification| notification.trigger.is_some() && !is_old(notification));
-    let by_channel = failed.map(|notification| (&notification.channel, &notification.error));
+    let (partly_delivered, failed): (Vec<_>, Vec<_>) =
+        failed.partition(|notification| notification.state() == NotificationState::Delivered);
 
+    let by_channel = partly_delivered.iter().map(|notification| (&notification.channel, &notification.error));
+    for (channel, errors) in group_by_key(by_channel) {
+        let count = errors.len();
+        let text =
+            format!("channel `{channel}` delivered {count} of its notifications to only some recipients");
+        let remedy = format!(
+            "correct `to`, and check it with `berth notify test {channel}`; this is reported for a day"
+        );
+        findings.push(Finding::problem("recipients_rejected", text, remedy).with_cause(errors[0]));
+    }
+
+    let by_channel = failed.iter().map(|notification| (&notification.channel, &notification.error));
     for (channel, errors) in group_by_key(by_channel) {
         let text = format!("channel `{channel}` failed to deliver {} of its notifications", errors.len());
         let remedy = format!(

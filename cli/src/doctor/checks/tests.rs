@@ -261,6 +261,18 @@ fn ignores_test_notifications_and_old_failures() {
     );
 }
 
+/// Sending it again would change nothing.
+#[test]
+fn partly_delivered_email_is_reported_apart() {
+    let notification = NotificationView {
+        trigger: Some(1),
+        time: Some(time::timestamp(NOW)),
+        state: NotificationState::Delivered.into(),
+        ..NotificationView::default()
+    };
+    assert_eq!(checks(|survey| survey.failed_notifications.push(notification)), "recipients_rejected");
+}
+
 /// A token is reported in its last 7 days, unless its whole lifetime is no longer than that.
 #[test]
 fn warns_about_expiry_of_long_lived_tokens_only() {
