@@ -29,7 +29,8 @@ const NO_HOST: &str = "unknown host";
 const WRONG_CA: &str = "the server's certificate was not issued by the token's cluster CA, or for an https:// \
                         address, by a trusted CA; an ingress needs such an address, and a CA file if its CA is private";
 const WRONG_NAME: &str = "the server's certificate is not valid for this host name";
-const UNKNOWN_METHOD: &str = "unknown method; check that this is a Berth server of a compatible version";
+const UNKNOWN_METHOD: &str =
+    "unknown method; check that the address leads to the gRPC port of a Berth server of a compatible version";
 
 /// The action to take after a failed attempt.
 #[derive(Debug)]
