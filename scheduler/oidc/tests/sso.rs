@@ -141,6 +141,7 @@ fn fields_that_berth_does_not_use_never_fail_a_sign_in() {
     let mut cases = vec![
         json!({ "claims": { "updated_at": "2025-12-23T10:59:07.841Z" } }),
         json!({ "claims": { "aud": ["berth", "3831"], "azp": "berth" } }),
+        json!({ "metadata": { "userinfo_endpoint": "", "op_tos_uri": 1, "claims_parameter_supported": "yes" } }),
         json!({ "response": { "expires_in": "3599", "scope": ["openid"], "token_type": null } }),
         json!({ "header": { "alg": "HS256" }, "metadata": { "id_token_signing_alg_values_supported": ["HS256"] } }),
     ];
