@@ -95,6 +95,21 @@ impl Caller {
             token: None,
         }
     }
+
+    /// Returns this caller with no more rights than a token of `tenant` can have (ADR 240).
+    pub(crate) fn confine_to(self, tenant: &str, state: &State) -> Result<Caller, Denied> {
+        if tenant.is_empty() || !self.scope.includes(tenant) {
+            return Err(Denied::Tenant { subject: self.subject, tenant: tenant.to_owned() });
+        }
+
+        let scope = match state.tenant_named(tenant) {
+            Some(handle) => Scope::of(state, Some(handle)),
+            None => Scope::Tenant(tenant.to_owned()),
+        };
+        // An operator may change any tenant, whatever its scope.
+        let role = if self.role == Role::Operator { Role::Admin } else { self.role };
+        Ok(Caller { scope, role, ..self })
+    }
 }
 
 /// The confidentiality of a request's connection.

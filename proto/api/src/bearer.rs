@@ -15,6 +15,8 @@ pub const RELAYED_HEADER: &str = "berth-relayed-for";
 /// response, and clients echo it in every request. If a client still reaches a server from before the
 /// restore, that server sees the newer epoch and is fenced off.
 pub const EPOCH_HEADER: &str = "berth-epoch";
+/// Confines a request to the tenant with this name and its descendants, as if its token belonged to that tenant.
+pub const TENANT_HEADER: &str = "berth-tenant";
 /// Precedes the token in the value of [`HEADER`].
 pub const SCHEME: &str = "Bearer ";
 /// Prefix of every token, so that users and secret scanners can recognize one.

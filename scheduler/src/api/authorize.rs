@@ -7,7 +7,8 @@
 //!
 //! A *scope* is a set of tenant names. A tenant's token covers that tenant (the scope's `top`) and its
 //! descendants. The name of a deleted tenant can be given to an unrelated one, so a scope is checked again
-//! when the body arrives, and for as long as a response streams.
+//! when the body arrives, and for as long as a response streams. A client can narrow its own scope with
+//! [`TENANT_HEADER`].
 
 use std::future::poll_fn;
 use std::path::PathBuf;
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant};
 use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::Tasks;
 use berth_proto::agent::ServerAddress;
+use berth_proto::bearer::TENANT_HEADER;
 use berth_proto::v1::ErrorCode;
 use berth_tls::Credentials;
 use berth_types::command::Command;
@@ -99,13 +101,25 @@ impl Authorizer {
             caller.scope = check_token(&self.0.log, token).map_err(|error| failed(&error.detail()))?.scope;
         }
 
+        let confinement = confinement(request);
+        if let Some(tenant) = confinement {
+            caller = caller
+                .confine_to(tenant, &self.0.log.latest().state)
+                .map_err(|denied| error_status(ErrorCode::Denied, denied.to_string()))?;
+        }
+
         let span = Span::current();
         if let Resource::Tenant(tenant) = resource {
             span.record("tenant", tenant);
         }
 
-        let grant = authorize(&caller, access.action(), resource)
-            .map_err(|denied| error_status(ErrorCode::Denied, denied.to_string()))?;
+        let grant = authorize(&caller, access.action(), resource).map_err(|denied| {
+            let message = match confinement {
+                Some(tenant) => format!("{denied}; this client is confined to tenant `{tenant}`"),
+                None => denied.to_string(),
+            };
+            error_status(ErrorCode::Denied, message)
+        })?;
         span.record("caller", &grant.caller().subject);
         Ok(Authorized { server: &self.0, grant, deadlines: Deadlines::from_now() })
     }
@@ -143,10 +157,15 @@ impl Authorizer {
     }
 }
 
+/// Returns the tenant to which a request confines itself. A value that is not text names no tenant, and is denied.
+fn confinement<T>(request: &Request<T>) -> Option<&str> {
+    request.metadata().get(TENANT_HEADER).map(|name| name.to_str().unwrap_or_default())
+}
+
 /// Sets a request's empty tenant field to the caller's tenant, or to the default tenant for a cluster-wide caller.
 pub(super) fn fill_tenant<T>(request: &mut Request<T>, tenant: fn(&mut T) -> &mut String) {
     let own = request.extensions().get::<Access>().and_then(|access| access.caller().scope.top());
-    let default = own.unwrap_or(DEFAULT_TENANT).to_owned();
+    let default = confinement(request).or(own).unwrap_or(DEFAULT_TENANT).to_owned();
     fill_if_empty(tenant(request.get_mut()), &default);
 }
 

@@ -9,6 +9,7 @@ mod shares;
 
 use std::collections::BTreeMap;
 
+use berth_proto::bearer::TENANT_HEADER;
 use berth_proto::v1::logs_client::LogsClient;
 use berth_proto::v1::nodes_client::NodesClient;
 use berth_proto::v1::operator_client::OperatorClient;
@@ -468,6 +469,40 @@ async fn caller_cannot_see_other_tenants() {
     }
 
     assert_own_run_visible(&cluster, &own).await;
+}
+
+/// Returns a request that confines itself to a tenant.
+fn confined<T>(tenant: &'static str, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert(TENANT_HEADER, MetadataValue::from_static(tenant));
+    request
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn confined_request_has_the_rights_of_a_token_of_its_tenant() {
+    let cluster = cluster_with_two_tenants().await;
+    let others = cluster.start(OPERATOR, "other", 1).await.unwrap();
+
+    let mut jobs = JobsClient::new(cluster.channel_as(OPERATOR));
+    let own = jobs.submit(confined("acme", start_request("", "", 2))).await.unwrap().into_inner().run;
+    assert_eq!(failure(jobs.submit(confined("acme", start_request("", "other", 3))).await), denied());
+
+    let mut runs = RunsClient::new(cluster.channel_as(OPERATOR));
+    let listed = runs.list(confined("acme", v1::ListRunsRequest::default())).await.unwrap().into_inner().runs;
+    assert_eq!(listed.iter().map(|run| &run.id).collect::<Vec<_>>(), [&own]);
+    let get = v1::GetRunRequest { run: others, ..Default::default() };
+    assert_eq!(failure(runs.get(confined("acme", get.clone())).await), no_such_run());
+
+    // The operator's role does not reach beyond the tenant either.
+    let tenant = TenantSpec { name: "other".into(), ..Default::default() };
+    let apply = v1::ApplyTenantsRequest { tenants: vec![tenant], ..Default::default() };
+    TenantsClient::new(cluster.channel_as(OPERATOR)).apply(confined("acme", apply)).await.unwrap_err();
+    let mut nodes = NodesClient::new(cluster.channel_as(OPERATOR));
+    assert_eq!(failure(nodes.list(confined("acme", v1::ListNodesRequest::default())).await), denied());
+
+    // The header never widens access.
+    assert_eq!(failure(runs.get(confined("", get.clone())).await), denied());
+    assert_eq!(failure(RunsClient::new(cluster.channel_as(ANN)).get(confined("other", get)).await), denied());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
