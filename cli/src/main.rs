@@ -43,12 +43,14 @@ mod view;
 #[cfg(test)]
 mod docs;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
 use berth_client::IdempotencyKey;
 use berth_json as json;
 use berth_transfer_spec::azure;
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use clap_complete::CompleteEnv;
 
@@ -58,6 +60,9 @@ use crate::commands::cli::{Cli, guesses, help, token_tenant};
 /// `docs/adr/0049`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The arguments that narrow a command. To the API, an empty one would mean all.
+const FILTERS: [&str; 4] = ["tenant", "job", "run", "task"];
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
@@ -74,7 +79,10 @@ fn main() -> ExitCode {
     }
 
     let mut command = help::group_commands(help::add_examples(Cli::command()));
-    let parsed = command.try_get_matches_from_mut(&args);
+    let parsed = command.try_get_matches_from_mut(&args).and_then(|matches| match empty_filter(&matches) {
+        Some(message) => Err(command.error(ErrorKind::ValueValidation, message)),
+        None => Ok(matches),
+    });
     let key = parsed.as_ref().ok().and_then(supplied_key);
     let cli = parsed
         .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command)));
@@ -102,6 +110,31 @@ fn main() -> ExitCode {
     }
 }
 
+/// Explains why a command is rejected if one of its [`FILTERS`] is empty, as after expanding an unset shell variable.
+fn empty_filter(matches: &ArgMatches) -> Option<String> {
+    if let Some((_, inner)) = matches.subcommand() {
+        return empty_filter(inner);
+    }
+
+    for name in FILTERS {
+        let Ok(Some(mut values)) = matches.try_get_raw(name) else { continue };
+        if !values.any(OsStr::is_empty) {
+            continue;
+        }
+
+        match matches.value_source(name) {
+            Some(ValueSource::CommandLine) => {
+                return Some(format!("the {name} is empty; name one, or omit it"));
+            }
+            Some(ValueSource::EnvVariable) => {
+                return Some(format!("BERTH_{} is empty; name a {name}, or unset it", name.to_uppercase()));
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
 /// Leaves the output to clap, unless it must be JSON or would repeat a secret.
 fn print_usage_error(error: &clap::Error, args: &[OsString]) -> ExitCode {
     let wants_json = commands::wants_json(args);
@@ -121,5 +154,22 @@ fn supplied_key(matches: &ArgMatches) -> Option<IdempotencyKey> {
     match matches.subcommand() {
         Some((_, inner)) => supplied_key(inner),
         None => matches.try_get_one("key").ok().flatten().copied(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_filter_is_rejected() {
+        let check = |line: &str| empty_filter(&Cli::command().get_matches_from(line.split(' ')));
+        assert_eq!(check("berth job list --tenant acme"), None);
+        assert_eq!(check("berth node list"), None);
+        for line in
+            ["berth job list --tenant=", "berth notify retry --all --tenant=", "berth logs nightly --task="]
+        {
+            assert!(check(line).is_some_and(|message| message.contains("is empty")), "{line}");
+        }
     }
 }

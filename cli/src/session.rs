@@ -67,7 +67,7 @@ impl Session {
         let deadline = timeout.unwrap_or(DEFAULT_TIMEOUT);
         let config = Config::new(cache::last_server_first(servers)).deadline(deadline);
 
-        let token = self.global.token().or(saved_token);
+        let token = self.global.token()?.or(saved_token);
         let epoch = cache::load_epoch(token.as_deref());
 
         // With JSON output, stderr holds nothing but the error document.
@@ -144,9 +144,57 @@ fn report_outage(error: &Error) {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+    use std::{env, fs};
+
     use clap::{CommandFactory, Parser};
 
+    use super::{Global, Session};
     use crate::commands::cli::Cli;
+
+    const VECTORS: &str = include_str!("../../sdk/tests/vectors/config.toml");
+    /// Names the case that a child process of the test checks.
+    const CASE_VARIABLE: &str = "CONFIG_CASE";
+
+    /// Each case needs its own environment, so the test runs itself once for each.
+    #[test]
+    fn resolves_the_settings_of_the_shared_vectors() {
+        let cases: toml::Table = toml::from_str(VECTORS).unwrap();
+        if let Ok(name) = env::var(CASE_VARIABLE) {
+            check_case(&cases[name.as_str()]);
+            return;
+        }
+
+        for (name, case) in &cases {
+            let home = tempfile::tempdir().unwrap();
+            let dir = home.path().join(".config/berth");
+            fs::create_dir_all(&dir).unwrap();
+            fs::write(dir.join("contexts.toml"), case["file"].as_str().unwrap()).unwrap();
+
+            let mut child = Command::new(env::current_exe().unwrap());
+            child.arg("resolves_the_settings_of_the_shared_vectors");
+            child.env_clear().env("HOME", home.path()).env(CASE_VARIABLE, name);
+            for (variable, value) in case.get("env").and_then(toml::Value::as_table).into_iter().flatten() {
+                child.env(variable, value.as_str().unwrap());
+            }
+
+            let report = String::from_utf8(child.output().unwrap().stdout).unwrap();
+            assert!(report.contains("1 passed; 0 failed"), "{name}: {report}");
+        }
+    }
+
+    fn check_case(case: &toml::Value) {
+        let config = Session::new(&Global::from_env().unwrap()).config();
+        if let Some(expected) = case.get("error") {
+            let message = config.unwrap_err().render(false);
+            assert!(message.contains(expected.as_str().unwrap()), "{message}");
+            return;
+        }
+
+        let config = config.unwrap();
+        assert_eq!(toml::Value::from(config.endpoints), case["servers"]);
+        assert_eq!(config.token.as_deref(), case.get("token").and_then(toml::Value::as_str));
+    }
 
     #[test]
     fn cli_definition_is_valid() {

@@ -21,7 +21,7 @@ const DEFAULT_SERVER: &str = "127.0.0.1:7070";
 /// Returns [`Error::Endpoint`] if the variable contains no valid address.
 pub fn client_from_environment() -> Result<Client, Error> {
     let servers = std::env::var("BERTH_SERVER").unwrap_or_else(|_| DEFAULT_SERVER.to_owned());
-    let token = std::env::var("BERTH_TOKEN").ok().filter(|token| !token.is_empty());
+    let token = std::env::var("BERTH_TOKEN").ok();
     let ca_file = std::env::var_os("BERTH_CA_FILE").map(Into::into);
     Client::connect(Config { token, ca_file, ..Config::new(servers.split(',')) })
 }

@@ -6,6 +6,7 @@ use clap::{Args, Parser};
 use clap_complete::engine::ArgValueCandidates;
 
 use crate::args::duration::DurationArg;
+use crate::failure::Failure;
 use crate::output::{Format, Output};
 use crate::session::contexts::{self, SERVER_VARIABLE};
 
@@ -59,9 +60,14 @@ impl Global {
         self.ca_file.clone().or(variable.map(PathBuf::from))
     }
 
-    /// The token from `BERTH_TOKEN`.
-    pub(crate) fn token(&self) -> Option<String> {
-        std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty())
+    /// The token from `BERTH_TOKEN`. An empty one is an error, because the fallback may have more rights.
+    pub(crate) fn token(&self) -> Result<Option<String>, Failure> {
+        let Some(token) = std::env::var_os(TOKEN_VARIABLE) else { return Ok(None) };
+        if token.is_empty() {
+            return Err(Failure::usage("BERTH_TOKEN is empty")
+                .help("set it to a token, or unset it to use your login or the local socket"));
+        }
+        Ok(Some(token.to_string_lossy().into_owned()))
     }
 
     pub(crate) fn output(&self) -> Output {

@@ -146,6 +146,7 @@ fn read_holidays(file: &Path) -> Result<Vec<String>, Failure> {
     let text = fs::read_to_string(file)
         .map_err(|error| Failure::other(format!("cannot read {}: {error}", file.display())))?;
 
+    let text = text.trim_start_matches('\u{feff}');
     let dates = text.lines().filter_map(|line| line.split('#').next()).map(str::trim);
     Ok(dates.filter(|date| !date.is_empty()).map(str::to_owned).collect())
 }

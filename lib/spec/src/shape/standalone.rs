@@ -48,28 +48,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn standalone_values_use_spec_syntax() {
-        for (resource, text, amount) in [
-            ("memory", "1.5Gi", 3 << 29),
-            ("memory", "2G", 2_000_000_000),
-            ("memory", "0B", 0),
-            ("cpu", "500m", 500),
-            ("cpu", "1.5", 1500),
-            ("gpu", "0", 0),
-        ] {
-            assert_eq!(parse_amount(resource, text), Ok(amount), "{text}");
+    fn parses_the_amounts_of_the_shared_vectors() {
+        let vectors = include_str!("../../../../sdk/tests/vectors/quantities.toml");
+        let resources: toml::Table = toml::from_str(vectors).unwrap();
+        for (resource, case) in &resources {
+            for (text, amount) in case["valid"].as_table().unwrap() {
+                let amount = u64::try_from(amount.as_integer().unwrap()).unwrap();
+                assert_eq!(parse_amount(resource, text), Ok(amount), "{text}");
+            }
+            for text in case["invalid"].as_array().unwrap() {
+                assert!(parse_amount(resource, text.as_str().unwrap()).is_err(), "{text:?}");
+            }
         }
-        for (resource, text) in [
-            ("memory", "8"),
-            ("memory", "0.1B"),
-            ("memory", "-1Gi"),
-            ("cpu", "1.2345"),
-            ("cpu", "-1"),
-            ("cpu", "4Gi"),
-            ("cpu", ""),
-        ] {
-            assert!(parse_amount(resource, text).is_err(), "{text}");
-        }
+    }
+
+    #[test]
+    fn durations_use_spec_syntax() {
         assert_eq!(parse_duration("1h30m"), Ok(Millis(5_400_000)));
         assert!(parse_duration("10").unwrap_err().to_string().contains("30s"));
     }

@@ -101,7 +101,10 @@ impl Hosts {
 
     pub(crate) fn run_remote(&self, server: &str, token: &str, arguments: &[&str]) -> Result<Output> {
         let mut command = self.network.command();
-        command.args(arguments).env("BERTH_SERVER", server).env("BERTH_TOKEN", token).env("HOME", "/nowhere");
+        command.args(arguments).env("BERTH_SERVER", server).env("HOME", "/nowhere").env_remove("BERTH_TOKEN");
+        if !token.is_empty() {
+            command.env("BERTH_TOKEN", token);
+        }
         Ok(command.current_dir(&self.dir).stdout(Stdio::piped()).output()?)
     }
 

@@ -78,10 +78,15 @@ impl SecureServer {
         Ok(self.command(&self.socket).args(arguments).output()?)
     }
 
-    /// Runs a command over TCP, with this token. Fails if the command succeeds although the server denied a request.
+    /// Runs a command over TCP, with this token unless it is empty. Fails if the command succeeds although the
+    /// server denied a request.
     pub(crate) fn with_token(&self, token: &str, arguments: &[&str]) -> Result<Output> {
         let denied_before = tenants::denied_requests(self.metrics)?;
-        let output = self.command(&self.port).env("BERTH_TOKEN", token).args(arguments).output()?;
+        let mut command = self.command(&self.port);
+        if !token.is_empty() {
+            command.env("BERTH_TOKEN", token);
+        }
+        let output = command.args(arguments).output()?;
 
         let is_consistent =
             !output.status.success() || tenants::denied_requests(self.metrics)? == denied_before;
