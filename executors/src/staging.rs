@@ -54,7 +54,8 @@ pub(crate) fn file_specs(files: &[LaunchFile]) -> Vec<FileSpec> {
         source: match file.source.clone() {
             FileSource::Text(text) => record::FileSource::Text(text),
             FileSource::SecretText(parts) => record::FileSource::SecretText(record_parts(&parts)),
-            FileSource::Output { .. } => record::FileSource::Staged,
+            FileSource::Output { unpack: false, .. } => record::FileSource::Staged,
+            FileSource::Output { unpack: true, .. } => record::FileSource::StagedArchive,
             FileSource::Download { url, sha256, unpack } => {
                 record::FileSource::Download { url, sha256, unpack }
             }

@@ -1,5 +1,5 @@
-//! Downloads a task's files over HTTP. This code runs in the task's sandbox as the task's user, so it has the
-//! same access rights and resource limits as the task.
+//! Downloads a task's files over HTTP, and unpacks its archives. This code runs in the task's sandbox as the task's
+//! user, so it has the same access rights and resource limits as the task.
 
 use std::env;
 use std::ffi::OsStr;
@@ -21,6 +21,7 @@ use ureq::Agent;
 use crate::fault;
 use crate::fetch::{hex_digest, load_roots};
 use crate::launch::Failure;
+use crate::launch::files::STAGED_ARCHIVE;
 use crate::record::{FailureSource, FileSource, FileSpec, LaunchSpec};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,7 +34,7 @@ const UNPACKED_MAX: u64 = 64 << 30;
 const PARTIAL_SUFFIX: &str = ".part";
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The files that a task needs from URLs, and the client that fetches them.
+/// The files that a task needs from URLs or from archives, and the client that fetches them.
 #[derive(Debug)]
 pub(crate) struct Downloads {
     files: Vec<FileSpec>,
@@ -41,9 +42,10 @@ pub(crate) struct Downloads {
 }
 
 impl Downloads {
-    /// Returns `None` if the task has no downloads. Call it outside the sandbox, because it reads the node's CAs.
+    /// Returns `None` if the task has no such files. Call it outside the sandbox, because it reads the node's CAs.
     pub(crate) fn prepare(spec: &LaunchSpec) -> Option<Downloads> {
-        let files: Vec<FileSpec> = spec.files.iter().filter(|file| file.is_download()).cloned().collect();
+        let files: Vec<FileSpec> =
+            spec.files.iter().filter(|file| file.is_prepared_in_sandbox()).cloned().collect();
         if files.is_empty() {
             return None;
         }
@@ -51,11 +53,17 @@ impl Downloads {
         let proxies = Proxies::from_variables(|name| {
             spec.node_variable(name).or_else(|| spec.variable(name)).map(str::to_owned)
         });
-        Some(Downloads { files, agent: agent(&node_roots(spec), proxies) })
+        let roots = if files.iter().any(FileSpec::is_download) { node_roots(spec) } else { Vec::new() };
+        Some(Downloads { files, agent: agent(&roots, proxies) })
     }
 
-    /// Downloads the files into the current directory.
+    /// Creates the files in the current directory.
     pub(crate) fn run(&self) -> Result<(), Failure> {
+        for file in self.files.iter().filter(|file| file.source == FileSource::StagedArchive) {
+            unpack_staged(Path::new(&file.path)).map_err(|error| {
+                failed("cannot unpack an upstream task's output", &error, FailureSource::Task)
+            })?;
+        }
         download_all(&self.agent, &self.files)
     }
 }
@@ -81,11 +89,8 @@ fn download_all(agent: &Agent, files: &[FileSpec]) -> Result<(), Failure> {
         let path = Path::new(&file.path);
         let partial = fetch(agent, path, url, sha256)?;
 
-        let finished = if *unpack {
-            unpack_to(path, &partial).and_then(|()| fs::remove_file(&partial))
-        } else {
-            finish(path, &partial, file.executable)
-        };
+        let finished =
+            if *unpack { unpack_to(path, &partial) } else { finish(path, &partial, file.executable) };
         finished.map_err(|error| {
             failed(
                 &format!("cannot move the file downloaded from {url} into place"),
@@ -155,10 +160,19 @@ fn finish(path: &Path, partial: &Path, executable: bool) -> io::Result<()> {
     fs::rename(partial, path)
 }
 
-/// Unpacks a plain or compressed tar archive into `path`. Entries cannot escape the directory, and their
+/// Unpacks the archive that [`crate::launch::files::write_inline`] has put in `dir`.
+pub(crate) fn unpack_staged(dir: &Path) -> io::Result<()> {
+    unpack_to(dir, &dir.join(STAGED_ARCHIVE))
+}
+
+/// Replaces a plain or compressed tar archive with its entries in `path`. They cannot escape the directory, and their
 /// owners are ignored.
 fn unpack_to(path: &Path, archive: &Path) -> io::Result<()> {
-    let (start, file) = compression::peek(io::BufReader::new(File::open(archive)?), 4)?;
+    // The archive may be in `path`, where an entry could have its name.
+    let file = File::open(archive)?;
+    fs::remove_file(archive)?;
+
+    let (start, file) = compression::peek(io::BufReader::new(file), 4)?;
     if matches!(start[..], [b'P', b'K', ..=8, _]) {
         return Err(io::Error::other("zip archives are not supported; use a tar archive"));
     }

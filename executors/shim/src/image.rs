@@ -11,7 +11,7 @@
 //! [`Request`] from its environment, and writes [`Message`]s to stderr as lines of JSON.
 
 use std::io::{self, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use ring::digest::{Context, SHA256};
@@ -58,6 +58,9 @@ pub enum Request {
     Unpack(Unpack),
     /// Decompresses the layer on stdin to stdout. The reply is a [`DecompressedLayer`].
     Decompress { bytes_max: u64 },
+    /// Extracts the upstream task's archive that waits in `dir`, for a container of the Docker engine. A helper that
+    /// starts as root needs the `user` who owns `dir`. The reply is `()`.
+    UnpackOutput { dir: PathBuf, user: Option<u32> },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -234,6 +237,7 @@ pub(crate) fn serve() -> ExitCode {
         Request::Describe { source, known_digest } => reply(describe(source, known_digest.as_deref())),
         Request::Download { source, layer } => reply(download(source, &layer)),
         Request::Unpack(request) => reply(unpack::unpack(request).map_err(Failure::from)),
+        Request::UnpackOutput { dir, user } => reply(unpack_output(&dir, user).map_err(Failure::from)),
         Request::Decompress { bytes_max } => {
             reply(drop_privileges().and_then(|()| decompress::decompress(bytes_max)).map_err(Failure::from))
         }
@@ -271,6 +275,15 @@ fn connect(repository: Repository) -> Result<registry::Client, Failure> {
     let client = registry::Client::new(repository)?;
     drop_privileges()?;
     Ok(client)
+}
+
+fn unpack_output(dir: &Path, user: Option<u32>) -> io::Result<()> {
+    std::env::set_current_dir(dir)?;
+    if user.is_some() {
+        nix::unistd::chroot(".")?;
+    }
+    sandbox::confine_helper(user)?;
+    crate::download::unpack_staged(Path::new("."))
 }
 
 fn drop_privileges() -> io::Result<()> {

@@ -37,6 +37,7 @@
 //! | [`image`] | describes or downloads an image | a user that owns no file, with seccomp; root for the operator's local images | a registry's responses |
 //! | [`image`] | decompresses a layer for the engine, or measures it | a user that owns no file, with seccomp | the layer |
 //! | [`image`] | unpacks a layer | root in a user namespace, inside the layers, with seccomp | the layer |
+//! | [`image`] | unpacks an upstream task's output for the engine | the container's user, inside the target directory, with seccomp | the archive |
 //! | [`monitor`] | enforces the disconnect timeouts of Docker's containers | root | none |
 //! | [`fence`] | one watchdog per lock holder | root | none |
 //! | `probe`, `entry` | test the host's features; mount a volume for Docker | root | the owners of a volume's entries |

@@ -482,7 +482,7 @@ pub(super) fn preload_warning(launch: &Launch, spec: &LaunchSpec) -> Option<Stri
 
     Some(
         "`preload` has no effect on this task, because it cannot follow another one in a sandbox; that excludes \
-         volumes, devices, downloads, cloud connections and `security` settings"
+         volumes, devices, downloads, `unpack`, cloud connections and `security` settings"
             .to_owned(),
     )
 }

@@ -18,7 +18,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use berth_shim::process::Pidfd;
-use berth_shim::record::{FileSource, LaunchSpec};
+use berth_shim::record::{FileSpec, LaunchSpec};
 use berth_shim::supervisor::fork_server::ShimChannel;
 use berth_types::id::RunId;
 use berth_types::job_spec::Network;
@@ -75,14 +75,14 @@ impl SlotKey {
 /// the task could alter the sandbox, and devices and volumes, to which access must end with the task.
 pub(super) fn can_reuse_slot(launch: &Launch, spec: &LaunchSpec) -> bool {
     let Some(sandbox) = &spec.sandbox else { return false };
-    // Only a new sandbox downloads files.
-    let has_downloads = spec.files.iter().any(|file| matches!(file.source, FileSource::Download { .. }));
+    // Only a new sandbox downloads and unpacks files.
+    let prepares_files = spec.files.iter().any(FileSpec::is_prepared_in_sandbox);
 
     launch.params.security.is_default()
         && sandbox.capabilities.is_empty()
         && sandbox.devices.is_empty()
         && sandbox.volumes.is_empty()
-        && !has_downloads
+        && !prepares_files
 }
 
 /// The channel to a shim that can run further tasks. Dropping it makes the shim exit after its current one.

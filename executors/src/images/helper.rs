@@ -1,7 +1,7 @@
 //! Runs the shim's helper processes for images. See [`berth_shim::image`].
 
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -77,6 +77,11 @@ pub(crate) async fn describe(
     let reply =
         timeout(DESCRIBE_TIMEOUT, call(program, &request, Stdio::null(), Stdio::null(), |_| {})).await;
     reply.map_err(|_| Failure::new(FailureKind::Unreachable, "the request for its manifest timed out"))?
+}
+
+/// Extracts the upstream task's archive that waits in `dir`, as `user` if one is given.
+pub(crate) async fn unpack_output(program: &Path, dir: PathBuf, user: Option<u32>) -> Result<(), Failure> {
+    call(program, &Request::UnpackOutput { dir, user }, Stdio::null(), Stdio::null(), |_| {}).await
 }
 
 /// Checks that the kernel can mount images whose layers are in the file system of the new directory `dir`. Blocks.

@@ -297,9 +297,11 @@ pub enum FileSource {
     },
     /// Text that contains secrets. The node keeps the file in memory.
     SecretText(Vec<Part>),
-    /// Outputs of an upstream task, which are among the attempt's inputs.
+    /// Outputs of an upstream task, which are among the attempt's inputs. With `unpack`, it is one archive to
+    /// extract.
     Output {
         directory: bool,
+        unpack: bool,
     },
 }
 
@@ -307,7 +309,7 @@ canonical!(enum FileSource {
     1: Text(text),
     2: Download { 1: url, 2: sha256, 3: unpack },
     3: SecretText(parts),
-    4: Output { 1: directory },
+    4: Output { 1: directory, 2: unpack },
 });
 
 /// A directory on the node that outlives the attempt.

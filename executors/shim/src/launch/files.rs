@@ -12,6 +12,9 @@ use crate::record::SecretDir;
 use crate::record::{FileSource, FileSpec, Part};
 use crate::{INPUTS_DIR, OUTPUT_FILE, TASK_DIR, TMP_DIR, WORK_DIR};
 
+/// The name of an archive that waits to be unpacked, in the directory that it will fill.
+pub(crate) const STAGED_ARCHIVE: &str = ".berth-archive";
+
 /// Keeps the directories, the output and the secrets of the attempt in `dir` usable after its container has
 /// switched to another user. The task must not have started.
 ///
@@ -64,7 +67,7 @@ pub fn write_inline(
                 Some(Part::Text(text)) => text,
                 Some(Part::Secret(_)) | None => "",
             },
-            FileSource::Staged => "",
+            FileSource::Staged | FileSource::StagedArchive => "",
             FileSource::Download { .. } => continue,
         };
 
@@ -88,9 +91,14 @@ pub fn write_inline(
             continue;
         }
 
+        let staged = dir.join("../..").join(INPUTS_DIR).join(number.to_string());
         let written = if file.source == FileSource::Staged {
-            let staged = dir.join("../..").join(INPUTS_DIR).join(number.to_string());
             fs::rename(staged, &path)?;
+            File::open(&path)?
+        } else if file.source == FileSource::StagedArchive {
+            fs::set_permissions(&staged, Permissions::from_mode(0o644))?;
+            fs::create_dir(&path)?;
+            fs::rename(staged, path.join(STAGED_ARCHIVE))?;
             File::open(&path)?
         } else {
             let mut created = OpenOptions::new().write(true).create_new(true).open(&path)?;

@@ -141,6 +141,8 @@ pub enum FileSource {
     },
     /// A file or directory that the agent has put in [`crate::INPUTS_DIR`].
     Staged,
+    /// Like `Staged`, for an archive that is extracted into a directory at the file's path.
+    StagedArchive,
 }
 
 /// A part of a string that contains secrets.
@@ -154,6 +156,11 @@ pub enum Part {
 impl FileSpec {
     pub fn is_download(&self) -> bool {
         matches!(self.source, FileSource::Download { .. })
+    }
+
+    /// Returns true if a process with the task's rights has to download or unpack the file.
+    pub fn is_prepared_in_sandbox(&self) -> bool {
+        self.is_download() || self.source == FileSource::StagedArchive
     }
 }
 

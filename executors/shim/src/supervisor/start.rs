@@ -38,6 +38,7 @@ use crate::launch::{
     Command, EXIT_NOT_STARTED, Error, ExecArgs, Failure, c_string, errno, open_dir, open_v1_tasks_files,
     reset_inherited_limits, resolve_program,
 };
+use crate::layout::WORK_DIR;
 use crate::record::{FailureSource, FileSpec, LaunchSpec};
 use crate::sandbox::container::Reservation;
 use crate::sandbox::{self, Sandbox, Step};
@@ -145,9 +146,12 @@ fn start_child(
         None => None,
     };
     let null = OpenOptions::new().read(true).write(true).open("/dev/null");
+
+    // A container may start elsewhere, but it sees the directory of its files under the same path as the host.
+    let files_dir = if spec.container().is_some() { dir.join(WORK_DIR) } else { spec.work_dir(dir) };
     let prepared = Prepared {
         role,
-        work_dir: c_string(spec.work_dir(dir).as_os_str().as_bytes(), "the working directory")?,
+        work_dir: c_string(files_dir.as_os_str().as_bytes(), "the working directory")?,
         null: null.map_err(Error::prepare("open /dev/null"))?,
         stdin,
         failure: failure_end,
@@ -249,13 +253,13 @@ impl Prepared<'_> {
             (None, Role::Program { .. }) => {}
         }
 
+        if !self.download_files() {
+            return Ok(EXIT_NOT_STARTED);
+        }
+
         // A program with a sandbox is a container. Other sandboxed tasks are started by `Role::Init`.
         if let (Role::Program { args, .. }, Some(sandbox)) = (&self.role, &self.sandbox) {
             return self.exec_container(sandbox, args);
-        }
-
-        if !self.download_files() {
-            return Ok(EXIT_NOT_STARTED);
         }
 
         match &self.role {
@@ -298,20 +302,22 @@ impl Prepared<'_> {
         Err((Step::Exec, args.exec()))
     }
 
-    /// Downloads the task's files in a child that runs as the task's user. Returns false after reporting a
+    /// Downloads and unpacks the task's files in a child that runs as the task's user. Returns false after reporting a
     /// failure.
     fn download_files(&self) -> bool {
         let Some(downloads) = &self.downloads else { return true };
 
         let child = sys::clone_process(Namespaces::None, None, || {
-            // A path in an archive could otherwise reach the host through `/proc/self/fd`.
-            sys::close_others(3, Some(self.failure.as_fd()));
             if let Err((step, errno)) =
                 sandbox::enter(&self.work_dir, self.sandbox.as_ref().map(Sandbox::security))
             {
                 self.report(step, errno);
                 return 1;
             }
+
+            // A path in an archive could otherwise reach the host through `/proc/self/fd`. A container's user
+            // namespace is among these descriptors, so they cannot be closed earlier.
+            sys::close_others(3, Some(self.failure.as_fd()));
 
             // Set the parent-death signal after changing the user, because the change clears it.
             let _ = set_pdeathsig(Signal::SIGKILL);
@@ -329,7 +335,10 @@ impl Prepared<'_> {
             }
             // The download process was killed, possibly for exceeding the task's memory limit.
             Ok(_) => {
-                self.explain("the process that downloads the task's files was killed", FailureSource::Task);
+                self.explain(
+                    "the process that downloads and unpacks the task's files was killed",
+                    FailureSource::Task,
+                );
                 false
             }
         }
@@ -369,7 +378,7 @@ impl Prepared<'_> {
 /// so the task may be stopped or its disconnect timeout may expire in the meantime. In that case the task must
 /// not start, and this function returns the reason.
 fn wait_for_files(failure: &OwnedFd, spec: &LaunchSpec, control: &mut Server) -> Option<&'static str> {
-    if spec.container().is_none() && !spec.files.iter().any(FileSpec::is_download) {
+    if spec.container().is_none() && !spec.files.iter().any(FileSpec::is_prepared_in_sandbox) {
         return None;
     }
 

@@ -20,9 +20,11 @@ use std::time::Duration;
 
 use berth_shim::cgroup::CgroupSet;
 use berth_shim::fault;
+use berth_shim::image::FailureKind;
 use berth_shim::process::Process;
 use berth_shim::record::SecretDir;
 use berth_shim::record::{FailureSource, PortForward};
+use berth_types::assignment::FileSource;
 use berth_types::job_spec::Network;
 use berth_types::job_spec::upload::UPLOAD_DIR;
 use berth_types::reason::EndReason;
@@ -48,6 +50,7 @@ use crate::docker::monitor::PROBE_INTERVAL;
 use crate::docker::output_log::OutputLog;
 use crate::docker::{disconnect, engine, orphans};
 use crate::executor::{Event, Kind, exit, function};
+use crate::images::helper;
 use crate::{cgroups, networks, staging};
 
 /// Maximum time that a container start holds its concurrency permit, so that a hung start does not block
@@ -174,6 +177,29 @@ impl Attempt {
         }
     }
 
+    /// Extracts the archives among the files in `work_dir`. A helper does that, because they are a tenant's input.
+    async fn unpack_archives(&self, work_dir: PathBuf, user: User) -> Result<(), Error> {
+        let program = &self.shared.config.volumes.shim_program;
+        // Only a root agent has given the files to the container's user.
+        let owner = self.launch.user().map(|_| user.id);
+
+        for (number, file) in self.launch.params.files.iter().enumerate() {
+            if !matches!(file.source, FileSource::Output { unpack: true, .. }) {
+                continue;
+            }
+
+            let dir = work_dir.join(staging::stored_path(number, file));
+            if let Err(failure) = helper::unpack_output(program, dir, owner).await {
+                let is_node_error = failure.kind == FailureKind::Node;
+                return Err(Error::NotStarted {
+                    cause: format!("cannot unpack an output into `{}`: {failure}", file.path),
+                    failure_source: if is_node_error { FailureSource::Node } else { FailureSource::Task },
+                });
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the firewall, and repairs it if necessary, before a container joins the task network.
     async fn check_firewall(&self) -> Result<(), Error> {
         let firewall = Arc::clone(&self.shared.config.firewall);
@@ -227,6 +253,7 @@ impl Attempt {
             dirs.open_to_other_users(user, secret_dir.as_ref()).map(|()| secret_env)
         });
         let secret_env = preparing.await.expect("the blocking task does not panic")?;
+        self.unless_stopped(Box::pin(self.unpack_archives(writable.work(), user))).await??;
 
         // Keep the volume staging mounts until the container is running. Dropping this value unmounts them.
         let volume_mounts = self.mount_volumes(user, writable.run.clone()).await?;

@@ -20,7 +20,7 @@ use crate::volumes;
 
 #[derive(Debug, Clone)]
 pub struct VolumeConfig {
-    /// The binary that mounts volumes: `berth` itself.
+    /// The binary that mounts volumes and unpacks outputs: `berth` itself.
     pub shim_program: PathBuf,
     /// Parent directory of the volumes, inside the agent's data directory.
     pub dir: PathBuf,

@@ -154,6 +154,29 @@ fn log_names_what_a_task_cannot_read_in_a_volume_or_the_run_directory() {
 }
 
 #[test]
+fn upstream_archive_is_unpacked_for_the_containers_user() {
+    let Some(host) = Host::new() else { return };
+    let mut agent = host.start();
+
+    for (user, path) in [("root", "/src"), ("app", "/src"), ("app", "in/src")] {
+        host.registry.push(user, &format!(r#"{{"User": "{user}"}}"#), &[Layer::base()]);
+        let mut launch =
+            host.script(user, &format!("echo two >> {path}/sub/f; cat {path}/sub/f; ls -A {path}"));
+        let source = FileSource::Output { directory: false, unpack: true };
+        launch.params.files.push(LaunchFile { path: path.to_owned(), executable: false, source });
+
+        // The agent stages an input under its position among the files.
+        let inputs = launch.dir.join(berth_shim::INPUTS_DIR);
+        fs::create_dir_all(&inputs).unwrap();
+        let pack = "mkdir sub; echo one > sub/f; tar -czf 0 sub; rm -r sub";
+        let status = std::process::Command::new("sh").args(["-ec", pack]).current_dir(inputs).status();
+        assert!(status.unwrap().success());
+
+        assert_eq!(agent.output(&launch), "one\ntwo\nsub\n");
+    }
+}
+
+#[test]
 fn files_without_secrets_are_ordinary_files() {
     let Some(host) = Host::new() else { return };
     let mut agent = host.start();

@@ -124,8 +124,8 @@ object! {
         optional url: TemplateText, aka "source", aka "from";
         /// Expected checksum: `sha256:` followed by 64 hexadecimal digits.
         optional checksum: Checksum, aka "sha256", aka "hash", aka "digest";
-        /// Extracts the file into a directory. It must be a tar archive, optionally compressed with gzip or
-        /// zstd.
+        /// Extracts an `output` or a download into a directory. It must be a tar archive, optionally compressed
+        /// with gzip, zstd, bzip2 or xz.
         optional unpack: Flag = "false", aka "extract", aka "archive";
         /// Makes the file executable.
         optional executable: Flag = "false", aka "mode", aka "perms";

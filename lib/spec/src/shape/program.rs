@@ -169,6 +169,7 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
     let output = |reference: &OutputReference, directory| FileContent::Output {
         reference: reference.0.clone(),
         directory,
+        unpack,
     };
     let sources = [
         fields.text.value().map(|text| FileContent::Text(text.0.clone())),
@@ -178,7 +179,12 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
     let sources: Vec<FileContent> = sources.into_iter().flatten().collect();
 
     let content = match (sources.as_slice(), fields.url.value(), fields.checksum.value()) {
+        ([only @ FileContent::Output { directory: false, .. }], None, None) => only.clone(),
         ([only], None, None) if !unpack => only.clone(),
+        ([_], None, None) => {
+            let message = "`unpack` needs an archive from `output` or `url`";
+            return reader.reject(reader.invalid_value(node.span, message));
+        }
         ([], Some(url), Some(checksum)) => {
             FileContent::Download { url: url.0.clone(), sha256: checksum.0.clone(), unpack }
         }

@@ -216,9 +216,9 @@ fn file(TaskFile { path, executable, content }: &TaskFile, purpose: Purpose) -> 
             }
             Map::new().field("text", quoted(text))
         }
-        FileContent::Output { reference, directory } => {
-            Map::new().field(if *directory { "outputs" } else { "output" }, quoted(reference))
-        }
+        FileContent::Output { reference, directory, unpack } => Map::new()
+            .field(if *directory { "outputs" } else { "output" }, quoted(reference))
+            .flag("unpack", *unpack),
         FileContent::Download { url, sha256, unpack } => Map::new()
             .field("url", quoted(url))
             .field("checksum", quoted(format_args!("sha256:{sha256}")))

@@ -253,13 +253,15 @@ pub enum FileContent {
         reference: Template,
         /// Create a directory with any number of values, instead of a file with one.
         directory: bool,
+        /// Extract the one value, which is a file, as an archive into the directory at `path`.
+        unpack: bool,
     },
 }
 
 canonical!(enum FileContent {
     1: Text(text),
     2: Download { 1: url, 2: sha256, 3: unpack },
-    3: Output { 1: reference, 2: directory },
+    3: Output { 1: reference, 2: directory, 3: unpack },
 });
 
 impl TaskFile {

@@ -16,10 +16,16 @@ pub(super) fn from_proto(files: Vec<v1::TaskFile>) -> Result<Vec<TaskFile>, Erro
                 FileContent::Download { url, sha256: download.sha256, unpack: download.unpack }
             }
             v1::task_file::Content::Output(text) => {
-                FileContent::Output { reference: parse_template(&text, "output")?, directory: false }
+                let reference = parse_template(&text, "output")?;
+                FileContent::Output { reference, directory: false, unpack: false }
             }
             v1::task_file::Content::Outputs(text) => {
-                FileContent::Output { reference: parse_template(&text, "outputs")?, directory: true }
+                let reference = parse_template(&text, "outputs")?;
+                FileContent::Output { reference, directory: true, unpack: false }
+            }
+            v1::task_file::Content::UnpackedOutput(text) => {
+                let reference = parse_template(&text, "unpacked_output")?;
+                FileContent::Output { reference, directory: false, unpack: true }
             }
         };
         Ok(TaskFile { path: file.path, executable: file.executable, content })
@@ -34,10 +40,13 @@ pub(super) fn to_proto(file: &TaskFile) -> v1::TaskFile {
             sha256: sha256.clone(),
             unpack: *unpack,
         }),
-        FileContent::Output { reference, directory: false } => {
+        FileContent::Output { reference, directory: false, unpack: true } => {
+            v1::task_file::Content::UnpackedOutput(reference.to_string())
+        }
+        FileContent::Output { reference, directory: false, unpack: false } => {
             v1::task_file::Content::Output(reference.to_string())
         }
-        FileContent::Output { reference, directory: true } => {
+        FileContent::Output { reference, directory: true, .. } => {
             v1::task_file::Content::Outputs(reference.to_string())
         }
     };

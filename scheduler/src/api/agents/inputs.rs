@@ -56,7 +56,7 @@ impl InputSender {
         let launch = inputs.launch(&loaded).map_err(refuse)?;
 
         for (position, file) in (0..).zip(&launch.files) {
-            let FileSource::Output { directory } = file.source else { continue };
+            let FileSource::Output { directory, .. } = file.source else { continue };
             let segments = inputs.values(&file.path, &loaded).map_err(refuse)?;
             self.send_values(position, segments, directory).await?;
         }

@@ -86,6 +86,8 @@ pub enum Error {
     TooManyLookups { max: usize },
     #[error("cannot create `{path}`: the output has {count} values; select one with `[N]`, or use `outputs`")]
     NotOneValue { path: String, count: usize },
+    #[error("cannot unpack into `{path}`: the output is text; write the archive as `KEY<PATH`")]
+    NotAFile { path: String },
 }
 
 /// Evaluates a date expression for a logical date in the named time zone. An empty name means UTC.

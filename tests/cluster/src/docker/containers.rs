@@ -25,12 +25,12 @@ tasks:
     container: { image: "berth-test:local", command: [sh, "${spec.dir}/say.sh"] }
     resources: { cpu: 100m, memory: 32Mi }
   - name: save
-    container: { image: "berth-test:local", command: [sh, -c, 'echo one > f; echo two > /tmp/f; printf "k<f\nk</tmp/f" > $BERTH_OUTPUT'] }
+    container: { image: "berth-test:local", command: [sh, -c, 'echo one > f; echo two > /tmp/f; tar -cf t f; printf "k<f\nk</tmp/f\ntar<t" > $BERTH_OUTPUT'] }
     resources: { cpu: 100m, memory: 32Mi }
   - name: load
     after: [save]
-    files: { first: { output: "tasks.save.outputs.k[0]" }, all: { outputs: tasks.save.outputs.k } }
-    container: { image: "berth-test:local", work_dir: /tmp, command: [sh, -c, 'grep one first && grep two all/*'] }
+    files: { first: { output: "tasks.save.outputs.k[0]" }, all: { outputs: tasks.save.outputs.k }, /src: { output: tasks.save.outputs.tar, unpack: true } }
+    container: { image: "berth-test:local", work_dir: /tmp, command: [sh, -c, 'grep one first && grep two all/* && grep one /src/f'] }
     resources: { cpu: 100m, memory: 32Mi }
 "#;
 

@@ -26,6 +26,7 @@ const FAN_OUT: &str = r#"
     files:
       run.sh: |
         seq 500000 > big; echo small > $TMPDIR/small
+        mkdir -p d/sub d/empty; echo deep > d/sub/f; ln -s sub/f d/link; tar -czf d.tgz -C d .; echo "dir<d.tgz"
         seq -f item=%0WIDTHg COUNT; seq -f many=%g 100000
         echo "table<big"; echo "mixed<$TMPDIR/small"; echo mixed=text; echo rows=7
     exec: { command: [sh, -c, 'sh -e run.sh > $BERTH_OUTPUT'] }
@@ -50,6 +51,7 @@ const FAN_OUT: &str = r#"
     env: { LAST: "${tasks.list.outputs.many[99999]}" }
     files:
       in/table: { output: tasks.list.outputs.table }
+      in/dir: { output: tasks.list.outputs.dir, unpack: true }
       middle: { output: "tasks.list.outputs.many[49999]" }
       many: { outputs: tasks.list.outputs.many }
       mixed: { outputs: tasks.list.outputs.mixed }
@@ -58,6 +60,7 @@ const FAN_OUT: &str = r#"
       forged: { outputs: tasks.forge.outputs.table }
       run.sh: |
         seq 500000 | cmp - in/table
+        test "$(cat in/dir/link) $(ls -A in/dir | xargs)" = "deep empty link sub"; touch in/dir/sub/new
         seq 100000 | cmp - many/values
         seq -f %0WIDTHg COUNT | cmp - seen/values
         small=$(echo small | sha256sum | cut -c-64)
@@ -80,6 +83,7 @@ const INVALID_OUTPUTS: &str = r#"
   - { name: condition, after: [up], if: 'tasks.up.outputs.k == ""', exec: { command: ["true"] } }
   - { name: variable, after: [up], env: { K: "${tasks.up.outputs.k}" }, exec: { command: ["true"] } }
   - { name: single, after: [up], files: { in: { output: tasks.up.outputs.k } }, exec: { command: ["true"] } }
+  - { name: text, after: [up], files: { in: { output: tasks.up.outputs.json, unpack: true } }, exec: { command: ["true"] } }
   - { name: json, after: [up], for_each: "${tasks.up.outputs.json}", exec: { command: ["true"] } }
 "#;
 
@@ -146,6 +150,7 @@ fn hostile_files_and_misused_lists_fail_with_a_reason() {
             "`if`: output `k` of task `up` is too large",
             "(output `k` of task `up` is too large",
             "the output has 20000 values",
+            "the output is text",
             "is a JSON list",
         ];
         check_output(&cluster.berth(&["run", "show", "j", "--tasks", "-o", "json"])?, exit::OK, &reasons)

@@ -315,10 +315,12 @@ fn check_volumes(volumes: &[VolumeMount]) -> Checked {
 fn check_files(files: &[TaskFile]) -> Checked {
     at_most("files", files.len(), FILES_MAX)?;
     for TaskFile { path: _, executable, content } in files {
-        if let FileContent::Output { reference, directory } = content {
+        if let FileContent::Output { reference, directory, unpack } = content {
             let expected = "an output must be `tasks.NAME.outputs.KEY` or `task.value`";
             ensure("files", reference.output_reference().is_some(), expected)?;
             ensure("files", !(*directory && *executable), "a directory of `outputs` cannot be `executable`")?;
+            ensure("files", !(*unpack && *executable), "an unpacked `output` cannot be `executable`")?;
+            ensure("files", !(*unpack && *directory), "`unpack` needs one `output`, and not `outputs`")?;
         }
         if let FileContent::Download { url, sha256, unpack: _ } = content {
             ensure("files", !url.is_empty(), "a URL is empty")?;

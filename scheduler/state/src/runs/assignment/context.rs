@@ -325,7 +325,9 @@ impl<'a> LaunchContext<'a> {
     fn file(&self, file: &'a TaskFile) -> Result<LaunchFile, Error> {
         let source = match &file.content {
             FileContent::Text(text) => self.render_file(text, Syntax::Plain)?,
-            FileContent::Output { directory, .. } => return self.output_file(file, *directory),
+            FileContent::Output { directory, unpack, .. } => {
+                return self.output_file(file, *directory, *unpack);
+            }
             FileContent::Download { url, sha256, unpack } => {
                 FileSource::Download { url: self.render(url)?, sha256: sha256.clone(), unpack: *unpack }
             }

@@ -123,13 +123,22 @@ impl<'a> LaunchContext<'a> {
     }
 
     /// Builds a file whose source is `output` or `outputs`.
-    pub(super) fn output_file(&self, file: &'a TaskFile, directory: bool) -> Result<LaunchFile, Error> {
+    pub(super) fn output_file(
+        &self,
+        file: &'a TaskFile,
+        directory: bool,
+        unpack: bool,
+    ) -> Result<LaunchFile, Error> {
         let text = self.or_defer(self.inline_text(file, directory), || None);
         let Some(text) = self.default_if_running(text)? else {
             // The agent requests the values separately.
-            let source = FileSource::Output { directory };
+            let source = FileSource::Output { directory, unpack };
             return Ok(LaunchFile { path: file.path.clone(), executable: file.executable, source });
         };
+
+        if unpack {
+            return Err(Error::NotAFile { path: file.path.clone() });
+        }
 
         self.budget.add_bytes(text.len())?;
         let path = if directory { format!("{}/{VALUES_FILE}", file.path) } else { file.path.clone() };
