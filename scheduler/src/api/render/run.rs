@@ -24,6 +24,10 @@ use crate::api::runs::list::FoundRun;
 
 /// Maximum number of jobs listed as blocked by a run.
 const BLOCKED_JOBS_MAX: usize = 20;
+/// The output in which a Python function names the type of a result that no task reads and that it could not store.
+const UNSTORED_KEY: &str = "berth-unstored";
+/// Maximum length of that type's name in a step's warning, in bytes.
+const TYPE_NAME_BYTES_MAX: usize = 100;
 /// Maximum length of the list of files in a step's warning, in bytes.
 const LEFT_BEHIND_BYTES_MAX: usize = 256;
 /// Maximum number of an array's tasks that are searched for the note of its failure. Lists do this for each run.
@@ -249,7 +253,12 @@ fn index_mark(item: &ItemMark) -> v1::IndexMark {
 }
 
 fn warning(state: &State, step: &Step) -> String {
-    let warnings = [restrictions(state, step), left_behind(state, step), log_gap(state, step)];
+    let warnings = [
+        restrictions(state, step),
+        unstored_result(state, step),
+        left_behind(state, step),
+        log_gap(state, step),
+    ];
     warnings.into_iter().flatten().collect::<Vec<String>>().join("; ")
 }
 
@@ -291,6 +300,20 @@ fn restrictions(state: &State, step: &Step) -> Option<String> {
     attempts
         .any(|attempt| has_failed_restricted(state, attempt))
         .then(|| describe_restrictions(&state.task_spec(step).security))
+}
+
+/// Says that a finished step's function has returned a value that cannot be stored.
+fn unstored_result(state: &State, step: &Step) -> Option<String> {
+    // Every function has an upload.
+    if !step.is_ended() || state.spec(state.run(step.run).spec).upload.is_none() {
+        return None;
+    }
+
+    let name = state.outputs_of(step).find_map(|outputs| outputs.values(UNSTORED_KEY).last())?;
+    let name = &name[..name.floor_char_boundary(TYPE_NAME_BYTES_MAX)];
+    Some(format!(
+        "has no result, because the `{name}` that it returned cannot be stored; its log has the reason"
+    ))
 }
 
 /// Describes the files that a finished step's tasks have left in their copies of the project.
