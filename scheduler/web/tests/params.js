@@ -18,11 +18,24 @@ const EXPORT = {
   tasks: [fake("work")],
 };
 
+const QUERY = "select 1 -- every row\nwhere false";
+const REPORT = {
+  params: {
+    query: { type: "text" },
+    settings: { type: "json", default: "{}" },
+    suffix: { type: "text", default: "-draft" },
+    mode: { type: "choice", options: ["full", "delta"], default: "delta" },
+    since: { type: "timestamp", default: "2026-01-01T00:00:07Z" },
+  },
+  tasks: ["layer4_model_12", "int_marketing__campaign_memberships_joined_to_accounts"].map((name) => fake(name)),
+};
+
 describe("a job with labels and typed parameters", () => {
   const suite = setUp(async (cluster) => {
     await cluster.addServer();
     await cluster.rest("PUT", "calendars/default/de", { holidays: ["2027-01-01"] });
     await cluster.submit("default/export", EXPORT, {});
+    await cluster.submit("default/report", REPORT, {});
     await cluster.submit("default/other", { tasks: [fake("work")] }, {});
   });
 
@@ -46,5 +59,41 @@ describe("a job with labels and typed parameters", () => {
     const [run] = (await suite.cluster.rest("GET", "runs?selector=team")).items;
     const expected = { regions: '["a b","c,d"]', mode: "full", rate: "0.25", since: "2026-07-01T00:00:00Z" };
     assert.deepEqual(run.params, expected);
+  });
+
+  it("starts with multiline values and a logical date, and again with the same parameters", async () => {
+    const page = await suite.visit("jobs/default/report", { timezoneId: "Europe/Berlin" });
+    const dialog = page.getByRole("dialog");
+    const submit = async (label) => {
+      const before = page.url();
+      await clickButton(dialog, label);
+      await page.waitForURL((url) => url.href !== before);
+      return suite.cluster.rest("GET", new URL(page.url()).pathname.slice(1));
+    };
+
+    await clickButton(page, "Run now…");
+    const typed = { query: QUERY, settings: '{\n  "a": 1\n}', suffix: "" };
+    for (const [name, value] of Object.entries(typed)) await dialog.locator(`[name=${name}]`).fill(value);
+    await dialog.locator("[name=mode]").selectOption("full");
+    await dialog.getByLabel("Logical date").fill("2026-03-01 06:00");
+    const first = await submit("Run now");
+    assert.deepEqual([first.params.query, first.params.suffix], [QUERY, ""]);
+    assert.deepEqual(JSON.parse(first.params.settings), { a: 1 });
+    assert.equal(first.logical_date_ms, Date.parse("2026-03-01T06:00:00Z"));
+
+    await clickButton(page, "Run again…");
+    assert.equal(await dialog.locator("[name=query]").inputValue(), QUERY);
+    await checkPage(page, "run-again");
+    const second = await submit("Run again");
+    assert.notEqual(second.id, first.id);
+    assert.deepEqual(second.params, first.params);
+  });
+
+  it("shows whole task names in its graph", async () => {
+    const page = await suite.visit("jobs/default/report?tab=graph");
+    for (const { name } of REPORT.tasks) {
+      const label = page.locator(`[data-name="${name}"] b`);
+      assert.ok(await label.evaluate((node) => node.clientWidth > 0 && node.scrollWidth <= node.clientWidth), name);
+    }
   });
 });

@@ -12,9 +12,10 @@ import { useFetch, useLive } from "../live/hooks.js";
 import { navigate, serviceLink, withQuery } from "../router.js";
 import { html, useEffect } from "../ui.js";
 import { OpenBatches } from "./batch/jobs.js";
-import { Backfill, Dismiss, Pause, Start } from "./job/actions.js";
+import { Backfill, Dismiss, Pause } from "./job/actions.js";
 import { Events, hasEvents } from "./job/events.js";
 import { History, useGrid } from "./job/history.js";
+import { Start } from "./job/start.js";
 import { InstanceOf, Instances } from "./job/template.js";
 import { Versions } from "./job/versions.js";
 
@@ -70,7 +71,7 @@ function Details({ job, grid, query }) {
       ${isTriggered && hasRuns && html`<${Backfill} job=${job} />`}
       ${health?.status === "stalled" && html`<${Dismiss} job=${job} />`}
       ${canPause && html`<${Pause} job=${job} />`}
-      ${hasRuns && withSpec.data && html`<${Start} job=${job} params=${withSpec.data.spec.params} />`}
+      ${hasRuns && withSpec.data && html`<${Start} job=${withSpec.data} />`}
     <//>
     <${About} job=${job} />
     ${

@@ -9,6 +9,7 @@ import { Timeline } from "../components/timeline.js";
 import { plural, runCause, shortId, timestamp } from "../format.js";
 import { useFetch, useLive } from "../live/hooks.js";
 import { html } from "../ui.js";
+import { StartAgain } from "./job/start.js";
 import { Cause, FAILURES_MAX, Waits, Warnings } from "./run/banners.js";
 import { ControlTasks, PendingApprovals } from "./run/control.js";
 import { Task } from "./run/task.js";
@@ -27,7 +28,7 @@ export function Run({ parts, query }) {
   return html`
     <${Heading} title="${run.instance ?? run.job} ${shortId(run.id)}" breadcrumbs=${breadcrumbs} state=${run.status}>
       <${LineageLink} tenant=${run.tenant} job=${run.job} version=${run.version} subject=${run.id} />
-      ${!run.instance && html`<${Actions} run=${run} />`}
+      ${!run.instance && html`<${StartAgain} run=${run} /><${Actions} run=${run} />`}
     <//>
     <${Properties} of=${properties(run)} />
     <${Images} images=${run.images} />

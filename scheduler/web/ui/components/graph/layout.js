@@ -4,6 +4,8 @@
 import { Graph, layout } from "../../vendor/dagre.js";
 
 const HEIGHT = 54;
+/** Enough for about 60 characters, as in the longest names of dbt models. */
+const NAME_WIDTH_MAX = 520;
 const CONDITION_HEIGHT = 20;
 const GROUP_HEADER = 38;
 const GROUP_PADDING = 14;
@@ -119,11 +121,25 @@ function addEdges(graph, edges) {
   }
 }
 
+let canvas;
+
+/** Returns the width of a task's name in the page's font, which differs between hosts. Without a page, estimates it. */
+function textWidth(name) {
+  if (!globalThis.document) return name.length * 9;
+  if (!canvas) {
+    const { fontSize, fontFamily } = getComputedStyle(document.body);
+    canvas = document.createElement("canvas").getContext("2d");
+    canvas.font = `600 ${fontSize} ${fontFamily}`;
+  }
+  return canvas.measureText(name).width;
+}
+
 /** Returns the size of an item's box and, for an open group, the layout inside it. */
 function measure(item, items, closed) {
   const condition = item.condition ? CONDITION_HEIGHT : 0;
-  const text = Math.max(item.label.length * 8.5 + (item.array ? 76 : 44), (item.condition?.length ?? 0) * 6.7 + 44);
-  const width = Math.min(280, Math.max(item.array || item.members.length ? 176 : 148, text));
+  const nameWidth = Math.min(NAME_WIDTH_MAX, Math.ceil(textWidth(item.label))) + (item.array ? 108 : 52);
+  const conditionWidth = Math.min(280, (item.condition?.length ?? 0) * 6.7 + 44);
+  const width = Math.max(item.array || item.members.length ? 176 : 148, nameWidth, conditionWidth);
   if (!item.members.length || closed.has(item.name)) return { width, height: HEIGHT + condition };
   const inner = layOut(items, closed, item.members);
   const top = GROUP_HEADER + condition;

@@ -2,56 +2,10 @@ import { api, request } from "../../api.js";
 import { Action, Field, formValues } from "../../components/action.js";
 import { ErrorMessage, Message } from "../../components/basics.js";
 import { capitalize, plural, timestamp } from "../../format.js";
-import { batchLink, navigate, runLink } from "../../router.js";
+import { batchLink, navigate } from "../../router.js";
 import { html, useRef, useState } from "../../ui.js";
 
-const INPUTS = {
-  integer: { type: "number" },
-  float: { type: "number", step: "any" },
-  date: { type: "date" },
-  timestamp: { type: "datetime-local", step: 1 },
-  list: { as: "textarea", rows: 3, placeholder: "One item per line, or a JSON array" },
-};
-/** Converts the text of a form field to the value of a parameter, where the two differ. */
-const ENCODERS = {
-  timestamp: (text) => new Date(text).toISOString().replace(".000Z", "Z"),
-  list: (text) => (text.startsWith("[") ? text : JSON.stringify(text.split(/\r?\n/).filter(Boolean))),
-};
-/** The name of the form field that forces a run. No parameter can have this name. */
-const FORCE = ":force";
-
-const target = ({ tenant, name }, action) => api(action ? ["jobs", tenant, name, action] : ["jobs", tenant, name]);
-
-function Param({ param: { name, kind, description, options, default: defaultValue } }) {
-  const hints = [
-    description,
-    kind === "timestamp" && "In your time zone",
-    kind === "list" && options.length > 0 && `Options: ${options.join(", ")}`,
-    defaultValue !== null && `Default: ${defaultValue}`,
-  ];
-  const field = { label: name, name, hint: hints.filter(Boolean).join(" · "), required: defaultValue === null };
-  const choices = { bool: ["true", "false"], choice: options }[kind];
-  if (!choices) return html`<${Field} ...${field} ...${INPUTS[kind] ?? { type: "text" }} />`;
-  return html`<${Field} ...${field}>${["", ...choices].map((text) => html`<option value=${text}>${text}</option>`)}<//>`;
-}
-
-/** @param {Props<{ job: Schemas["JobView"] }>} props */
-export function Start({ job, params }) {
-  const start = async ({ [FORCE]: force, ...values }) => {
-    const encode = ({ name, kind }) => [name, (ENCODERS[kind] ?? String)(values[name])];
-    const overrides = Object.fromEntries(params.filter(({ name }) => values[name] !== "").map(encode));
-    const reply = await request("POST", target(job), { start: true, params: overrides, force: Boolean(force) });
-    navigate(runLink(reply.run));
-  };
-  return html`<${Action} label="Run now" kind="primary" title="Run ${job.name}" perform=${start}>
-    <p>This starts a run of version ${job.version}.</p>
-    ${params.map((param) => html`<${Param} param=${param} />`)}
-    <${Field} label="Concurrency limits and upstream jobs" name=${FORCE}>
-      <option value="">wait for them</option>
-      <option value="force">ignore them</option>
-    <//>
-  <//>`;
-}
+export const target = ({ tenant, name }, action) => api(action ? ["jobs", tenant, name, action] : ["jobs", tenant, name]);
 
 const resume = (job) => request("PUT", target(job, "pause"), { resume: true });
 const pause = (job, { note, until }) =>
@@ -102,7 +56,7 @@ export const JOB_ACTIONS = {
 const backfill = (job, values) => request("POST", target(job, "backfills"), values);
 
 /** The server resolves these dates, because the browser's time zone need not be the job's. */
-const DATE_FIELD = {
+export const DATE_FIELD = {
   required: true,
   pattern: String.raw`\d{4}-\d\d-\d\d([T ]\d\d:\d\d.*)?|\d+d`,
   placeholder: "YYYY-MM-DD or YYYY-MM-DD HH:MM",
