@@ -5,7 +5,7 @@
 
 from collections import Counter, OrderedDict, defaultdict
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from http import HTTPStatus
 from io import BytesIO
@@ -40,6 +40,24 @@ class Point(NamedTuple):
 
 class Model(pydantic.BaseModel):
     day: date
+
+
+class Event(pydantic.BaseModel):
+    at: datetime
+    daily: time
+
+
+class Seasonal(tzinfo):
+    """Stands for the zones of dateutil and pytz."""
+
+    def utcoffset(self, value: datetime | None) -> timedelta:
+        return timedelta(hours=2 if value and value.month == 7 else 1)
+
+    def dst(self, value: datetime | None) -> None:
+        return None
+
+    def tzname(self, value: datetime | None) -> str:
+        return "SEA"
 
 
 class Text(str):
@@ -99,6 +117,19 @@ FRAME = pd.DataFrame(
 )
 def test_value_is_unchanged(value: object, tmp_path: Path) -> None:
     assert repr(passed(value, tmp_path)) == repr(value)
+
+
+@pytest.mark.parametrize("offset", ["Z", "+05:30", "-08:00"])
+def test_parsed_time_keeps_its_instant_and_offset(offset: str, tmp_path: Path) -> None:
+    event = Event.model_validate({"at": f"2023-01-01T12:00:00{offset}", "daily": f"06:00:00{offset}"})
+    assert passed(event, tmp_path).model_dump_json() == event.model_dump_json()
+    assert passed(pd.Timestamp(event.at), tmp_path).isoformat() == event.at.isoformat()
+
+
+@pytest.mark.parametrize("month", [1, 7])
+def test_unknown_zone_becomes_its_offset(month: int, tmp_path: Path) -> None:
+    value = datetime(2026, month, 1, tzinfo=Seasonal())
+    assert f"{passed(value, tmp_path):%F %T %z %Z}" == f"{value:%F %T %z %Z}"
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 import multiprocessing
 import os
+import subprocess
 import sys
 import time
 from collections import defaultdict
@@ -109,3 +110,34 @@ def optional(
     echo(config["rows"], region, limit, day)
     with berth.if_(region):
         echo.options("regional")()
+
+
+@berth.task(retry={"attempts": 3})
+def command() -> Any:
+    return subprocess.run(["echo", "the command ran"])
+
+
+@berth.job
+def unsupported_unread() -> None:
+    command()
+
+
+@berth.job
+def unsupported_read() -> None:
+    echo(command.options(retry={"attempts": 1})())
+
+
+@berth.task
+def log_to_file() -> str:
+    import logging
+
+    logging.info("to the log")
+    logging.basicConfig(filename="own.log", level=logging.DEBUG, format="%(message)s")
+    logging.debug("to the file")
+    with open("own.log") as file:
+        return file.read()
+
+
+@berth.job
+def own_logging() -> None:
+    log_to_file()

@@ -15,7 +15,7 @@ import re
 from typing import Any
 from urllib.parse import quote, quote_plus, urlsplit
 
-from .._values import CodecError, Encoder, to_line
+from .._values import Encoder, LeakError, to_line
 
 _LINE_BYTES_MIN = 4
 """As on the servers, each line of a secret counts on its own, unless it is shorter than this."""
@@ -118,5 +118,5 @@ def _issued_tokens() -> list[str]:
     return [token for token in json.load(server.getresponse()) if len(token) >= _LINE_BYTES_MIN]
 
 
-def _leak(name: str) -> CodecError:
-    return CodecError(f"the result contains `{name}`; leave it out, and give the next task the secret itself")
+def _leak(name: str) -> LeakError:
+    return LeakError(f"the result contains `{name}`; leave it out, and give the next task the secret itself")

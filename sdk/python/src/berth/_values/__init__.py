@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
 RESULT = "berth-result"
 """The output key of a function's return value."""
+UNSTORED = "berth-unstored"
+"""Replaces `RESULT` if that cannot be stored and no task reads it. Its value is the name of the type."""
 FILE_PREFIX = "blob:"
 _JSON_WORDS = ("true", "false", "null", "NaN", "Infinity")
 _JSON_SCALARS = (str, int, float, bool, type(None))
@@ -21,6 +23,10 @@ _JSON_SCALARS = (str, int, float, bool, type(None))
 
 class CodecError(ValueError):
     """A value cannot be passed on unchanged."""
+
+
+class LeakError(CodecError):
+    """A value contains a secret."""
 
 
 class Encoder:

@@ -107,8 +107,10 @@ def _split_pandas(pd: Any, value: Any) -> tuple[str, list[Any]] | None:
     if value is pd.NA or value is pd.NaT:
         return "pandas.missing", [value is pd.NaT]
     if kind is pd.Timestamp:
-        # pandas 2 uses pytz, whose zones have a name.
-        return "pandas.timestamp", [value.asm8, getattr(value.tz, "zone", value.tz)]
+        from .tagged import supported_zone
+
+        # pandas 2 uses pytz, whose zones have a name unless they are fixed offsets.
+        return "pandas.timestamp", [value.asm8, getattr(value.tz, "zone", None) or supported_zone(value)]
     if kind is pd.Timedelta:
         return "pandas.timedelta", [value.asm8]
     if kind is pd.Period:

@@ -99,6 +99,8 @@ def split(value: Any, encoder: Encoder) -> tuple[str, Any]:
     kind = type(value)
     if kind is bytes and len(value) > _INLINE_BYTES_MAX:
         return "attachment", encoder.attach(value)
+    if kind in (datetime, time) and not encoder.allow_pickle:
+        value = value.replace(tzinfo=supported_zone(value))
     if kind in _TYPES:
         make_payload = _TYPES[kind][0]
         return kind.__name__, make_payload(value)
@@ -121,6 +123,18 @@ def split(value: Any, encoder: Encoder) -> tuple[str, Any]:
     if "<locals>" in kind.__qualname__:
         raise CodecError(f"other tasks cannot import {kind.__qualname__}; define it at the top of a module")
     return family, [encoder.module_name(kind), kind.__qualname__, _state(family, value)]
+
+
+def supported_zone(value: Any) -> Any:
+    """Returns a value's time zone or, for one of another library such as Pydantic, its offset."""
+    zone = value.tzinfo
+    has_key = type(zone) is ZoneInfo and zone.key is not None
+    if value.utcoffset() is None or type(zone) is timezone or has_key or _name(type(zone)) in _registered:
+        return zone
+
+    fixed = timezone(value.utcoffset())
+    name = value.tzname()
+    return fixed if name in (None, str(fixed)) else timezone(value.utcoffset(), name)
 
 
 def join(tag: str, payload: Any, decoder: Decoder) -> Any:
