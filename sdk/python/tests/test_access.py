@@ -7,8 +7,10 @@ digits of the SHA-256 hash of the CA's certificate.
 import asyncio
 import ssl
 import subprocess
+from collections.abc import Callable
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cluster import Cluster, shell
@@ -50,6 +52,76 @@ def test_rejects_invalid_settings_immediately(server: str, token: str | None, me
     with pytest.raises(berth.ConfigError, match=message) as raised:
         berth.Client(server, token=token)
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize("argument", ["servers", "token", "context", "tenant"])
+def test_empty_setting_does_not_fall_back(argument: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("BERTH_TOKEN", "berth_backend")
+    settings: dict[str, Any] = {argument: ""}
+    with pytest.raises(berth.ConfigError, match=argument):
+        berth.Client(**settings)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda client: list(client.jobs(selector="")),
+        lambda client: list(client.jobs("")),
+        lambda client: list(client.services(selector="")),
+        lambda client: list(client.runs(selector="")),
+        lambda client: list(client.runs("")),
+        lambda client: list(client.runs("acme/")),
+        lambda client: list(client.watch_runs("", all_tenants=True)),
+        lambda client: list(client.usage("")),
+        lambda client: list(client.tokens("")),
+        lambda client: list(client.secrets("")),
+        lambda client: list(client.logs("")),
+        lambda client: list(client.logs("0", "")),
+        lambda client: client.tasks("0", ""),
+        lambda client: client.start("/job"),
+        lambda client: client.dismiss_dates("job", end=""),
+        lambda client: client.set_secret("key", "value", tenant=""),
+        lambda client: client.erase_tenant("acme", id=""),
+    ],
+)
+def test_empty_argument_selects_nothing(call: Callable[[berth.Client], object]) -> None:
+    # Nothing listens at this address, so a request would raise another error.
+    with berth.Client("127.0.0.1:1", timeout=1) as client, pytest.raises(berth.Invalid):
+        call(client)
+
+
+def test_tenant_confines_the_client(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def job_of(tenant: str) -> berth.Job:
+        job = berth.Job("work", tenant=tenant)
+        job.add("work", exec={"command": ["true"]})
+        return job
+
+    cluster.berth("tenant apply saas")
+    token = cluster.berth("token create saas/backend --role admin")["token"]
+    with berth.Client(cluster.leader_first(), token=token) as backend:
+        for name, parent in [("saas--a", "saas"), ("saas--b", "saas"), ("saas--a--team", "saas--a")]:
+            backend.apply_tenant(name, parent=parent)
+        other = backend.run(job_of("saas--b"))
+
+    with berth.Client(cluster.leader_first(), token=token, tenant="saas--a") as client:
+        own = client.run(job_of("saas--a--team"))
+        assert [run.id for run in client.runs(all_tenants=True)] == [own.id]
+        assert {tenant.name for tenant in client.tenants()} == {"saas--a", "saas--a--team"}
+
+        for job in (job_of("saas--b"), "saas--b/work"):
+            with pytest.raises(berth.Denied, match="confined to tenant `saas--a`"):
+                client.run(job)
+        with pytest.raises(berth.NotFound):
+            list(client.logs(other))
+        with pytest.raises(berth.Error):
+            client.erase_tenant("saas--b")
+
+    # The variable is only a default, as for the CLI, but a spec must not contradict it.
+    monkeypatch.setenv("BERTH_TENANT", "saas--a")
+    with berth.Client(cluster.leader_first(), token=token) as client:
+        assert client.get(other).tenant == "saas--b"
+        with pytest.raises(berth.Invalid, match="BERTH_TENANT"):
+            client.run(job_of("saas--b"))
 
 
 def test_rejects_server_of_another_cluster(cluster: Cluster) -> None:

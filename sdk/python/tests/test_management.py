@@ -12,7 +12,6 @@ import pytest
 from cluster import Cluster, fake, shell, wait_until
 
 import berth
-from berth._wire import encode_amounts
 from berth.v1 import jobs_pb2, runs_pb2, stubs, tenants_pb2
 
 
@@ -20,15 +19,6 @@ from berth.v1 import jobs_pb2, runs_pb2, stubs, tenants_pb2
 def operator(cluster: Cluster) -> Iterator[berth.Client]:
     with berth.Client(cluster.socket, timeout=60) as client:
         yield client
-
-
-def test_amounts_are_written_as_in_a_spec() -> None:
-    # CPUs and GPUs are encoded in thousandths, and memory in bytes.
-    amounts = encode_amounts({"cpu": "500m", "memory": "1.5Ki", "gpu": 0.1})
-    assert amounts == {"cpu": 500, "memory": 1536, "gpu": 100}
-    for amount in ["-1", "many", "1x", "512m"]:
-        with pytest.raises(berth.Invalid):
-            encode_amounts({"memory": amount})
 
 
 def test_tenant_update_keeps_what_it_does_not_mention(operator: berth.Client) -> None:
@@ -145,8 +135,9 @@ def test_created_token_manages_secrets_until_revoked(operator: berth.Client, clu
             admin.tenant()
 
 
-def test_token_belongs_to_the_clients_tenant(cluster: Cluster) -> None:
-    with berth.Client(cluster.socket, tenant="acme", timeout=60) as client:
+def test_token_belongs_to_the_clients_tenant(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("BERTH_TENANT", "acme")
+    with berth.Client(cluster.socket, timeout=60) as client:
         for name, tenant in [("scoped", "acme"), ("/scoped", "default")]:
             token = client.create_token(name, "viewer")
             with berth.Client(cluster.leader_first(), token=token) as viewer:

@@ -105,3 +105,48 @@ def test_optional_and_json_parameters(client: berth.Client) -> None:
     for invalid in [{"config": "{"}, {"config": "{}", "limit": "many"}]:
         with pytest.raises(berth.Invalid, match="expected"):
             client.start(results.optional, invalid)
+
+
+def test_result_that_cannot_be_stored_fails_only_if_it_is_read(client: berth.Client) -> None:
+    run = client.run(results.unsupported_unread)
+    assert logs(client, run).count("the command ran") == 1
+    assert "`CompletedProcess`" in run.view.steps[0].warning
+    with pytest.raises(berth.NotFound, match="could not be stored"):
+        client.result(run, "command")
+
+    failed = client.wait(client.start(results.unsupported_read), check=False)
+    assert failed.status == "failed" and "CompletedProcess is not supported" in logs(client, failed)
+
+
+def test_task_configures_its_own_logging(client: berth.Client) -> None:
+    run = client.run(results.own_logging)
+    assert client.result(run, "log-to-file") == "to the file\n"
+    assert "to the log" in logs(client, run) and "to the file" not in logs(client, run)
+
+
+def test_directory_passes_to_a_task_and_a_file_to_the_client(client: berth.Client) -> None:
+    job = berth.Job("files")
+    pack = 'mkdir -p d/sub; printf "\\377a" > d/sub/f; tar -czf t -C d .; echo "tar<t" > $BERTH_OUTPUT'
+    job.add("pack", exec={"command": ["sh", "-ec", pack]})
+    script = """
+        cp src/sub/f f; echo $BERTH_TASK_INDEX >> f
+        printf 'report<f\\nforged=%s' "$TAR" > $BERTH_OUTPUT
+    """
+    job.add(
+        "read",
+        after=["pack"],
+        count=2,
+        env={"TAR": "${tasks.pack.outputs.tar}"},
+        files={"src": {"output": "tasks.pack.outputs.tar", "unpack": True}},
+        exec={"command": ["sh", "-ec", script]},
+    )
+    run = client.run(job)
+
+    assert client.output_file(run, "pack", "tar").startswith(b"\x1f\x8b")
+    assert client.output_file(run, "read", "report", index=1) == b"\xffa1\n"
+    with pytest.raises(berth.Invalid, match="has 2 values"):
+        client.output_file(run, "read", "report")
+    with pytest.raises(berth.Invalid, match="is text"):
+        client.output_file(run, "read", "forged", index=0)
+    with pytest.raises(berth.NotFound):
+        client.output_file(run, "pack", "absent")

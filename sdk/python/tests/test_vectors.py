@@ -8,7 +8,10 @@ from typing import Any
 
 import pytest
 
+import berth
+from berth._config import resolve
 from berth._selection import DataSelection, Selection
+from berth._wire import encode_amounts
 
 VECTORS = Path(__file__).parents[2] / "tests/vectors"
 
@@ -44,3 +47,34 @@ def test_selection_does_not_run_a_git_among_the_files(
     (tmp_path / "git").chmod(0o755)
     monkeypatch.setenv("PATH", ".", prepend=":")
     assert join(Selection(tmp_path)) == "git"
+
+
+@pytest.mark.parametrize("case", cases("quantities"))
+def test_quantities(case: dict[str, Any], request: pytest.FixtureRequest) -> None:
+    resource = request.node.callspec.id
+    for text, amount in case["valid"].items():
+        assert encode_amounts({resource: text}) == {resource: amount}
+    for text in case["invalid"]:
+        with pytest.raises(berth.Invalid):
+            encode_amounts({resource: text})
+
+
+def test_number_means_what_its_text_means() -> None:
+    assert encode_amounts({"cpu": 2, "gpu": 0.1}) == {"cpu": 2000, "gpu": 100}
+    with pytest.raises(berth.Invalid, match="with a unit"):
+        encode_amounts({"memory": 2048})
+
+
+@pytest.mark.parametrize("case", cases("config"))
+def test_config(case: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "berth").mkdir()
+    (tmp_path / "berth/contexts.toml").write_bytes(case["file"].encode())
+    for name, value in {"XDG_CONFIG_HOME": str(tmp_path), **case.get("env", {})}.items():
+        monkeypatch.setenv(name, value)
+
+    if "error" in case:
+        with pytest.raises(berth.ConfigError, match=case["error"]):
+            resolve(None, None, None)
+    else:
+        config = resolve(None, None, None)
+        assert (config.servers, config.token) == (case["servers"], case.get("token"))

@@ -10,6 +10,7 @@ import asyncio
 import copy
 import hashlib
 import os
+import re
 import sys
 import warnings
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
@@ -20,6 +21,7 @@ from typing import Any, Self
 
 from . import _blobs, _config, _context, _pins, _results, _runs, _upload
 from ._errors import (
+    ConfigError,
     Conflict,
     Error,
     GraphError,
@@ -50,7 +52,16 @@ from ._views import (
     TokenInfo,
     Usage,
 )
-from ._wire import Amounts, as_list, encode_amounts, enum_name, require_timedelta, secret_text, spell
+from ._wire import (
+    Amounts,
+    as_list,
+    encode_amounts,
+    enum_name,
+    reject_empty,
+    require_timedelta,
+    secret_text,
+    spell,
+)
 from .v1 import (
     calendars_pb2,
     jobs_pb2,
@@ -74,9 +85,12 @@ _POLL_INTERVAL_S = 0.3
 class AsyncClient:
     """An async connection to a cluster, bound to one event loop. Fails over between servers.
 
-    Without arguments, it finds the cluster in the same way as the CLI. `tenant` is the default tenant for
-    jobs. `timeout` limits each request, in seconds, including retries on other servers. Once any server
-    has answered, it does not limit waits, watches and logs, which reconnect until the caller stops them.
+    Without arguments, it finds the cluster in the same way as the CLI. An empty argument is an error.
+    `timeout` limits each request, in seconds, including retries on other servers. Once any server has
+    answered, it does not limit waits, watches and logs, which reconnect until the caller stops them.
+
+    `tenant` confines the client to that tenant and its descendants, as if its token belonged to it, and is
+    the tenant of unqualified names. Without it, `BERTH_TENANT` has the same effect as on the CLI.
 
     An address that starts with `https://` is verified by its host name, against the CAs in `ca_file` or else
     the host's. Use it for an ingress that terminates TLS. Other addresses are verified by the token.
@@ -96,8 +110,12 @@ class AsyncClient:
         tenant: str | None = None,
         timeout: float = 15,
     ) -> None:
-        self._pool = Pool(_config.resolve(servers, token, context, ca_file), timeout)
-        self._chosen_tenant = tenant or os.environ.get("BERTH_TENANT", "")
+        if tenant is not None and not re.fullmatch(r"[!-~]+", tenant):
+            raise ConfigError(f"`tenant` must be the name of a tenant, not {tenant!r}")
+
+        self._pool = Pool(_config.resolve(servers, token, context, ca_file), timeout, tenant)
+        self._tenant_variable = None if tenant else _config.read_variable("BERTH_TENANT")
+        self._chosen_tenant = tenant or self._tenant_variable or ""
         self._tenant = self._chosen_tenant
 
     async def __aenter__(self) -> Self:
@@ -137,6 +155,7 @@ class AsyncClient:
         self, tenant: str | None = None, *, selector: str | None = None
     ) -> AsyncGenerator[JobInfo, None]:
         """Yields the tenant's jobs. `selector` matches labels."""
+        reject_empty(tenant=tenant, selector=selector)
         request = jobs_pb2.ListJobsRequest(tenant=tenant or await self._default_tenant(), selector=selector)
         async for page in self._pool.pages(stubs.Jobs.List, request):
             for view in page.jobs:
@@ -176,6 +195,7 @@ class AsyncClient:
 
         `start` and `end` are inclusive days or times, such as "2027-03-10". `stall` selects one cause.
         """
+        reject_empty(start=start, end=end, stall=stall)
         tenant, name = await self._split_name(name)
         request = jobs_pb2.DismissDatesRequest(tenant=tenant, job=name, until=end or "", stall=stall or "")
         setattr(request, "from", start or "")
@@ -325,6 +345,7 @@ class AsyncClient:
         `selector` keeps the runs of jobs whose labels match, such as `team=data,tier!=3`.
         `all_tenants` covers every tenant that the token can see, such as its tenant's descendants.
         """
+        reject_empty(selector=selector)
         tenant, name = await self._select_runs(job, all_tenants)
         request = runs_pb2.ListRunsRequest(tenant=tenant, job=name, active_only=active, selector=selector)
         async for page in self._pool.pages(stubs.Runs.List, request):
@@ -353,6 +374,7 @@ class AsyncClient:
 
     async def tasks(self, run: Run | str, task: str | None = None) -> list[Task]:
         """Returns the tasks of a run, optionally only those named `task`."""
+        reject_empty(task=task)
         return await _results.tasks(self._pool, _id(run), task)
 
     async def outputs(self, run: Run | str, task: str) -> dict[str, list[str]]:
@@ -362,6 +384,14 @@ class AsyncClient:
             for key, values in item.outputs.items():
                 outputs.setdefault(key, []).extend(values)
         return outputs
+
+    async def output_file(self, run: Run | str, task: str, key: str, *, index: int | None = None) -> bytes:
+        """Returns the contents of the file that a task has written as `KEY<PATH`.
+
+        If the output has several values, as in an array, `index` selects one from the list in `outputs`.
+        """
+        found = await self.get(run)
+        return await _results.output_file(self._pool, found.tenant, await self.tasks(found, task), key, index)
 
     async def result(self, run: Run | str, task: str, *, allow_pickle: bool = False) -> Any:
         """Returns the return value of a task's function or, for `map`, a list of those that succeeded.
@@ -374,6 +404,7 @@ class AsyncClient:
         self, run: Run | str, task: str | None = None, *, follow: bool = False
     ) -> AsyncGenerator[LogLine, None]:
         """Yields the log lines of one task or all tasks. With `follow`, continues until the run finishes."""
+        reject_empty(task=task)
         pool = self._pool.reconnecting() if follow else self._pool
         return LogReader(pool, _id(run), task, follow).lines()
 
@@ -457,8 +488,7 @@ class AsyncClient:
 
     async def semaphores(self) -> list[semaphores_pb2.SemaphoreView]:
         """Returns the tenant's semaphores, with their holders."""
-        tenant, _ = await self._split_name("")
-        request = semaphores_pb2.ListSemaphoresRequest(tenant=tenant)
+        request = semaphores_pb2.ListSemaphoresRequest(tenant=await self._default_tenant())
         views: list[semaphores_pb2.SemaphoreView] = []
         async for page in self._pool.pages(stubs.Semaphores.List, request):
             views.extend(page.semaphores)
@@ -477,6 +507,7 @@ class AsyncClient:
 
     async def services(self, *, selector: str | None = None) -> AsyncGenerator[Service, None]:
         """Yields the tenant's services, without their instances. `selector` matches labels."""
+        reject_empty(selector=selector)
         request = services_pb2.ListServicesRequest(tenant=await self._default_tenant(), selector=selector)
         async for page in self._pool.pages(stubs.Services.List, request):
             for view in page.services:
@@ -576,6 +607,7 @@ class AsyncClient:
         single resources, such as `max_running` or `limit.memory`. `replace` resets all that are not given.
         `force` allows limits below the current usage, and guarantees above the cluster's capacity.
         """
+        reject_empty(parent=parent)
         spec = tenants_pb2.TenantSpec(
             name=name,
             parent=parent,
@@ -602,6 +634,7 @@ class AsyncClient:
 
     async def tenant(self, name: str | None = None) -> Tenant:
         """Returns a tenant, by default the client's."""
+        reject_empty(name=name)
         request = tenants_pb2.GetTenantRequest(name=name or await self._default_tenant())
         reply = await self._pool.call(stubs.Tenants.Get, request)
         return Tenant.from_view(reply.tenant)
@@ -635,6 +668,7 @@ class AsyncClient:
         A tenant with children requires `subtree`, which erases them too. With `id`, the request fails if the
         name has passed to another tenant.
         """
+        reject_empty(id=id)
         request = tenants_pb2.EraseTenantRequest(name=name, subtree=subtree, id=id)
         with _writing(idempotency_key):
             reply = await self._write(stubs.Tenants.Erase, request, idempotency_key)
@@ -683,6 +717,7 @@ class AsyncClient:
         Days are in UTC and inclusive, and default to the last seven. A day without usage has no row.
         Raises `Invalid` if the range begins before the last 100 days.
         """
+        reject_empty(tenant=tenant)
         request = tenants_pb2.TenantUsageRequest(
             tenant=tenant, first_day=str(first_day or ""), last_day=str(last_day or "")
         )
@@ -717,6 +752,7 @@ class AsyncClient:
 
     async def tokens(self, tenant: str | None = None) -> AsyncGenerator[TokenInfo, None]:
         """Yields the tokens of a tenant, or all that the caller can see."""
+        reject_empty(tenant=tenant)
         request = tokens_pb2.ListTokensRequest(tenant=tenant)
         async for page in self._pool.pages(stubs.Tokens.List, request):
             for view in page.tokens:
@@ -736,6 +772,7 @@ class AsyncClient:
         self, name: str, value: str, *, tenant: str | None = None, idempotency_key: str | None = None
     ) -> None:
         """Creates or replaces a secret. A slash is part of the name, as in `db/password`."""
+        reject_empty(tenant=tenant)
         with _writing(idempotency_key):
             tenant = tenant or await self._default_tenant()
             request = secrets_pb2.SetSecretRequest(tenant=tenant, name=name, value=secret_text(value))
@@ -743,6 +780,7 @@ class AsyncClient:
 
     async def secrets(self, tenant: str | None = None) -> AsyncGenerator[SecretInfo, None]:
         """Yields the tenant's secrets, without their values."""
+        reject_empty(tenant=tenant)
         request = secrets_pb2.ListSecretsRequest(tenant=tenant or await self._default_tenant())
         async for page in self._pool.pages(stubs.Secrets.List, request):
             for view in page.secrets:
@@ -752,6 +790,7 @@ class AsyncClient:
         self, name: str, *, tenant: str | None = None, force: bool = False, idempotency_key: str | None = None
     ) -> None:
         """Deletes a secret. If jobs use it, that requires `force`."""
+        reject_empty(tenant=tenant)
         with _writing(idempotency_key):
             tenant = tenant or await self._default_tenant()
             request = secrets_pb2.DeleteSecretRequest(tenant=tenant, name=name, force=force)
@@ -892,16 +931,19 @@ class AsyncClient:
         return (tenant if slash else self._chosen_tenant), short_name
 
     async def _select_runs(self, job: str | None, all_tenants: bool) -> tuple[str, str]:
-        if not all_tenants:
-            return await self._split_name(job or "")
-        if job:
+        if job is None:
+            return ("" if all_tenants else await self._default_tenant()), ""
+        if all_tenants:
             raise Invalid("a job belongs to one tenant; pass either `job` or `all_tenants`")
-        return "", ""
+        return await self._split_name(job)
 
     async def _split_name(self, job: str) -> tuple[str, str]:
         if job.endswith((".yaml", ".yml", ".json")):
             raise Invalid(f"strings are job names; to load a file, use berth.Spec.read({job!r})")
-        tenant, _, name = job.rpartition("/")
+
+        tenant, slash, name = job.rpartition("/")
+        if not name or (slash and not tenant):
+            raise Invalid(f"invalid name {job!r}: expected NAME or TENANT/NAME")
         return tenant or await self._default_tenant(), name
 
     async def _prepare_submit(self, job: Spec | Job | str) -> jobs_pb2.SubmitRequest:
@@ -938,6 +980,12 @@ class AsyncClient:
             parsed.report = describe(parsed.violations, spec)
         if not parsed.HasField("spec"):
             raise Invalid(parsed.report, violations=errors_among(parsed.violations))
+
+        if self._tenant_variable not in (None, parsed.spec.tenant):
+            raise Invalid(
+                f"{spec.name} specifies tenant {parsed.spec.tenant}, but BERTH_TENANT is "
+                f"{self._tenant_variable}; unset it, or remove `tenant` from the spec"
+            )
 
         request = jobs_pb2.ValidateRequest(spec=parsed.spec)
         violations = (await self._pool.call(stubs.Jobs.Validate, request)).violations
@@ -995,4 +1043,8 @@ def _present_paths(spec: tenants_pb2.TenantSpec) -> Iterator[str]:
 
 
 def _id(run: Run | str) -> str:
-    return run.id if isinstance(run, Run) else run
+    if isinstance(run, Run):
+        return run.id
+    if not run:
+        raise Invalid(f"invalid run {run!r}: expected a `Run`, an ID or a prefix of an ID")
+    return run

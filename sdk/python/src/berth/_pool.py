@@ -45,6 +45,8 @@ _SENT_ONCE = (
 _CONNECT_TIMEOUT_S = 2.0
 _RESPONSE_TIMEOUT_S = 5.0
 _RECONNECT_DELAY_S = 1.0
+_TENANT_HEADER = "berth-tenant"
+"""Makes the servers confine a request to a tenant and its descendants (ADR 240)."""
 _EPOCH_HEADER = "berth-epoch"
 """A restored cluster sets this header. Clients echo it, which fences servers from before the restore."""
 
@@ -63,10 +65,12 @@ class _ConnectionState:
 
 
 class Pool:
-    def __init__(self, config: Config, timeout_s: float) -> None:
+    def __init__(self, config: Config, timeout_s: float, tenant: str | None = None) -> None:
         self.timeout_s = timeout_s
-        self._token = Token.parse(config.token) if config.token else None
+        self._token = None if config.token is None else Token.parse(config.token)
         self._headers = {"authorization": f"Bearer {self._token.secret}"} if self._token else {}
+        if tenant is not None:
+            self._headers[_TENANT_HEADER] = tenant
 
         servers = [Server(address, self._token, config.ca_file) for address in config.servers]
         self._servers = {server.address: server for server in servers}

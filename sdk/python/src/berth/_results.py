@@ -7,7 +7,7 @@ from typing import Any
 from . import _blobs, _runs
 from ._errors import Invalid, NotFound
 from ._pool import Pool
-from ._values import FILE_PREFIX, RESULT, CodecError, Decoder, archive, from_line
+from ._values import FILE_PREFIX, RESULT, UNSTORED, CodecError, Decoder, archive, from_line
 from ._views import Run, Task
 from .v1.runs_pb2 import STEP_STATE_SKIPPED, STEP_STATE_SUCCEEDED
 
@@ -26,14 +26,34 @@ async def tasks(pool: Pool, run: str, name: str | None) -> list[Task]:
     return found
 
 
+async def output_file(pool: Pool, tenant: str, writers: list[Task], key: str, index: int | None) -> bytes:
+    values = [(task, value) for task in writers for value in task.outputs.get(key, [])]
+    if not values:
+        raise NotFound(f"the task has no output `{key}`")
+    if index is None and len(values) > 1:
+        raise Invalid(f"the output `{key}` has {len(values)} values; select one with `index`")
+    if index is not None and not -len(values) <= index < len(values):
+        raise NotFound(f"the output `{key}` has no value at index {index}")
+
+    # A task can write text that looks like a file, and so name any blob of its tenant.
+    task, value = values[index or 0]
+    digest = value.removeprefix(FILE_PREFIX)
+    if digest == value or digest not in task.view.output_files:
+        raise Invalid(f"the output `{key}` is text; read it with `outputs`, or write a file as `{key}<PATH`")
+    return await _blobs.read(pool, tenant, digest)
+
+
 async def result(pool: Pool, run: Run, name: str, allow_pickle: bool) -> Any:
     missing = NotFound(f"`{name}` has no result: it did not succeed, or it is not a function task")
     step = next((step for step in run.view.steps if step.name == name), None)
     if not step or not (step.tolerated or step.state in (STEP_STATE_SUCCEEDED, STEP_STATE_SKIPPED)):
         raise missing
 
-    views = _runs.tasks(pool, run.id, name, with_outputs=True)
-    lines = [line async for view in views if RESULT in view.outputs for line in view.outputs[RESULT].values]
+    views = [view async for view in _runs.tasks(pool, run.id, name, with_outputs=True)]
+    if any(UNSTORED in view.outputs for view in views):
+        raise NotFound(f"`{name}` has no result: its value could not be stored, and its log has the reason")
+
+    lines = [line for view in views if RESULT in view.outputs for line in view.outputs[RESULT].values]
     if len(lines) != (step.succeeded if step.array else 1):
         raise missing
 

@@ -46,7 +46,7 @@ class Spec:
     @staticmethod
     def read(path: StrPath, *, upload: StrPath | None = None, data: StrPath | None = None) -> Spec:
         """Reads a file. Without an upload, `${spec.dir}` is its directory, which must exist on the nodes."""
-        spec = Spec(Path(path).read_text("utf-8"), os.fspath(path), upload=upload, data=data)
+        spec = Spec(Path(path).read_text("utf-8-sig"), os.fspath(path), upload=upload, data=data)
         spec._directory = str(Path(path).resolve().parent)
         return spec
 

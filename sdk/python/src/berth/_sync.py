@@ -75,6 +75,7 @@ class Client:
     runs = _wrap_generator(AsyncClient.runs)
     tasks = _wrap_coroutine(AsyncClient.tasks)
     outputs = _wrap_coroutine(AsyncClient.outputs)
+    output_file = _wrap_coroutine(AsyncClient.output_file)
     result = _wrap_coroutine(AsyncClient.result)
     logs = _wrap_generator(AsyncClient.logs)
     cancel = _wrap_coroutine(AsyncClient.cancel)

@@ -11,13 +11,12 @@ from ._errors import Invalid
 
 Amounts = Mapping[str, float | str]
 
-_FACTORS = {
-    "": Fraction(1),
-    "m": Fraction(1, 1000),
-    "k": Fraction(1000),
-    **{prefix: Fraction(1000**power) for power, prefix in enumerate("KMGTP", 1)},
-    **{f"{prefix}i": Fraction(1024**power) for power, prefix in enumerate("KMGTP", 1)},
+_BYTE_UNITS = {
+    "B": 1,
+    **{prefix: 1000**power for power, prefix in enumerate("kMGTP", 1)},
+    **{f"{prefix}i": 1024**power for power, prefix in enumerate("KMGTP", 1)},
 }
+_MILLI_UNITS = {"": 1000, "m": 1}
 
 
 def spell(enum: Any, number: int) -> str:
@@ -41,6 +40,13 @@ def _spellings(enum: Any) -> dict[int, str]:
 def as_list(values: str | Sequence[str]) -> list[str]:
     """Treats a string as one value, instead of as its characters."""
     return [values] if isinstance(values, str) else list(values)
+
+
+def reject_empty(**arguments: str | None) -> None:
+    """Rejects empty strings, for which the API would select everything or use a default."""
+    for argument, value in arguments.items():
+        if value == "":
+            raise Invalid(f"`{argument}` is empty; pass a value, or omit an optional argument")
 
 
 def require_timedelta(argument: str, value: object) -> timedelta:
@@ -68,12 +74,18 @@ def decode_amounts(amounts: Mapping[str, int]) -> dict[str, float]:
 
 
 def _encode_amount(resource: str, amount: float | str) -> int:
-    """Converts an amount to the API's unit: bytes for memory, and otherwise thousandths (`0.5` is 500)."""
-    parts = re.fullmatch(r"(\d+(?:\.\d+)?)([a-zA-Z]*?)B?", str(amount))
-    if not parts or parts[2] not in _FACTORS:
-        raise Invalid(f"invalid amount {amount!r} of {resource}; use a number, or text such as 500m or 8Gi")
+    """Converts an amount to the API's unit: bytes for memory, and otherwise thousandths (`0.5` is 500).
 
-    units = Fraction(parts[1]) * _FACTORS[parts[2]] * (1 if resource == "memory" else 1000)
-    if 0 < units < 1:
-        raise Invalid(f"the amount {amount!r} of {resource} is too small")
-    return round(units)
+    The CLI has the same rules, and both run the cases in `sdk/tests/vectors/quantities.toml`.
+    """
+    units = _BYTE_UNITS if resource == "memory" else _MILLI_UNITS
+    parts = re.fullmatch(r"\+?([0-9]{1,18}(?:\.[0-9]{1,18})?)([a-zA-Z]*)", str(amount))
+    if parts and parts[2] in units:
+        exact = Fraction(parts[1]) * units[parts[2]]
+        if exact.denominator == 1 and exact < 1 << 64:
+            return exact.numerator
+
+    expected = "a number such as 4, 0.5 or '500m', with at most three decimal places"
+    if resource == "memory":
+        expected = "a number with a unit, such as '512Mi', '1.5Gi', '2G' or '4096B'"
+    raise Invalid(f"invalid amount {amount!r} of {resource}: expected {expected}")
