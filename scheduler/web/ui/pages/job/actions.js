@@ -5,7 +5,8 @@ import { capitalize, plural, timestamp } from "../../format.js";
 import { batchLink, navigate } from "../../router.js";
 import { html, useRef, useState } from "../../ui.js";
 
-export const target = ({ tenant, name }, action) => api(action ? ["jobs", tenant, name, action] : ["jobs", tenant, name]);
+export const target = ({ tenant, name }, action) =>
+  api(action ? ["jobs", tenant, name, action] : ["jobs", tenant, name]);
 
 const resume = (job) => request("PUT", target(job, "pause"), { resume: true });
 const pause = (job, { note, until }) =>
