@@ -90,6 +90,39 @@ pub(crate) fn mixed_cluster(random: &mut Random) -> Model {
     model
 }
 
+/// Returns one or two small nodes, and tenants that are each guaranteed one resource at most.
+pub(crate) fn lopsided_cluster(random: &mut Random) -> Model {
+    let node = Node { pool: MAIN, capacity: amounts(4, 8, 2), owner: None };
+    let nodes = vec![node; 1 + random.position(2)];
+    let mut model = Model { tenants: tenants(random), nodes, ..Model::default() };
+
+    let usual = random.pick(&ON_NODES);
+    let mut left = sum(model.nodes.iter().map(|node| node.capacity));
+    for tenant in model.tenants.iter_mut().skip(1) {
+        let resource = if random.one_in(4) { random.pick(&ON_NODES) } else { usual };
+        tenant.guarantee[resource] = random.pick(&[1, 2]).min(left[resource]);
+        tenant.guarantee[MEMORY_MAX] = tenant.guarantee[MEMORY];
+        left[resource] -= tenant.guarantee[resource];
+    }
+    model
+}
+
+/// Returns small tasks for a tenant without a guarantee. Those of the others are large in a resource that is not guaranteed.
+pub(crate) fn lopsided_work(random: &mut Random, model: &Model) -> Work {
+    let tenant = random.position(model.tenants.len());
+    let guarantee = model.tenants[tenant].guarantee;
+    let gpus = u64::from(guarantee[GPU] > 0 || random.one_in(4));
+
+    let (count, request) = if guarantee == [0; 5] {
+        (8, amounts(1, 1, gpus))
+    } else if guarantee[CPU] > 0 {
+        (2, amounts(1, 5, gpus))
+    } else {
+        (2, amounts(3, 1, gpus))
+    };
+    Work { ticks: 1 + random.below(6), ..Work::array(tenant, count, request) }
+}
+
 /// Adds one or two autoscaled pools.
 pub(crate) fn add_pools(random: &mut Random, model: &mut Model, sizes: &[u32]) {
     for name in random.pick::<&[&str]>(&[&["x"], &["x", "y"]]) {

@@ -93,6 +93,11 @@ fn limits_and_guarantees_hold_and_preemption_ends() {
     check(properties::guarantees, 8, &common, &rare);
 }
 
+#[test]
+fn preemption_ends_if_guarantees_name_only_one_resource() {
+    check(properties::lopsided_guarantees, 8, &["victim"], &["GPU", "ancestor's guarantee"]);
+}
+
 /// A borrower's step and a guaranteed step of lower priority, both of one tenant, reserve the same node at the same time.
 #[test]
 fn simultaneous_reservations_of_one_tenant_settle() {

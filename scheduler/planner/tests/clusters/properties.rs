@@ -30,11 +30,24 @@ fn runs_finite_work(cluster: &Cluster) -> bool {
 
 /// Limits hold, only guaranteed work preempts, guaranteed work that can fit starts, and preemption ends.
 pub(crate) fn guarantees(random: &mut Random) -> Report {
-    let mut cluster = Cluster::new(&generate::mixed_cluster(random));
+    let model = generate::mixed_cluster(random);
+    check_guarantees(random, &model, generate::mixed_work)
+}
+
+/// The same holds if a guarantee names only one resource, and the task needs much of another.
+pub(crate) fn lopsided_guarantees(random: &mut Random) -> Report {
+    let model = generate::lopsided_cluster(random);
+    check_guarantees(random, &model, generate::lopsided_work)
+}
+
+fn check_guarantees(random: &mut Random, model: &Model, work: fn(&mut Random, &Model) -> Work) -> Report {
+    let mut cluster = Cluster::new(model);
     while cluster.tick < BUSY_TICKS || runs_finite_work(&cluster) {
         cluster.advance();
         if cluster.tick < BUSY_TICKS {
-            submit_mixed_work(random, &mut cluster);
+            for _ in 0..random.below(3) {
+                cluster.submit(&work(random, &cluster.model));
+            }
             cluster.judge(|moment, report| moment.count_obstacles(report));
         }
 
