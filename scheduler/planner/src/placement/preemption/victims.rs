@@ -569,7 +569,8 @@ fn part(amount: u64, total: u64) -> u128 {
 /// started, and `short` the amounts that are still missing.
 ///
 /// The pending task must be within a guarantee that does not also contain the occupant, and the occupant must be
-/// borrowing a missing resource that this guarantee names. Once those are free, borrowed CPU and memory come along.
+/// borrowing a missing resource that this guarantee names. Once those are free, borrowed CPU and memory come along,
+/// unless the occupant runs within a guarantee itself.
 fn evaluate(
     model: &ClusterModel<'_>,
     pending: &PendingStep<'_>,
@@ -589,6 +590,7 @@ fn evaluate(
     let claim = model.state.class(occupant.class).claim();
     let mut decision = Decision { breaks_guarantee: false, covered: 0 };
     let lacks_named = short.iter().any(|(resource, _)| ours.guarantee.get(resource) > 0);
+    let may_come_along = !lacks_named && !runs_within_guarantee(model, occupant, tenant);
     let mut is_reclaimed = false;
     for (resource, missing) in short.iter() {
         let held = shortage.claimed(claim, resource);
@@ -603,7 +605,7 @@ fn evaluate(
             return None;
         }
 
-        is_reclaimed |= borrowed > 0 && (is_ours || !lacks_named);
+        is_reclaimed |= borrowed > 0 && (is_ours || may_come_along);
         decision.breaks_guarantee |= held.saturating_mul(occupant.attempts.into()) > borrowed;
         decision.covered += part(held, missing);
     }
@@ -612,6 +614,17 @@ fn evaluate(
         return None;
     }
     Some(decision)
+}
+
+/// Returns whether a guarantee that does not contain the `rival` names some of an attempt's resources, and covers all of
+/// those. Its other resources came along, and two such attempts would take them from each other forever.
+fn runs_within_guarantee(model: &ClusterModel<'_>, occupant: &Occupant<'_>, rival: TenantHandle) -> bool {
+    model.quotas.side(occupant.tenant, rival).any(|party| {
+        let balance = model.quotas.balance(party);
+        let requested = occupant.request.iter().map(|(resource, _)| resource);
+        let mut named = requested.filter(|resource| balance.guarantee.get(*resource) > 0).peekable();
+        named.peek().is_some() && named.all(|resource| balance.borrowed(resource) == 0)
+    })
 }
 
 /// Returns whether the next task was preempted before and would again borrow resources that other tenants can

@@ -184,6 +184,21 @@ fn a_gpu_guarantee_also_reclaims_the_cpus_that_its_task_needs() {
     assert_eq!((leader.settle().len(), leader.running(["a"])), (4, [1]));
 }
 
+/// Only one of the two guaranteed tasks fits, because of a resource that neither tenant is guaranteed.
+#[test]
+fn what_comes_along_is_not_taken_from_guaranteed_work() {
+    for (node, guarantee, request, borrowed) in
+        [("4/8", "2", "1/5", tasks(3, "1")), ("4/0/2", "0/0/1", "3/0/1", tasks(1, "1/0/1"))]
+    {
+        let [a, b] = ["a", "b"].map(|tenant| format!("{tenant} guarantee={guarantee}"));
+        let mut leader = TestLeader::with(&[node], &[&a, &b, "borrower"]);
+        leader.start("a", tasks(1, request));
+        leader.start("borrower", borrowed);
+        leader.submit("b", tasks(1, request));
+        assert_eq!(leader.settle(), NOBODY, "{guarantee}");
+    }
+}
+
 /// Stopping the small task first would leave `b` borrowing nothing, with too little room.
 #[test]
 fn one_large_victim_is_found_where_small_ones_are_not_enough() {
