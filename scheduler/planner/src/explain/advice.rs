@@ -17,7 +17,7 @@ use berth_state::State;
 use berth_state::quota::{Excess, Rule};
 use berth_types::command::{Command, UpdateMask};
 use berth_types::id::{NodeHandle, StepHandle};
-use berth_types::model::{PoolSpec, Scaling, Timer};
+use berth_types::model::{PoolSpec, ReservationKind, Scaling, Timer};
 use berth_types::resources::{self, NamedResources};
 
 use super::nodes::{self, Survey};
@@ -40,6 +40,13 @@ pub(super) fn for_capacity(
     if nodes::is_torn_apart(state, step) {
         return vec![
             "remove `distinct` or `gang` from the spec: tasks that share files run on one node".to_owned(),
+        ];
+    }
+
+    let reservation = state.tables().reservations().get(&handle);
+    if reservation.is_some_and(|reservation| reservation.kind == ReservationKind::Preempts) {
+        return vec![
+            "wait for the preempted tasks to stop, which takes their `stop_grace` at most".to_owned(),
         ];
     }
 

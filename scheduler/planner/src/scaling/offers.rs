@@ -6,7 +6,8 @@
 //! requests. Nothing here changes a pool's size.
 
 use berth_state::State;
-use berth_types::model::{InstanceState, NodeFacts, POOL_ATTRIBUTE, Scaling, Step};
+use berth_types::job_spec::Replicas;
+use berth_types::model::{InstanceState, NodeFacts, POOL_ATTRIBUTE, RequestClass, Scaling, Step};
 
 use super::simulation;
 
@@ -39,9 +40,32 @@ pub(crate) fn offers(state: &State) -> impl Iterator<Item = PoolCapacity<'_>> {
 pub(crate) fn offers_for<'a>(state: &'a State, step: &'a Step) -> impl Iterator<Item = PoolCapacity<'a>> {
     let constraints = &state.class(state.step_class(step)).constraints;
     let selects_pool = constraints.iter().any(|constraint| constraint.attribute == POOL_ATTRIBUTE);
-    all(state).filter(move |offer| {
-        (selects_pool || offer.scaling.max > 0) && unmet_requirement(state, step, &offer.facts).is_none()
-    })
+    let offers = all(state).filter(move |offer| selects_pool || offer.scaling.max > 0);
+    offers
+        .map(|offer| PoolCapacity { facts: without_per_node_services(state, offer.facts), ..offer })
+        .filter(|offer| unmet_requirement(state, step, &offer.facts).is_none())
+}
+
+/// Subtracts what the `per_node` services would take of a new instance.
+fn without_per_node_services(state: &State, mut facts: NodeFacts) -> NodeFacts {
+    for (job, _) in state.tables().services().iter() {
+        let job = state.job(*job);
+        let service = state.spec(job.spec).service.as_ref();
+        if !job.enabled || service.is_none_or(|service| service.replicas != Replicas::PerNode) {
+            continue;
+        }
+
+        let class = state.class(state.spec_record(job.spec).classes[0]);
+        if !facts.admits_tenant(state.tenant_path(job.tenant))
+            || unmet_by_node(state, class, &facts).is_some()
+        {
+            continue;
+        }
+        for (resource, amount) in class.resources.iter() {
+            facts.capacity.entry(state.resource_name(resource).to_owned()).and_modify(|left| *left -= amount);
+        }
+    }
+    facts
 }
 
 /// Summarizes what autoscaling is doing for a step that fits on no node. Returns `None` if no pool
@@ -53,9 +77,13 @@ pub fn outlook(state: &State, known: &[String], step: &Step) -> Option<String> {
     // If no pool can help, say why not.
     if parts.is_empty() {
         for PoolCapacity { pool, facts, .. } in offers(state) {
-            if let Some(requirement) = unmet_requirement(state, step, &facts) {
-                parts.push(format!("a new instance in pool `{pool}` would not {requirement}"));
-            }
+            let requirement = unmet_requirement(state, step, &facts).or_else(|| {
+                let unmet = unmet_requirement(state, step, &without_per_node_services(state, facts))?;
+                Some(format!("{unmet} beside the `per_node` services"))
+            });
+            parts.extend(
+                requirement.map(|unmet| format!("a new instance in pool `{pool}` would not {unmet}")),
+            );
         }
     }
 
@@ -90,7 +118,11 @@ fn unmet_requirement(state: &State, step: &Step, facts: &NodeFacts) -> Option<St
         return Some(format!("have the task's {}", tie.describe()));
     }
 
-    let class = state.class(state.step_class(step));
+    unmet_by_node(state, state.class(state.step_class(step)), facts)
+}
+
+/// Returns the constraint, executor or resource of a class that an empty instance lacks, in the same form.
+fn unmet_by_node(state: &State, class: &RequestClass, facts: &NodeFacts) -> Option<String> {
     if let Some(unmet) =
         class.constraints.iter().find(|constraint| !constraint.matches("", &facts.attributes))
     {

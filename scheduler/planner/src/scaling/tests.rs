@@ -379,6 +379,8 @@ fn per_node_instances_take_up_room_on_new_nodes() {
     pool.cluster.execute(web("default", "replicas: per_node"));
     pool.submit(1, 4);
     assert_eq!(pool.after(Millis(0)), []);
+    assert!(pool.outlook().ends_with("would not have enough cpu beside the `per_node` services"));
+
     pool.submit(4, 1);
     assert_eq!(pool.after(Millis(0)), [Requested; 2]);
 }

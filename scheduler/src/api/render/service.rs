@@ -564,7 +564,7 @@ fn describe_hold(state: &State, status: &InstanceStatus) -> Option<String> {
         Hold::Turn => return None,
         Hold::Stalled(index) => (
             format!("the new instance with index {index} is not coming up"),
-            "raise `update.max_parallel`".to_owned(),
+            "raise `update.max_parallel` or, if it has no room, apply `update.overlap: false`".to_owned(),
         ),
         Hold::Unavailable(count) => (
             format!("the service is short of {}", pluralize(count, "healthy instance")),
