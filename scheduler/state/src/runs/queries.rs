@@ -81,7 +81,7 @@ impl State {
     }
 
     /// Returns a spec along with its derived data.
-    pub(crate) fn spec_record(&self, handle: SpecHandle) -> &SpecRecord {
+    pub fn spec_record(&self, handle: SpecHandle) -> &SpecRecord {
         self.tables.specs().get(handle).expect("a referenced spec exists")
     }
 
