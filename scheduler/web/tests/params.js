@@ -72,7 +72,7 @@ describe("a job with labels and typed parameters", () => {
     };
 
     await clickButton(page, "Run now…");
-    const typed = { query: QUERY, settings: '{\n  "a": 1\n}', suffix: "" };
+    const typed = { query: QUERY, settings: '{\n  "a": 1\n}', suffix: "", since: "2026-07-01T02:00:07" };
     for (const [name, value] of Object.entries(typed)) await dialog.locator(`[name=${name}]`).fill(value);
     await dialog.locator("[name=mode]").selectOption("full");
     await dialog.getByLabel("Logical date").fill("2026-03-01 06:00");
@@ -86,7 +86,7 @@ describe("a job with labels and typed parameters", () => {
     await checkPage(page, "run-again");
     const second = await submit("Run again");
     assert.notEqual(second.id, first.id);
-    assert.deepEqual(second.params, first.params);
+    assert.deepEqual([second.params, second.logical_date_ms], [first.params, first.logical_date_ms]);
   });
 
   it("shows whole task names in its graph", async () => {

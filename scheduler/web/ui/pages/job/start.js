@@ -3,11 +3,13 @@
 import { api, request } from "../../api.js";
 import { Action, Dialog, Field } from "../../components/action.js";
 import { Message } from "../../components/basics.js";
-import { capitalize, timestamp } from "../../format.js";
+import { capitalize } from "../../format.js";
 import { useFetch } from "../../live/hooks.js";
 import { navigate, runLink } from "../../router.js";
 import { html, useState } from "../../ui.js";
 import { DATE_FIELD, target } from "./actions.js";
+
+const formatInstant = (time) => new Date(time).toISOString().replace(".000Z", "Z");
 
 const INPUTS = {
   text: { as: "textarea", rows: 1, spellcheck: false },
@@ -20,7 +22,7 @@ const INPUTS = {
 };
 /** Converts the text of a form field to the value of a parameter, where the two differ. */
 const ENCODERS = {
-  timestamp: (text) => new Date(text).toISOString().replace(".000Z", "Z"),
+  timestamp: formatInstant,
   list: (text) => (text.startsWith("[") ? text : JSON.stringify(text.split(/\r?\n/).filter(Boolean))),
 };
 /** The names of the form's own fields. No parameter can have them. */
@@ -90,18 +92,17 @@ export function Start({ job, run }) {
     navigate(runLink(started.run));
   };
 
-  const dateHints = [
-    "In the job's time zone. Leave empty for now.",
-    run && `The earlier run had ${timestamp(run.logical_date_ms)} in your time zone.`,
-  ];
+  // Defaults can depend on the logical date, so a run for a chosen date is repeated for that date.
+  const hasDate = run && run.logical_date_ms !== run.created_ms;
+  const date = hasDate ? formatInstant(run.logical_date_ms) : "";
   return html`
     <${Action} label=${run ? "Run again" : "Run now"} kind=${run ? undefined : "primary"} title="Run ${job.name}"
       perform=${start}>
       <p>This starts a run of version ${job.version}.</p>
       ${removed.length > 0 && html`<p class="note wait">This version no longer has these parameters: ${removed.join(", ")}.</p>`}
       ${params.map((param) => html`<${Param} param=${param} earlier=${earlier.get(param.name)} />`)}
-      <${Field} label="Logical date" name=${AS_OF} ...${DATE_FIELD} required=${false}
-        hint=${dateHints.filter(Boolean).join(" ")} />
+      <${Field} label="Logical date" name=${AS_OF} ...${DATE_FIELD} required=${false} defaultValue=${date}
+        hint="In the job's time zone, unless it ends in Z. If it is empty, the run uses the current time." />
       <${Field} label="Concurrency limits and upstream jobs" name=${FORCE}>
         <option value="">wait for them</option>
         <option value="force">ignore them</option>
