@@ -314,19 +314,30 @@ impl<'a> Backfill<'a> {
 
     /// Returns whether a task needs quota that is reserved. The steps that it is reserved for then keep their turn.
     pub(super) fn refuse_quota(&mut self, model: &ClusterModel<'_>, pending: &PendingStep<'_>) -> bool {
+        let Some(holds) = self.holds_of_quota(model, pending) else { return false };
+        for at in holds {
+            self.holds[at].keeps_turn = true;
+        }
+        true
+    }
+
+    /// Returns the reservations for which a task's quota is withheld, as indexes into `holds`, or `None` if enough is left.
+    fn holds_of_quota(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>) -> Option<Vec<usize>> {
         let tenant = pending.group.tenant;
 
         // Find the subtree whose reservations share a limit with this tenant. A step that waits for a limit reserves
-        // nothing outside the subtree of that limit.
-        let limited = model.quotas.path(tenant).filter(|(_, account)| account.has_limits);
-        let Some((highest, _)) = limited.last() else { return false };
+        // nothing outside the subtree of that limit, nor from its own tenant's higher priorities.
+        let (highest, _) = model.quotas.path(tenant).filter(|(_, account)| account.has_limits).last()?;
         let assumed = || *self.patience.get_or_init(|| patience(model.state));
+        let rank = |step| model.state.queue_key(step).map(|key| key.rank);
         let mut holds: Vec<_> = self
             .holds
-            .iter_mut()
-            .filter(|hold| {
+            .iter()
+            .enumerate()
+            .filter(|(_, hold)| {
                 model.quotas.is_within(hold.group.tenant, Some(highest))
                     && model.quotas.is_within(tenant, hold.limit_owner)
+                    && !(hold.group.tenant == tenant && rank(pending.handle) < rank(hold.step))
                     && withholds_quota(&hold.reservation, self.now, pending.group.timeout, assumed)
             })
             .collect();
@@ -334,26 +345,22 @@ impl<'a> Backfill<'a> {
         while !holds.is_empty() {
             // Check the limits as if those steps were already running.
             let mut quotas = model.quotas.clone();
-            for hold in &holds {
+            for (_, hold) in &holds {
                 quotas.allocate(hold.group.tenant, hold.group.claim(), hold.group.gang_size);
             }
             let quota = Quota::of(model.state, tenant).within(&quotas);
-            let Some(excess) = quota.excess(pending.group.claim(), pending.group.gang_size) else { break };
+            let excess = quota.excess(pending.group.claim(), pending.group.gang_size)?;
 
             // Check again without those that yield to a guarantee.
             let short = Shortage::under_limit(model.state, &excess, pending.request);
             let before = holds.len();
-            holds.retain(|hold| !hold.yields_to_guarantee(model, pending, &short));
-            if holds.len() < before {
-                continue;
+            holds.retain(|(_, hold)| !hold.yields_to_guarantee(model, pending, &short));
+            if holds.len() == before {
+                holds.retain(|(_, hold)| quotas.is_within(hold.group.tenant, Some(excess.owner)));
+                return Some(holds.into_iter().map(|(at, _)| at).collect());
             }
-
-            for hold in holds {
-                hold.keeps_turn |= quotas.is_within(hold.group.tenant, Some(excess.owner));
-            }
-            return true;
         }
-        false
+        None
     }
 
     /// Returns whether a tenant may have another hold of one kind for the `eligible` nodes.
@@ -414,8 +421,38 @@ impl<'a> Backfill<'a> {
         }
         self.turns.extend(pool.map(|pool| (step, pool)));
 
+        let Some(limit_owner) = model.limit_owner(group) else {
+            // Nodes would stay idle in vain for a step whose quota is reserved for others.
+            if self.refuse_quota(model, &PendingStep::new(model.state, step, group)) {
+                return None;
+            }
+            return self.hold_nodes_or_quota(model, blocked, None, grants);
+        };
+
+        // If the nodes will be free no sooner than the quota, they are what the step waits for. Otherwise tasks could
+        // backfill the quota while it waits for nodes, and the nodes while it waits for quota, forever.
+        let of_quota = self.hold_nodes_or_quota(model, blocked, Some(limit_owner), grants)?;
+        if recorded.is_none() || of_quota.reservation.free_at.is_none() {
+            return Some(of_quota);
+        }
+        let of_nodes = self.hold_nodes_or_quota(model, blocked, None, grants);
+        Some(
+            of_nodes
+                .filter(|hold| hold.reservation.free_at >= of_quota.reservation.free_at)
+                .unwrap_or(of_quota),
+        )
+    }
+
+    /// Reserves a part of the limit of `limit_owner`, or without one, nodes.
+    fn hold_nodes_or_quota(
+        &mut self,
+        model: &mut ClusterModel<'a>,
+        blocked: &Blocked<'a>,
+        limit_owner: Option<TenantHandle>,
+        grants: &[Grant],
+    ) -> Option<Hold<'a>> {
+        let &Blocked { step, group, recorded, pool } = blocked;
         let pending = PendingStep::new(model.state, step, group);
-        let limit_owner = model.limit_owner(group);
         let kind = if limit_owner.is_some() { HoldKind::Quota } else { HoldKind::Nodes };
         if self.holds.iter().filter(|hold| hold.kind == kind).count() >= HOLDS_MAX {
             return None;
@@ -451,7 +488,7 @@ impl<'a> Backfill<'a> {
         let (forecast, is_stalled) = if kind == HoldKind::Quota {
             // The step waits for a tenant limit, not for nodes. Unless timeouts free the quota soon, the hold
             // alternates between periods in which it withholds the quota and periods in which it is stalled.
-            let free_at = limit_owner.and_then(|owner| quota::free_at(model.state, owner, grants, self.now));
+            let free_at = limit_owner.and_then(|owner| quota::free_at(model, group, owner, grants, self.now));
             let forecast = Forecast::without_nodes(free_at);
             let is_stalled = !ends_soon(free_at, self.now) && !quota::is_held_at(waited);
             (forecast, is_stalled)

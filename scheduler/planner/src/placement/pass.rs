@@ -341,7 +341,7 @@ fn main_pool(model: &ClusterModel<'_>, nodes: &[Slot]) -> PoolId {
 }
 
 /// Returns whether a step's next task or gang could start now, if nothing were reserved.
-fn can_start(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>) -> bool {
+pub(super) fn can_start(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>) -> bool {
     let before = pending.assigned.len();
     let fits = model.excess(pending).is_none() && assign(model, pending, &[]);
     if fits {

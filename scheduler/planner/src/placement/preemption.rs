@@ -25,7 +25,7 @@ use berth_types::time::{Millis, Timestamp};
 use super::cluster_model::node_set::Slot;
 use super::cluster_model::{ClusterModel, PendingStep};
 use super::fair_share::{self, Order, ServeResult};
-use super::pass::Trial;
+use super::pass::{Trial, can_start};
 use victims::{VictimSearch, overcommitted_on};
 
 /// The maximum time for which the preemption pass skips a step after finding nothing to preempt for it.
@@ -170,6 +170,13 @@ impl PreemptionPass {
             let may_wait_for_room = has_occupied_room
                 && !trial.placed.contains(&pending.handle)
                 && model.has_guarantee_in(turn.pool, group);
+
+            // A task that has room but was not placed is held back by a reservation. If it counted as used, its tenant
+            // could seem to borrow.
+            let is_held_back = !trial.placed.contains(&pending.handle) && pending.assigned.is_empty();
+            if is_held_back && !may_wait_for_room && found.is_empty() && can_start(model, pending) {
+                return ServeResult::Blocked;
+            }
 
             let has_budget = !search.is_half_used();
             let Some(victims) = search.find_victims(model, pending) else {
