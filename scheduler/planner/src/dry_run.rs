@@ -87,10 +87,12 @@ pub(crate) fn run_passes(
         let is_last = command == Command::Reserve(Vec::new());
         let mut events = simulate(state, command, now).events;
 
-        // Pretend that the agents stop the victims at once.
-        for attempt in state.index().stopping().clone() {
-            let report = stopped_report(state, attempt, now);
-            events.extend(simulate(state, report, now).events);
+        // Victims take a while to stop, during which the leader runs further passes.
+        if is_last {
+            for attempt in state.index().stopping().clone() {
+                let report = stopped_report(state, attempt, now);
+                events.extend(simulate(state, report, now).events);
+            }
         }
 
         if is_last && events.is_empty() {

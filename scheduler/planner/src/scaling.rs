@@ -110,9 +110,10 @@ impl<'a> Plan<'a> {
                 break;
             }
 
-            let (counts, packed) = drop_empty_instances(&existing, candidates, wanted);
+            let existing = Simulation::new(state, now, Mode::WithoutPreferences, placements_max);
+            let (counts, simulation) = drop_empty_instances(&existing, candidates, wanted);
             let has_changed = counts != plan.counts;
-            plan = Plan { counts, packed };
+            plan = Plan { counts, packed: simulation.into_packed() };
             if !has_changed {
                 break;
             }

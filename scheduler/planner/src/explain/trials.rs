@@ -11,7 +11,7 @@ use crate::{dry_run, scaling};
 /// The maximum number of trials for one request.
 const TRIALS_MAX: usize = 8;
 /// The maximum number of passes in one trial.
-const PASSES_MAX: usize = 8;
+const PASSES_MAX: usize = 12;
 /// The maximum number of placements in one pass, and in each simulation of the autoscaler.
 const PLACEMENTS_MAX: usize = 512;
 

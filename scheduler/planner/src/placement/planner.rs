@@ -40,8 +40,10 @@ pub struct Planner {
     pub(super) demand: Demand,
     preemption: PreemptionState,
     pub(super) credits: Credits,
-    /// Set in the autoscaler's simulations, which use as few nodes as possible and make no new reservations.
+    /// Set in those simulations of the autoscaler that ignore preferences for spreading.
     packs_only: bool,
+    /// The number of searches for new reservations in a placement pass.
+    searches: usize,
 }
 
 /// Tracks which of a step's tasks the current pass has already placed.
@@ -61,6 +63,7 @@ impl Planner {
             preemption: PreemptionState::default(),
             credits: Credits::default(),
             packs_only: false,
+            searches: PLACEMENT_SEARCHES,
         }
     }
 
@@ -69,9 +72,15 @@ impl Planner {
         *self = Planner { credits: std::mem::take(&mut self.credits), ..Planner::new(state) };
     }
 
-    /// Builds a planner that ignores all preferences for spreading, to find out how few nodes the tasks need.
-    pub(crate) fn packing(state: &State) -> Planner {
+    /// Builds a planner that ignores the tasks' preferences for spreading.
+    pub(crate) fn without_preferences(state: &State) -> Planner {
         Planner { packs_only: true, ..Planner::new(state) }
+    }
+
+    /// Builds a planner that finds out how few nodes the tasks need. It makes no new reservations, since one of
+    /// hypothetical nodes would hide the demand for them.
+    pub(crate) fn packing(state: &State) -> Planner {
+        Planner { searches: 0, ..Planner::without_preferences(state) }
     }
 
     /// Applies events. `state` must be at least as recent as the events.
@@ -160,11 +169,13 @@ impl Planner {
         let mut model = ClusterModel::new(state, &self.demand, &mut self.hosts);
         model.packs_only = self.packs_only;
 
-        // A new reservation of hypothetical nodes would hide the demand for them from the autoscaler.
-        let searches = if self.packs_only { 0 } else { PLACEMENT_SEARCHES };
         let order = Order { credits: &self.credits, now: state.time() };
-        let pass =
-            Pass::run(&mut model, order, max.min(TRANSITIONS_MAX), Backfill::new(state.time(), searches));
+        let pass = Pass::run(
+            &mut model,
+            order,
+            max.min(TRANSITIONS_MAX),
+            Backfill::new(state.time(), self.searches),
+        );
 
         // A grant names only a step, so choose one of its tasks for each.
         let mut cursors: BTreeMap<StepHandle, TaskCursor> = BTreeMap::new();

@@ -46,6 +46,8 @@ pub(super) type Counts<'a> = BTreeMap<&'a str, u32>;
 pub(super) enum Mode {
     /// Uses as few nodes as possible, because spreading would put a task on every hypothetical node.
     Packed,
+    /// Places and reserves as the leader would if no task preferred to spread.
+    WithoutPreferences,
     /// Places and reserves exactly as the leader does.
     Exact,
 }
@@ -77,12 +79,19 @@ impl Simulation {
         };
 
         if mode == Mode::Packed {
-            for (name, _) in state.tables().pools().iter().filter(|(_, pool)| pool.spec.scaling.is_some()) {
-                assume_packing(&mut simulation.copy, name, Packing::BinPack);
-            }
+            simulation = simulation.into_packed();
         }
         simulation.place();
         simulation
+    }
+
+    /// Lets all further placements use as few nodes as possible.
+    pub(super) fn into_packed(mut self) -> Simulation {
+        let pools = self.copy.tables().pools().clone();
+        for (name, _) in pools.iter().filter(|(_, pool)| pool.spec.scaling.is_some()) {
+            assume_packing(&mut self.copy, name, Packing::BinPack);
+        }
+        Simulation { mode: Mode::Packed, ..self }
     }
 
     pub(super) fn state(&self) -> &State {
@@ -100,7 +109,7 @@ impl Simulation {
         if simulation.copy.tables().nodes().len() > self.copy.tables().nodes().len() {
             simulation.place();
         }
-        if self.mode == Mode::Exact {
+        if self.mode != Mode::Packed {
             simulation.note_reservations();
         }
         simulation
@@ -223,6 +232,7 @@ impl Simulation {
 
         let mut planner = match self.mode {
             Mode::Packed => Planner::packing(&self.copy),
+            Mode::WithoutPreferences => Planner::without_preferences(&self.copy),
             Mode::Exact => Planner::new(&self.copy),
         };
         for _ in 0..self.passes_max {
