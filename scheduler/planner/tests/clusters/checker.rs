@@ -162,11 +162,32 @@ impl<'a> Moment<'a> {
             other.has_reservation && parties.iter().any(|party| self.covers_any(*party, self.demand(*other)))
         };
 
+        let is_ahead =
+            |other: &Waiting, waiting: &Waiting| other.has_reservation && self.binds(*other, *waiting);
         let is_owed = |waiting: &Waiting| {
             let mut others = self.waiting.iter().filter(|other| other.work != waiting.work);
-            !others.any(has_precedence) && self.can_claim(*waiting)
+            !others.any(|other| has_precedence(other) || is_ahead(other, waiting)) && self.can_claim(*waiting)
         };
         self.waiting.iter().copied().filter(is_owed).collect()
+    }
+
+    /// Returns whether the reservation of some work prevails over the guarantees of other work.
+    fn binds(&self, reserving: Waiting, waiting: Waiting) -> bool {
+        let [theirs, ours] = [reserving, waiting].map(|waiting| self.work(waiting.work));
+        let is_covered = |party| self.covers_named(party, self.demand(waiting));
+
+        // A guarantee counts only against those outside it.
+        if theirs.tenant != ours.tenant {
+            return !self.model.side(ours.tenant, theirs.tenant).into_iter().any(is_covered);
+        }
+
+        // Within a tenant, a higher priority prevails, and so does an equal one that fits the guarantee by itself.
+        let own = Party::Own(ours.tenant);
+        let idle = Moment { running: Vec::new(), ..self.clone() };
+        let fits_alone = idle.covers_any(own, self.demand(reserving));
+        !is_covered(own)
+            || theirs.priority > ours.priority
+            || (theirs.priority == ours.priority && fits_alone)
     }
 
     /// Returns whether work fits into the free capacity, and within its limits.
@@ -273,6 +294,10 @@ impl<'a> Moment<'a> {
             self.preempted.contains(&waiting.work) && ON_NODES.iter().any(takes_from_others)
         };
 
+        // A resource whose limit the work would exceed is short on every node.
+        let limited = self.model.path(tenant).flat_map(|owner| self.over_limit(owner, demand));
+        let limited: Vec<usize> = limited.filter(|resource| *resource != TASKS).collect();
+
         let is_victim = |task: &Running| {
             let lost = self.work(task.work);
             let Some(&party) = self.model.side(tenant, lost.tenant).last() else { return false };
@@ -282,7 +307,9 @@ impl<'a> Moment<'a> {
                     && after.borrows(lost.tenant, tenant, resource)
             };
             let is_spared = may_cause_cycle(party) && self.preempted.contains(&task.work);
-            helps(task) && !is_spared && self.covers_named(party, demand) && short.iter().all(is_claimed)
+            let is_covered = self.covers_named(party, demand)
+                && limited.iter().all(|resource| self.covers(party, demand, *resource));
+            helps(task) && !is_spared && is_covered && short.iter().all(is_claimed)
         };
         let Some(at) = after.running.iter().position(is_victim) else { return false };
 

@@ -258,3 +258,12 @@ pub(crate) fn large_work(random: &mut Random, model: &Model, cpus: u64) -> Work 
     let work = Work::array(tenant, count.try_into().unwrap(), amounts(size, 1, 0));
     Work { kind, pool: Some(MAIN), priority: 90, ..work }
 }
+
+/// Keeps the endless task of [`bystanders`] out of the main pool. It could use up its tenant's share there, and the weights
+/// would then rightly give that tenant nothing more.
+pub(crate) fn move_endless_task_away(model: &mut Model) {
+    if model.work[0].ticks == ENDLESS && model.work[0].pool.is_none() {
+        model.nodes.push(Node { pool: OTHER, capacity: amounts(1, PLENTY, 1), owner: None });
+        model.work[0].pool = Some(OTHER);
+    }
+}

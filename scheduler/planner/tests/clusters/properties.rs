@@ -81,8 +81,10 @@ fn check_guarantees(random: &mut Random, model: &Model, work: fn(&mut Random, &M
 /// While no task arrives or finishes, the mere passing of time must not keep causing preemptions.
 fn check_preemption_ends(cluster: &mut Cluster) {
     let mut frozen = cluster.fork();
-    let victims = [(); 2].map(|()| {
-        for _ in 0..3 {
+
+    // Reservations stall one after another, and each that does can lead to a preemption. So the first period is longer.
+    let victims = [9, 6].map(|ticks| {
+        for _ in 0..ticks {
             frozen.sleep();
             frozen.settle();
         }
@@ -90,19 +92,20 @@ fn check_preemption_ends(cluster: &mut Cluster) {
     });
 
     if victims[0] != victims[1] {
+        cluster.report.log.extend(frozen.report.log.iter().map(|line| format!("frozen {line}")));
         cluster.report.violate("preemption: it continues although nothing changes".to_owned());
     }
     cluster.report.violations.extend(frozen.report.violations);
 }
 
 /// Plays a contest, and returns the part of the main pool's allocated resource-time that each backlogged tenant got.
-fn measure_shares(cluster: &mut Cluster, resource: usize) -> BTreeMap<usize, f64> {
+fn measure_shares(cluster: &mut Cluster, resource: usize, ticks: u64) -> BTreeMap<usize, f64> {
     let mut used = BTreeMap::new();
     for work in cluster.model.work.iter().filter(|work| work.pool == Some(MAIN)) {
         used.insert(work.tenant, 0);
     }
 
-    for tick in 0..CONTEST_TICKS {
+    for tick in 0..ticks {
         cluster.settle();
         for task in cluster.moment().running {
             let work = &cluster.model.work[task.work];
@@ -121,7 +124,7 @@ fn measure_shares(cluster: &mut Cluster, resource: usize) -> BTreeMap<usize, f64
 pub(crate) fn weights(random: &mut Random) -> Report {
     let (model, resource) = generate::contest(random, CONTEST_TICKS);
     let mut cluster = Cluster::new(&model);
-    let shares = measure_shares(&mut cluster, resource);
+    let shares = measure_shares(&mut cluster, resource, CONTEST_TICKS);
 
     let backlogged: Vec<usize> = shares.keys().copied().collect();
     for (&tenant, share) in &shares {
@@ -160,9 +163,18 @@ pub(crate) fn independence(random: &mut Random) -> Report {
     }
     let (bystanders, obstacle) = generate::bystanders(random, &mut model);
 
-    let alone = measure_shares(&mut cluster_with_bystanders(&model, &[]), CPU);
-    let mut cluster = cluster_with_bystanders(&model, &bystanders);
-    let shares = measure_shares(&mut cluster, CPU);
+    // In one contest, a single task can outweigh the tolerance. So a difference has to persist in a longer one.
+    let report = compare_shares(&model, &bystanders, obstacle, CONTEST_TICKS);
+    if report.violations.is_empty() {
+        return report;
+    }
+    compare_shares(&model, &bystanders, obstacle, 4 * CONTEST_TICKS)
+}
+
+fn compare_shares(model: &Model, bystanders: &[Work], obstacle: &'static str, ticks: u64) -> Report {
+    let alone = measure_shares(&mut cluster_with_bystanders(model, &[]), CPU, ticks);
+    let mut cluster = cluster_with_bystanders(model, bystanders);
+    let shares = measure_shares(&mut cluster, CPU, ticks);
 
     cluster.report.count(obstacle);
     for (tenant, share) in &shares {
@@ -194,6 +206,7 @@ pub(crate) fn starvation(random: &mut Random) -> Report {
         model.tenants[limited].limit[CPU] = large.request[CPU] * u64::from(large.count) + 1;
     }
     let (bystanders, obstacle) = generate::bystanders(random, &mut model);
+    generate::move_endless_task_away(&mut model);
     let mut cluster = cluster_with_bystanders(&model, &bystanders);
     cluster.report.count(obstacle);
     for _ in 0..=random.below(6) {
@@ -370,6 +383,7 @@ fn check_suggestions(cluster: &mut Cluster, work: usize) {
         let is_accepted = changed.report.violations.is_empty();
         settle_with_instances(&mut changed);
         if !is_accepted || changed.starts_of(work) == cluster.starts_of(work) {
+            cluster.report.log.extend(changed.report.log.iter().map(|line| format!("changed {line}")));
             cluster.report.violate(format!("suggestion: w{work} still waits after: {suggestion}"));
         }
         flags.into_iter().for_each(|flag| cluster.report.count(flag));
