@@ -120,7 +120,7 @@ def test_result_that_cannot_be_stored_fails_only_if_it_is_read(client: berth.Cli
 
 def test_task_configures_its_own_logging(client: berth.Client) -> None:
     run = client.run(results.own_logging)
-    assert client.result(run, "log-to-file") == "to the file\n"
+    assert client.result(run, "log_to_file") == "to the file\n"
     assert "to the log" in logs(client, run) and "to the file" not in logs(client, run)
 
 

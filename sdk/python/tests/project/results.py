@@ -112,7 +112,7 @@ def optional(
         echo.options("regional")()
 
 
-@berth.task(retry={"attempts": 3})
+@berth.task(retry={"max_attempts": 3})
 def command() -> Any:
     return subprocess.run(["echo", "the command ran"])
 
@@ -124,7 +124,7 @@ def unsupported_unread() -> None:
 
 @berth.job
 def unsupported_read() -> None:
-    echo(command.options(retry={"attempts": 1})())
+    echo(command.options(retry={"max_attempts": 1})())
 
 
 @berth.task
