@@ -184,6 +184,10 @@ pub(crate) fn validate(launch: &Launch) -> Result<(), Error> {
     {
         return invalid("the path of a file", problem);
     }
+    // An archive that is unpacked there could replace the source of another file's mount with a symlink.
+    if params.files.iter().any(|file| Path::new(&file.path).starts_with(staging::ABSOLUTE_FILES_DIR)) {
+        return invalid("the path of a file", "is reserved for the system");
+    }
     if options.ports.iter().any(|port| !NameKind::Object.is_valid(&port.name)) {
         return invalid("a port", "has an invalid name");
     }

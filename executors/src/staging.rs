@@ -11,7 +11,7 @@ use berth_types::job_spec::upload::PINS_DIR;
 use crate::executor::Launch;
 
 /// The subdirectory of the working directory that holds a container's files with absolute paths.
-const ABSOLUTE_FILES_DIR: &str = ".berth-files";
+pub(crate) const ABSOLUTE_FILES_DIR: &str = ".berth-files";
 
 /// Returns the directory of an upload's files. The agent fills it before it starts an attempt that needs it.
 pub fn upload_dir(uploads: &Path, name: &str) -> PathBuf {

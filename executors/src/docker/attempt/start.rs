@@ -188,6 +188,9 @@ impl Attempt {
                 continue;
             }
 
+            // The helper is outside the task's limits, so each tenant has one at a time.
+            let _turn =
+                self.shared.pulls.limits.acquire(&self.launch.params.labels.tenant, "unpack", 1).await;
             let dir = work_dir.join(staging::stored_path(number, file));
             if let Err(failure) = helper::unpack_output(program, dir, owner).await {
                 let is_node_error = failure.kind == FailureKind::Node;

@@ -7,11 +7,13 @@
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
+use berth_types::assignment::FileSource;
 use bollard::models::{HostConfig, ImageConfig, Mount};
 
 use super::image_files::{self, ImageFiles, Resolved, USER_DATABASES};
 use super::permissions::Writable;
 use crate::executor::Launch;
+use crate::staging;
 
 /// What the engine mounts in every container.
 const ENGINE_MOUNTS: [&str; 6] = ["/dev", "/proc", "/sys", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"];
@@ -57,6 +59,14 @@ pub(crate) fn list(
         return Err(Error::TooManyVolumes);
     }
 
+    // The agent has written everything in the attempt's directory, except for the contents of archives.
+    let mut unpacked = Vec::new();
+    for (number, file) in launch.params.files.iter().enumerate() {
+        if matches!(file.source, FileSource::Output { unpack: true, .. }) {
+            unpacked.push(dirs.work().join(staging::stored_path(number, file)));
+        }
+    }
+
     let bind = |mount: &Mount| {
         let source = mount.source.as_deref().unwrap_or_default();
         let target = mount.target.as_deref().unwrap_or_default();
@@ -64,7 +74,7 @@ pub(crate) fn list(
         MountPoint {
             path: target.into(),
             is_from_task: is_volume || Path::new(source).starts_with(dirs.work()),
-            is_opaque: !dirs.contains(source.as_ref()),
+            is_opaque: !dirs.contains(source.as_ref()) || unpacked.iter().any(|dir| dir.starts_with(source)),
         }
     };
 
