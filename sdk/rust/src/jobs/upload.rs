@@ -57,6 +57,8 @@ impl Upload {
     /// Reads all regular files of a directory that may come from anyone. No file is interpreted, and symlinks are
     /// [left out](Upload::left_out).
     ///
+    /// Use it with `exec` and `container` tasks only. For a `python` task, a node installs what the files declare.
+    ///
     /// # Errors
     /// Returns [`Error::Invalid`] if a file cannot be read or the directory is too large.
     pub fn read_data(dir: &Path) -> Result<Upload, Error> {

@@ -167,6 +167,17 @@ mod tests {
     }
 
     #[test]
+    fn allowlist_applies_to_a_named_directory() {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path();
+        create(dir, &[".git/config", "jobs/prod.yaml", "jobs/scratch.yaml"]);
+        fs::write(dir.join(".gitignore"), "jobs/*\n!jobs/prod.yaml\n").unwrap();
+
+        let found = find_candidates(&dir.join("jobs")).unwrap();
+        assert_eq!(found.files, [dir.join("jobs/prod.yaml").display().to_string()]);
+    }
+
+    #[test]
     fn skips_what_an_upload_skips_unless_it_is_named() {
         for pattern in ["scratch/", "/scratch", "scratch/*", "scratch/**"] {
             let home = tempfile::tempdir().unwrap();

@@ -72,7 +72,7 @@ pub(super) fn select(dir: &Path) -> Result<Selection, Error> {
     search(dir, Purpose::Upload)
 }
 
-/// The entries below a directory, by what the rules of an upload say about them. Paths are relative to it.
+/// The entries below a directory, split into those that an upload includes and excludes. Paths are relative to it.
 #[derive(Debug)]
 pub struct Listing {
     /// Everything but directories that the rules admit, including symlinks of any kind.
@@ -108,11 +108,20 @@ fn search(dir: &Path, purpose: Purpose) -> Result<Selection, Error> {
     }
 
     // Patterns such as `generated/*` exclude a whole directory, although they match only its entries. Such a pattern
-    // matches a name that nobody has chosen.
+    // matches a name that nobody has chosen. With exceptions for some entries, it is an allowlist, and stays.
     if purpose == Purpose::Listing {
         let any_entry = root.join("\u{1}");
+        let entries = fs::read_dir(&root).map_err(|error| cannot_upload(dir, error))?.flatten();
+        let visible: Vec<PathBuf> = entries
+            .filter(|entry| !entry.file_name().as_bytes().starts_with(b"."))
+            .map(|entry| entry.path())
+            .collect();
+
         for rules in [&mut search.git_rules, &mut search.berth_rules] {
-            if matching(rules, &any_entry, false).is_some_and(|glob| !glob.is_whitelist()) {
+            let is_allowlist = visible
+                .iter()
+                .any(|path| matching(rules, path, path.is_dir()).is_some_and(Glob::is_whitelist));
+            if !is_allowlist && matching(rules, &any_entry, false).is_some_and(|glob| !glob.is_whitelist()) {
                 rules.clear();
             }
         }
@@ -122,7 +131,7 @@ fn search(dir: &Path, purpose: Purpose) -> Result<Selection, Error> {
     Ok(search.add_links())
 }
 
-/// Selects every regular file of a directory that someone else has filled. Nothing in it has a meaning (ADR 239).
+/// Selects every regular file of an untrusted directory, and interprets none of them (ADR 239).
 pub(super) fn select_data(root: &Path) -> Result<Selection, Error> {
     let mut found = Selection::default();
     let mut pending = vec![PathBuf::new()];
