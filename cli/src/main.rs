@@ -62,7 +62,7 @@ use crate::commands::cli::{Cli, guesses, help, token_tenant};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The arguments that narrow a command. To the API, an empty one would mean all.
-const FILTERS: [&str; 4] = ["tenant", "job", "run", "task"];
+const FILTERS: [&str; 8] = ["tenant", "job", "run", "task", "channel", "stall", "from", "until"];
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
@@ -124,7 +124,7 @@ fn empty_filter(matches: &ArgMatches) -> Option<String> {
 
         match matches.value_source(name) {
             Some(ValueSource::CommandLine) => {
-                return Some(format!("the {name} is empty; name one, or omit it"));
+                return Some(format!("`{name}` is empty; pass a value, or omit an optional argument"));
             }
             Some(ValueSource::EnvVariable) => {
                 return Some(format!("BERTH_{} is empty; name a {name}, or unset it", name.to_uppercase()));

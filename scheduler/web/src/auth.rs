@@ -23,6 +23,7 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
 use berth_client::{Client, RetryMode, SsoRedirect};
 use berth_listener::{Connection, Source};
+use berth_proto::bearer::TENANT_HEADER;
 use berth_proto::v1::{EmitReply, EmitSignedRequest, ListTenantsRequest};
 use prost::Message;
 use serde::Deserialize;
@@ -171,6 +172,13 @@ impl Authenticator {
     }
 
     fn identify(&self, request: &RequestInfo) -> Result<Caller, ApiError> {
+        // Ignoring the header would leave the caller with rights that it has given up.
+        if request.headers.contains_key(TENANT_HEADER) {
+            return Err(ApiError::invalid(
+                "the header `berth-tenant` works only with gRPC; use a token of that tenant",
+            ));
+        }
+
         if let Some(token) = request.token() {
             return Ok(Caller {
                 client: self.client(&Identity::Token(token.to_owned()), request)?,

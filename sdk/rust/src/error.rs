@@ -189,3 +189,12 @@ impl fmt::Display for FailureList<'_> {
         Ok(())
     }
 }
+
+/// Returns the API's form of an argument that narrows a write. An empty one would select everything.
+pub(crate) fn narrowing(name: &str, value: Option<&str>) -> Result<String, Error> {
+    if value == Some("") {
+        let message = format!("`{name}` is empty; pass a value, or `None`");
+        return Err(Error::Invalid { message, violations: Vec::new() });
+    }
+    Ok(value.unwrap_or_default().to_owned())
+}

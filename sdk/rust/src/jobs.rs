@@ -228,9 +228,9 @@ impl Client {
             let request = DismissDatesRequest {
                 tenant: tenant.to_owned(),
                 job: job.to_owned(),
-                from: from.unwrap_or_default().to_owned(),
-                until: until.unwrap_or_default().to_owned(),
-                stall: stall.unwrap_or_default().to_owned(),
+                from: crate::error::narrowing("from", from)?,
+                until: crate::error::narrowing("until", until)?,
+                stall: crate::error::narrowing("stall", stall)?,
                 idempotency_key: key.wire(),
             };
 

@@ -65,7 +65,7 @@ impl Client {
 
     /// Retries the undelivered notifications of a tenant, or of all visible tenants, and returns their IDs.
     pub async fn retry_all_notifications(&self, tenant: Option<&str>) -> Result<Vec<u64>, Error> {
-        let tenant = tenant.unwrap_or_default().to_owned();
+        let tenant = crate::error::narrowing("tenant", tenant)?;
         self.send_retry(RetryNotificationsRequest { ids: Vec::new(), all: true, tenant }).await
     }
 

@@ -92,7 +92,7 @@ impl Client {
             name: name.to_owned(),
             subtree,
             dry_run: false,
-            id: id.unwrap_or_default().to_owned(),
+            id: crate::error::narrowing("id", id)?,
             idempotency_key: key.wire(),
         };
         self.write(key, call!(TenantsClient::erase, request)).await.map(drop)
