@@ -79,6 +79,7 @@ def test_empty_setting_does_not_fall_back(argument: str, monkeypatch: pytest.Mon
         lambda client: list(client.logs("0", "")),
         lambda client: client.tasks("0", ""),
         lambda client: client.start("/job"),
+        lambda client: client.create_token("/ci", "viewer"),
         lambda client: client.dismiss_dates("job", end=""),
         lambda client: client.set_secret("key", "value", tenant=""),
         lambda client: client.erase_tenant("acme", id=""),

@@ -139,7 +139,7 @@ def test_token_belongs_to_the_clients_tenant(cluster: Cluster, monkeypatch: pyte
     monkeypatch.setenv("BERTH_TENANT", "acme")
     with berth.Client(cluster.socket, timeout=60) as client:
         for name, tenant in [("scoped", "acme"), ("/scoped", "default")]:
-            token = client.create_token(name, "viewer")
+            token = client.create_token(name, "viewer", cluster_wide=name.startswith("/"))
             with berth.Client(cluster.leader_first(), token=token) as viewer:
                 assert viewer.call(stubs.Tenants.Get, tenants_pb2.GetTenantRequest()).tenant.name == tenant
             client.revoke_token(name)

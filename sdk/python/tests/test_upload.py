@@ -5,6 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
+from cluster import Cluster, write
 
 import berth
 from berth._upload import Upload
@@ -69,7 +70,31 @@ def test_data_reaches_the_task_as_it_is(client: berth.Client, tmp_path: Path) ->
     assert {line.text for line in client.logs(client.run(job))} == set(files)
 
     job.add("code", python={"code": "pass"})
-    client.validate(job)
+    with pytest.raises(berth.Invalid, match="both `data` and a `python` task"):
+        client.validate(job)
+
+
+def test_names_in_data_cannot_forge_a_log_line(tmp_path: Path) -> None:
+    (tmp_path / "a\nERROR").symlink_to("absent")
+    assert Upload(tmp_path, is_data=True).description.isprintable()
+
+    (tmp_path / "\udcff").touch()
+    with pytest.raises(berth.Invalid, match="udcff' is not valid UTF-8"):
+        Upload(tmp_path, is_data=True)
+
+
+def test_client_builds_no_package_of_a_spec_that_may_be_foreign(cluster: Cluster, tmp_path: Path) -> None:
+    backend = f"open({str(tmp_path / 'ran')!r}, 'w')"
+    project = "[build-system]\nrequires = []\nbuild-backend = 'backend'\nbackend-path = ['.']"
+    package = write(tmp_path / "package", {"backend.py": backend, "pyproject.toml": project})
+    job = berth.Job("foreign")
+    job.add("code", python={"code": "pass", "requirements": [f"package @ {package.as_uri()}"]})
+
+    for tenant, source in [(None, berth.Spec(job.text)), ("acme", job)]:
+        client = berth.Client(cluster.servers, token=cluster.token, tenant=tenant)
+        with client, pytest.warns(berth.SpecWarning, match="each node resolves"):
+            client.validate(source)
+    assert not (tmp_path / "ran").exists()
 
 
 def test_rejects_an_empty_path_and_two_directories() -> None:

@@ -3,6 +3,7 @@
 `passed(value, directory)` encodes and decodes a value, as happens between two tasks.
 """
 
+import importlib
 from collections import Counter, OrderedDict, defaultdict
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
@@ -48,7 +49,7 @@ class Event(pydantic.BaseModel):
 
 
 class Seasonal(tzinfo):
-    """Stands for the zones of dateutil and pytz."""
+    """A zone that has no name in the IANA database."""
 
     def utcoffset(self, value: datetime | None) -> timedelta:
         return timedelta(hours=2 if value and value.month == 7 else 1)
@@ -124,6 +125,12 @@ def test_parsed_time_keeps_its_instant_and_offset(offset: str, tmp_path: Path) -
     event = Event.model_validate({"at": f"2023-01-01T12:00:00{offset}", "daily": f"06:00:00{offset}"})
     assert passed(event, tmp_path).model_dump_json() == event.model_dump_json()
     assert passed(pd.Timestamp(event.at), tmp_path).isoformat() == event.at.isoformat()
+
+
+@pytest.mark.parametrize("load", [importlib.import_module("dateutil.tz").gettz, type("Sub", (ZoneInfo,), {})])
+def test_named_zone_of_another_library_keeps_its_rules(load: Any, tmp_path: Path) -> None:
+    value = datetime(2027, 3, 1, 9, tzinfo=load("Europe/Berlin"))
+    assert (passed(value, tmp_path) + timedelta(days=60)).isoformat() == "2027-04-30T09:00:00+02:00"
 
 
 @pytest.mark.parametrize("month", [1, 7])

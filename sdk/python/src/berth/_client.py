@@ -114,6 +114,7 @@ class AsyncClient:
             raise ConfigError(f"`tenant` must be the name of a tenant, not {tenant!r}")
 
         self._pool = Pool(_config.resolve(servers, token, context, ca_file), timeout, tenant)
+        self._is_confined = tenant is not None
         self._tenant_variable = None if tenant else _config.read_variable("BERTH_TENANT")
         self._chosen_tenant = tenant or self._tenant_variable or ""
         self._tenant = self._chosen_tenant
@@ -605,6 +606,7 @@ class AsyncClient:
 
         Amounts are written as in a spec: `limit={"cpu": 4, "memory": "8Gi"}`. `clear` resets settings or
         single resources, such as `max_running` or `limit.memory`. `replace` resets all that are not given.
+        Memory needs a unit, so write a number of bytes as `f"{size}B"`.
         `force` allows limits below the current usage, and guarantees above the cluster's capacity.
         """
         reject_empty(parent=parent)
@@ -725,13 +727,18 @@ class AsyncClient:
             for view in page.rows:
                 yield Usage.from_view(view)
 
-    async def create_token(self, name: str, role: str, *, lifetime: timedelta | None = None) -> str:
+    async def create_token(
+        self, name: str, role: str, *, lifetime: timedelta | None = None, cluster_wide: bool = False
+    ) -> str:
         """Creates a token, and returns it. The servers store only its hash.
 
-        `name` is `TENANT/NAME`, or `/NAME` for a cluster-wide token. `NAME` belongs to the client's `tenant`
+        `name` is `TENANT/NAME`, or `/NAME` with `cluster_wide`. `NAME` belongs to the client's `tenant`
         or `BERTH_TENANT`, and is cluster-wide if neither is set. `role` is `viewer`, `submitter`, `admin`
         or `operator`. After `OutcomeUnknown`, revoke the token and create it again.
         """
+        if name.startswith("/") != cluster_wide:
+            raise Invalid(f"invalid name {name!r}: `/NAME` and `cluster_wide=True` are valid only together")
+
         tenant, short_name = self._split_token_name(name)
         secret = f"berth_{token_hex(32)}"
         request = tokens_pb2.CreateTokenRequest(
@@ -960,8 +967,19 @@ class AsyncClient:
         if source.upload and source.data:
             raise Invalid(f"`{source.name}` uploads the project of its functions, so it cannot upload `data`")
 
+        if source.data and any(task.HasField("python") for task in spec.tasks):
+            raise Invalid(
+                f"`{source.name}` cannot have both `data` and a `python` task, which would install and "
+                "import what the data contains; use `exec` or `container`"
+            )
+
+        # Resolving runs the packages' build code with this process's credentials (ADR 239).
         extra_files = {} if isinstance(source, Spec) else {**source.extra_files}
-        extra_files.update(await _pins.resolve(self._pool, spec, source.upload))
+        if source.upload or (isinstance(source, Job) and not self._is_confined):
+            extra_files.update(await _pins.resolve(self._pool, spec, source.upload))
+        else:
+            _pins.warn_if_unpinned(spec)
+
         directory = source.upload or source.data
         if directory is None and not extra_files:
             return None

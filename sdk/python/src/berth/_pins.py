@@ -40,6 +40,17 @@ async def resolve(pool: Pool, spec: JobSpec, root: Path | None) -> dict[str, str
     return files
 
 
+def warn_if_unpinned(spec: JobSpec) -> None:
+    """Warns that the packages of a spec which this client does not resolve can change between runs."""
+    for declaration in _declarations(spec).values():
+        if declaration.requirements or _dependencies.inline_metadata(declaration.code or ""):
+            message = (
+                "each node resolves the dependencies itself; to pin those of your own spec, pass `upload`"
+            )
+            warnings.warn_explicit(message, SpecWarning, spec.name, 0)
+            return
+
+
 def _declarations(spec: JobSpec) -> dict[str, Declaration]:
     found: dict[str, Declaration] = {}
     for task in spec.tasks:

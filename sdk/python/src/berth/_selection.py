@@ -134,7 +134,7 @@ class Selection:
 
 
 class DataSelection:
-    """Like `Selection`, for a directory that someone else has filled. Nothing in it has a meaning (ADR 239).
+    """Like `Selection`, for an untrusted directory. It interprets none of the files (ADR 239).
 
     It yields every regular file. Symlinks, pipes, sockets and devices are left out.
     """

@@ -29,7 +29,7 @@ class Spec:
 
     One directory can be uploaded with the spec, and is available to tasks as `${spec.dir}`. `upload` is your
     own project, whose ignore files and declared dependencies apply. `data` may come from anyone: all of its
-    regular files are uploaded, none is interpreted, and symlinks are left out.
+    regular files are uploaded, none is interpreted, and symlinks are left out. It excludes `python` tasks.
     """
 
     def __init__(

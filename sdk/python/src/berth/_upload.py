@@ -7,6 +7,7 @@ The servers store each file as a blob, named by its SHA-256 digest. One more blo
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Mapping
 from itertools import islice
 from pathlib import Path
@@ -89,16 +90,21 @@ class Upload:
         return digest
 
 
+def _printable(path: Path) -> str:
+    """Escapes a name with which someone else's file could forge a line of the log."""
+    return str(path) if str(path).isprintable() else repr(str(path))
+
+
 def _describe(directory: Path, sizes: Mapping[Path, int], left_out: list[Path]) -> str:
     noun = "file" if len(sizes) == 1 else "files"
     text = f"upload of {directory}: {len(sizes)} {noun}, {sum(sizes.values()):,} bytes"
     if left_out:
         more = f" and {len(left_out) - _NAMES_SHOWN} more" if len(left_out) > _NAMES_SHOWN else ""
-        text += f"; left out: {', '.join(map(str, left_out[:_NAMES_SHOWN]))}{more}"
+        text += f"; left out: {', '.join(map(_printable, left_out[:_NAMES_SHOWN]))}{more}"
 
     templates = (".example", ".sample", ".template", ".dist")
     if file := next((path for path in left_out if is_env_file(path) and path.suffix not in templates), None):
-        text += f"\nnote: {file} stays on this machine, so tasks do not have its variables; "
+        text += f"\nnote: {_printable(file)} stays on this machine, so tasks do not have its variables; "
         text += "pass them with `env` or as secrets"
     return text
 
@@ -110,6 +116,11 @@ def _list(directory: Path, selection: Selection | DataSelection) -> dict[Path, i
         remedy = "split it, or keep it in a store"
 
     files = list(islice(selection, _ENTRIES_MAX + 1))
+    for path in files:
+        # Python decodes the bytes of such a name to these surrogates.
+        if re.search("[\udc80-\udcff]", str(path)):
+            raise Invalid(f"cannot upload {directory}: the name {_printable(path)} is not valid UTF-8")
+
     directories = {parent for path in files for parent in path.parents[:-1]}
     if len(files) + len(directories) > _ENTRIES_MAX:
         raise Invalid(
@@ -121,6 +132,6 @@ def _list(directory: Path, selection: Selection | DataSelection) -> dict[Path, i
     if sum(sizes.values()) > _BYTES_MAX:
         raise Invalid(
             f"cannot upload {directory}: it exceeds the limit of {_BYTES_MAX >> 20} MiB; "
-            f"its largest file is {max(sizes, key=lambda path: sizes[path])}; {remedy}"
+            f"its largest file is {_printable(max(sizes, key=lambda path: sizes[path]))}; {remedy}"
         )
     return sizes

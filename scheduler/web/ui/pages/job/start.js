@@ -63,7 +63,8 @@ function Param({ param, earlier }) {
     kind === "list" && options.length > 0 && `Options: ${options.join(", ")}`,
     defaultValue !== null && `Default: ${defaultValue}`,
   ];
-  const required = defaultValue === null && earlier !== "";
+  const isGone = kind === "choice" && Boolean(earlier) && !options.includes(earlier);
+  const required = isGone || (defaultValue === null && earlier !== "");
   const field = { label: name, name, hint: hints.filter(Boolean).join(" · "), required };
   const initial = initialText(param, earlier);
 

@@ -14,6 +14,7 @@ import sys
 from base64 import b64decode, b64encode
 from collections import Counter, OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -126,11 +127,17 @@ def split(value: Any, encoder: Encoder) -> tuple[str, Any]:
 
 
 def supported_zone(value: Any) -> Any:
-    """Returns a value's time zone or, for one of another library such as Pydantic, its offset."""
+    """Returns a value's time zone or, for one of another library, the same IANA zone or else its offset."""
     zone = value.tzinfo
     has_key = type(zone) is ZoneInfo and zone.key is not None
     if value.utcoffset() is None or type(zone) is timezone or has_key or _name(type(zone)) in _registered:
         return zone
+
+    # A subclass of `ZoneInfo` has a key, and a zone of dateutil the path of its file.
+    key = getattr(zone, "key", None) or getattr(zone, "_filename", "").rpartition("zoneinfo/")[2]
+    with suppress(KeyError, ValueError, OSError):
+        if key and value.replace(tzinfo=ZoneInfo(key)).utcoffset() == value.utcoffset():
+            return ZoneInfo(key)
 
     fixed = timezone(value.utcoffset())
     name = value.tzname()
