@@ -177,7 +177,10 @@ impl<'a> TenantBlobs<'a> {
 }
 
 /// Decodes a manifest whose size has been checked.
-async fn read_manifest(admitted: &Authorized<'_>, key: (TenantHandle, Digest)) -> Result<Manifest, Status> {
+pub(super) async fn read_manifest(
+    admitted: &Authorized<'_>,
+    key: (TenantHandle, Digest),
+) -> Result<Manifest, Status> {
     let file = admitted.server.blobs.open_verified(key).await?;
 
     // Blocking is fine here, because clients' handlers run on a few blocking threads per tenant. The same

@@ -5,6 +5,7 @@
 //! summary without steps, so lookups yield either `FoundRun::Detailed` or `FoundRun::Summary`.
 
 mod approval;
+mod changed_files;
 pub(super) mod compacted;
 pub(super) mod list;
 mod watch;
@@ -157,9 +158,10 @@ impl Runs for Api {
         };
         let (index, _) = admitted.write(key, Command::RetryRun(retry)).await?;
 
-        let view = admitted.read(true).await?;
-        let retried = view.state.run_with_id(run).map(|handle| view.state.run(handle));
-        let warnings = retried.map(|record| view.state.retry_warnings(record)).unwrap_or_default();
+        let after = admitted.read(true).await?;
+        let retried = after.state.run_with_id(run).map(|handle| after.state.run(handle));
+        let mut warnings = retried.map(|record| after.state.retry_warnings(record)).unwrap_or_default();
+        warnings.extend(changed_files::warning(&admitted, &view.state, &after.state, run).await);
         Ok(Response::new(v1::RetryRunReply { run: run.to_string(), index, warnings }))
     }
 

@@ -143,11 +143,17 @@ impl State {
     /// Names the results of a retried run that may be out of date, in one sentence for each cause.
     pub fn retry_warnings(&self, run: &Run) -> Vec<String> {
         let Some(retries) = &run.retries else { return Vec::new() };
-        let tasks = &self.spec(run.spec).tasks;
+        let spec = self.spec(run.spec);
+        let tasks = &spec.tasks;
+        let files_cause = if spec.upload.is_some() {
+            "the job's upload or packages have changed"
+        } else {
+            "a script on the node or a package may have changed"
+        };
 
         let mut warnings = Vec::new();
         for (input, cause) in [
-            (ChangedInput::Files, "the job's files or packages may have changed"),
+            (ChangedInput::Files, files_cause),
             (ChangedInput::Image, "an image's tag may have moved"),
             (ChangedInput::ChildJob, "a child job has changed"),
         ] {

@@ -17,7 +17,7 @@ use crate::testing::{Cluster, submit};
 
 const RUN: RunHandle = RunHandle(0);
 const REJECTED: &str = "task `price` is different";
-const NAMED: &str = "kept the results of `price`, although the job's files or packages may have changed";
+const NAMED: &str = "kept the results of `price`, although the job's upload or packages have changed";
 const SILENT: &str = "no warnings";
 
 fn words(line: &str) -> Vec<Template> {
@@ -135,7 +135,7 @@ fn result_of_an_older_upload_is_named_until_its_task_runs_again() {
 #[test]
 fn result_of_a_script_on_the_node_is_named() {
     let without_upload = JobSpec { upload: None, ..job(exec("sh /opt/price.sh"), "one") };
-    for (current, expected) in [(false, SILENT), (true, NAMED)] {
+    for (current, expected) in [(false, SILENT), (true, "`price`, although a script on the node")] {
         let mut cluster = edited(without_upload.clone(), without_upload.clone());
         assert_retry(&mut cluster, &[], current, expected);
     }
