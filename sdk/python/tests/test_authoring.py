@@ -6,6 +6,8 @@ the first returns its argument, and the second multiplies it, by 2 unless told o
 """
 
 import json
+import os
+import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -49,7 +51,7 @@ class Settings:
 @pytest.mark.parametrize(
     "use",
     [
-        *(bool, list, str, repr, int, float, len, hash, Path, matches, is_omitted),
+        *(bool, list, repr, int, float, len, hash, os.fspath, matches, is_omitted),
         lambda x: x is True,
         lambda x: None is x,
         lambda x: is_set(x),
@@ -57,16 +59,14 @@ class Settings:
         partial(is_set),
         lambda x: isinstance(x, bool),
         lambda x: type(x),
-        lambda x: 1 if x == 1 else 2,
-        lambda x: x in (1, 2),
+        lambda x: 1 if x else 2,
         lambda x: 1 in x,
-        lambda x: 1 / x,
-        lambda x: x.upper(),
-        lambda x: f"{x:>3}",
+        lambda x: x.append(1),
+        lambda x: format(x, ">3"),
     ],
 )
 def test_placeholder_is_not_a_value(use: Callable[[Any], object], source: str) -> None:
-    def job(full: bool) -> None:
+    def job(full: int | None = None) -> None:
         use({"parameter": full, "result": same(), "part": same()["a"].b}[source])
 
     with pytest.raises(berth.GraphError, match="is known only at run time"):
@@ -77,21 +77,38 @@ def test_placeholder_is_not_a_value(use: Callable[[Any], object], source: str) -
     "use",
     [
         matches,
-        lambda x: x == "prod",
         lambda x: "prod" in x,
-        lambda x: x.replace("-", ""),
-        lambda x: x[:4],
+        lambda x: {"prod": 1}.get(x),
+        lambda x: re.sub("a", "b", x),
         lambda x: len(x),
     ],
 )
-def test_template_is_not_text(use: Callable[[str], object]) -> None:
+def test_f_string_is_not_text(use: Callable[[str], object]) -> None:
     def job(env: str) -> None:
         use("plain")
         same(f" {env}/a ".strip() + "/b")
-        with pytest.raises(berth.GraphError, match="is known only at run time"):
-            use(f"{env}")
+        use(f"{env}")
 
-    berth.job(job)
+    with pytest.raises(berth.GraphError, match="is known only at run time"):
+        berth.job(job)
+
+
+@pytest.mark.parametrize("use", [lambda x: 1 if x == 1 else 2, lambda x: x in (1, 2)])
+def test_comparison_is_not_a_value(use: Callable[[Any], object]) -> None:
+    with pytest.raises(berth.GraphError, match="is known only at run time"):
+        berth.job(lambda number=1: use(number))
+    with pytest.raises(berth.GraphError, match="is known only at run time"):
+        berth.job(lambda: use(same()["a"].b))
+
+
+def test_job_function_in_a_test_module_may_assert() -> None:
+    def job(env: str) -> None:
+        assert env is not None
+        berth.add_task("a", env={"NAME": f"db_{env}"})
+
+    code = job.__code__
+    assert json.loads(berth.job(job).text)["tasks"][0]["env"] == {"NAME": "db_${params.env}"}
+    assert job.__code__ is code
 
 
 def test_integer_items_compare_exactly() -> None:
@@ -158,7 +175,7 @@ def test_params_extend_function_arguments() -> None:
 
 def priced(dollars: int) -> None:
     # The placeholder becomes `${...}`, and `$${` is the escape for a literal `${`.
-    same(f"${dollars}")
+    berth.add_task("a", env={"PRICE": f"${dollars}"})
 
 
 def optional(who: str | int | None = None) -> None: ...
@@ -184,9 +201,10 @@ def leaks_item() -> None:
         (lambda: berth.group(lambda item: same.map(item)).map([[1]]), "another `map`"),
         (lambda: berth.else_().__enter__(), "must directly follow"),
         (lambda: flows.choose("a"), "nothing to choose from"),
-        (lambda: berth.task(lambda: 1)(), "nodes cannot import"),
-        (lambda: same(str.upper(f"{berth.RUN_DATE:%b}")), "changed the placeholder"),
-        (priced, "escapes it"),
+        (lambda: berth.task(Settings().is_full)(1), "nodes cannot import"),
+        (lambda: same("${run.dir}".upper()), "is only text"),
+        (lambda: same(berth.variable("secrets.key")), "use `berth.secret`"),
+        (priced, "would escape it"),
         (optional, "must be annotated"),
         (leaks_item, "if the mapped group returns it"),
     ],

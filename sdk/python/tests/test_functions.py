@@ -96,8 +96,10 @@ def test_nested_tasks_see_the_values_that_they_capture(berth_run: RunJob) -> Non
     # Each task captures its own mark from a loop, and repeats it 0 + 1 + 2 times.
     results = berth_run(flows.nested, who="bo")
     assert (results["greet"], results["greet-2"]) == ("HELLO, BO!!!", "HELLO, BO???")
-    with pytest.raises(berth.RunFailed, match="`amount` has another value on this node"):
-        berth_run(flows.unstable)
+
+    # The job function would make its calls in another order on a node, but never runs there.
+    results = berth_run(flows.unstable)
+    assert (results["add"], results["add-2"]) == (1, 2)
 
 
 def test_functions_mix_with_other_tasks(berth_run: RunJob, client: berth.Client) -> None:

@@ -226,7 +226,7 @@ def test_retry_accepts_classes(project: Project, raised: str, is_retried: bool, 
     ("body", "hint"),
     [
         ("open('${run.dir}/a')", 'work("${run.dir}")'),
-        ("int('${params.limit}')", 'work("${params.limit}")'),
+        ("int('${params.limit}')", 'work(berth.variable("params.limit"))'),
         ("open('a')", "as an argument"),
         ("import utils.defaults", "Import it as `dags.utils.defaults`"),
     ],

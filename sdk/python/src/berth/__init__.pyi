@@ -5,6 +5,7 @@ from ._authoring.blocks import finally_ as finally_
 from ._authoring.blocks import if_ as if_
 from ._authoring.blocks import on_failure as on_failure
 from ._authoring.placeholders import RUN_DATE as RUN_DATE
+from ._authoring.placeholders import variable as variable
 from ._client import AsyncClient as AsyncClient
 from ._dbt.group import dbt as dbt
 from ._decorators import GroupFunction as GroupFunction

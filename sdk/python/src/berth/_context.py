@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 recorders: dict[int, Graph] = {}
 """The graph that each thread is recording."""
 defined_jobs: list[Job] | None = None
-"""Collects the jobs while the CLI or a task imports the user's module, and is otherwise `None`."""
+"""Collects the jobs while the CLI imports the user's module, and is otherwise `None`."""
 call: dict[str, Any] | None = None
 """On a node, the function call that this process carries out. Its `root` is the project's directory."""
 
@@ -47,6 +47,16 @@ def call_sites(fields: Iterable[str]) -> dict[str, tuple[str, int]]:
     while frame.f_back and frame.f_globals.get("__name__", "").startswith("berth."):
         frame = frame.f_back
     return dict.fromkeys(["", *fields], (os.path.abspath(frame.f_code.co_filename), frame.f_lineno))
+
+
+def own_line() -> str:
+    """Returns the innermost file and line on the stack that are not a library's."""
+    from ._project import is_own
+
+    frame = sys._getframe()
+    while frame.f_back and not is_own(frame.f_code.co_filename):
+        frame = frame.f_back
+    return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
 
 
 def call_job(job: Any, params: dict[str, object]) -> Any:

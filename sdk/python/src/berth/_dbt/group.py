@@ -17,14 +17,16 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from .. import _context
 from .._authoring.blocks import _graph
-from .._authoring.placeholders import Placeholder, Variable
+from .._authoring.placeholders import Computed, Placeholder, Variable
 from .._decorators import group, task
 from .._errors import GraphError
+from .._runtime import derived
 from .._spec import as_text
 from .._task import _env_name, secret_variable
 from . import runner
@@ -243,6 +245,10 @@ def _names(value: Any) -> list[str]:
 
 def _stand_in(value: Any, graph: Graph) -> Any:
     """Replaces whatever is known only at run time with a constant, of the same type if that is known."""
+    if isinstance(value, Computed):
+        # A stand-in may lack the key or the form that the computation needs.
+        with suppress(LookupError, AttributeError, TypeError, ValueError, ArithmeticError):
+            return _evaluate(value, graph)
     if isinstance(value, Placeholder):
         kind = value._kind.rstrip("?") if isinstance(value, Variable) and not value._path else "text"
         return _STAND_INS.get(kind, _TEXT_STAND_IN)
@@ -253,6 +259,21 @@ def _stand_in(value: Any, graph: Graph) -> Any:
     if isinstance(value, str):
         return _TEMPLATE.sub(lambda match: as_text(_stand_in_variable(match[1], graph)), value)
     return value
+
+
+def _evaluate(value: Any, graph: Graph) -> Any:
+    """Carries out a computation on stand-ins of the right types."""
+    if isinstance(value, Computed):
+        whole = derived.compute(value._operation, *_evaluate(value._operands, graph))
+    elif isinstance(value, Variable):
+        whole = derived.parse(value._kind, as_text(_STAND_INS.get(value._kind.rstrip("?"), _TEXT_STAND_IN)))
+    elif type(value) in (list, tuple):
+        return type(value)(_evaluate(item, graph) for item in value)
+    elif type(value) is dict:
+        return {key: _evaluate(item, graph) for key, item in value.items()}
+    else:
+        return _stand_in(value, graph)
+    return derived.select(whole, list(_evaluate(value._path, graph)), value._label)
 
 
 def _stand_in_variable(name: str, graph: Graph) -> object:

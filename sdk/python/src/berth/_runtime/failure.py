@@ -85,9 +85,11 @@ def _explain_variable(error: BaseException, root: str) -> str | None:
         return None
 
     function = (_context.call or {}).get("function", "task").rpartition(".")[2]
+    name = variable[0][2:-1]
+    argument = f'"{variable[0]}"' if name.endswith(".dir") else f'berth.variable("{name}")'
     return (
-        f"`{variable[0]}` is replaced in a task's arguments, but not in its code. Add a parameter to "
-        f'`{function}`, and pass it in the job function: `{function}("{variable[0]}")`.'
+        f"`{variable[0]}` is not replaced in a task's code. Add a parameter to `{function}`, and pass it in "
+        f"the job function: `{function}({argument})`."
     )
 
 
