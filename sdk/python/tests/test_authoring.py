@@ -5,6 +5,7 @@ code that needs their values must raise `GraphError`. `same` and `times` are tas
 the first returns its argument, and the second multiplies it, by 2 unless told otherwise.
 """
 
+import contextlib
 import json
 import os
 import re
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import flows
+import pydantic
 import pytest
 from flows import same, times
 
@@ -99,6 +101,27 @@ def test_comparison_is_not_a_value(use: Callable[[Any], object]) -> None:
         berth.job(lambda number=1: use(number))
     with pytest.raises(berth.GraphError, match="is known only at run time"):
         berth.job(lambda: use(same()["a"].b))
+
+
+def test_validation_in_compiled_code_is_refused_even_if_it_is_caught() -> None:
+    class Source(pydantic.BaseModel):
+        path: str
+
+    def uncaught(day: str) -> None:
+        Source(path=f"/in/{day}")
+
+    def caught(day: str) -> None:
+        with contextlib.suppress(pydantic.ValidationError):
+            Source(path=day)
+
+    for function in [uncaught, caught]:
+        with pytest.raises(berth.GraphError, match="pass it to a task"):
+            berth.job(function)
+
+
+def test_print_shows_placeholders_by_name(capsys: pytest.CaptureFixture[str]) -> None:
+    berth.job(lambda env="dev": print(f"db_{env}.orders", [env], same()))
+    assert capsys.readouterr().out == "db_<params.env>.orders [<params.env>] <the result of same>\n"
 
 
 def test_job_function_in_a_test_module_may_assert() -> None:

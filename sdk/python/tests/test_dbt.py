@@ -242,12 +242,14 @@ def test_graph_has_the_order_of_dbt_build(project: Path) -> None:
         "models/more.yml": schema,
         "models/inlined.sql": "{{ config(materialized='ephemeral') }} from {{ source('desk', 'visits') }}",
         "models/_Daily.sql": "select {{ modules.datetime.date.fromisoformat(var('day')).year }}",
+        "models/monthly.sql": "select {{ modules.datetime.date.fromisoformat(var('first')).year }}",
         "models/empty.sql": "",
         "tests/alone.sql": "select 1 where false",
         "tests/late.sql": "from {{ ref('books') }} anti join {{ ref('genre_loans') }} using (genre)",
     }
     write(project, files | {f"models/{'x' * 70}{n}.sql": "from {{ ref('inlined') }}" for n in (1, 2)})
-    graph = dependencies(record(project, "target='postgres', connections='warehouse', vars={'day': day}"))
+    variables = "{'day': day, 'first': f'{day.replace(day=1)}'}"
+    graph = dependencies(record(project, f"target='postgres', connections='warehouse', vars={variables}"))
 
     # The two long names differ only beyond the limit of 63 characters, and must still yield two tasks.
     shortened = [name for name in graph if name.startswith("x") and len(name) <= 63]
@@ -262,6 +264,7 @@ def test_graph_has_the_order_of_dbt_build(project: Path) -> None:
         "test-desk_visits": [],
         "inlined": ["test-desk_visits"],
         "daily": [],
+        "monthly": [],
         "test": [],
     }
     assert not {"target", "logs", ".user.yml"} & set(os.listdir(project))

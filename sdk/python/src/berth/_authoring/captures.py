@@ -37,8 +37,12 @@ _SECRET_LENGTH_MIN = 8
 _DIGITS = "0123456789"
 
 
-class _VariableError(CodecError):
-    """Names the captured variable, unlike its cause."""
+class _CaptureError(CodecError):
+    """Has its remedy already, unlike an error of the encoder, whose advice is about results."""
+
+
+class _PossibleSecret(CodecError):
+    pass
 
 
 class Captures(Encoder):
@@ -61,7 +65,7 @@ class Captures(Encoder):
         if function in self.functions:
             return self.functions.index(function)
         if type(function) is not FunctionType:
-            raise CodecError(
+            raise _CaptureError(
                 f"nodes cannot import `{function.__qualname__}`; define a function at the top of the module"
             )
 
@@ -72,7 +76,7 @@ class Captures(Encoder):
         self._entries.append(entry)
 
         if name := next(_assigned_outside(code, set(code.co_freevars)), None):
-            raise CodecError(f"`nonlocal {name}` would change only the task's own copy; return the value")
+            raise _CaptureError(f"`nonlocal {name}` would change only the task's own copy; return the value")
         cells = zip(code.co_freevars, function.__closure__ or ())
         entry["cells"] = {name: self._add_cell(name, cell) for name, cell in cells}
 
@@ -101,15 +105,20 @@ class Captures(Encoder):
         return position
 
     def _encode_variable(self, name: str, value: object) -> Any:
+        what = "a default argument" if name.endswith("defaults__") else f"the variable `{name}`"
         try:
             return self.encode(value)
-        except _VariableError:
+        except _CaptureError:
             raise
-        except CodecError as error:
-            what = "a default argument" if name.endswith("defaults__") else f"`{name}`"
-            raise _VariableError(
-                f"it uses {what} from the function around it; create that in the task or at the top of the "
-                f"module, or else: {error}"
+        except _PossibleSecret:
+            raise _CaptureError(
+                f"{what} has text that is not in the project's source, and viewers can read the spec; use "
+                "`secrets=` for a secret, and pass any other value as an argument"
+            ) from None
+        except CodecError:
+            raise _CaptureError(
+                f"{what} is a {type(value).__name__} that cannot be stored in the spec; create it in the "
+                "task or at the top of the module, or pass what the task needs of it as an argument"
             ) from None
 
     def encode(self, value: Any) -> Any:
@@ -199,10 +208,7 @@ class Captures(Encoder):
         stems = {word.rstrip(_DIGITS) for word in unknown} - {""}
         digits = sum(len(word) - len(word.rstrip(_DIGITS)) for word in unknown)
         if stems - known or digits >= _SECRET_LENGTH_MIN:
-            raise CodecError(
-                "its text is not in the project's source, and viewers can read the spec; use `secrets=` for "
-                "a secret, and pass any other value as an argument"
-            )
+            raise _PossibleSecret
 
 
 def words(text: str) -> set[str]:
@@ -245,7 +251,7 @@ def _address(function: FunctionType) -> dict[str, Any]:
         path = ".".join(filter(closures.is_in_path, names))
         matches = [match for match in matches if match["path"] == path]
     if len(matches) != 1:
-        raise CodecError(
+        raise _CaptureError(
             f"nodes cannot find `{code.co_name}` in {Path(file).name}; define it on a line of its own"
         )
     return matches[0]
