@@ -66,6 +66,8 @@ pub(crate) enum Prerequisite {
     Python,
     /// The newest version of Python that the SDK is tested with.
     NewestPython,
+    /// The oldest version of Python that can apply a job and run its tasks.
+    OldestPython,
     /// uv and the system's Python, for `python` tasks.
     Uv,
     GoAndNode,
@@ -217,6 +219,10 @@ impl Environment {
             Grpcurl => ("BERTH_TEST_GRPCURL", packages::conda(host, &["grpcurl=1.9.3"])?.join("bin/grpcurl")),
             NewestPython => {
                 ("BERTH_TEST_NEWEST_PYTHON", packages::conda(host, &["python=3.14"])?.join("bin/python"))
+            }
+            OldestPython => {
+                let dir = packages::conda_named("oldest-python", &["python=3.9"])?;
+                ("BERTH_TEST_OLDEST_PYTHON", dir.join("bin/python"))
             }
             Etcd => ("BERTH_TEST_ETCD", packages::conda(host, &["etcd=3.4"])?.join("bin/etcd")),
             MariaDbClients => return host.require(&[("mariadb-dump", "mariadb-client")]),

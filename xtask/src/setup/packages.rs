@@ -43,6 +43,11 @@ pub(super) fn cached(
 /// Installs conda-forge packages, given as `NAME=VERSION`, and returns their prefix.
 pub(super) fn conda(_host: &Host, packages: &[&str]) -> Result<PathBuf> {
     let name = packages.first().and_then(|package| package.split('=').next()).unwrap_or_default();
+    conda_named(name, packages)
+}
+
+/// Like [`conda`], in a directory of this name, so that two versions of a package can both be installed.
+pub(super) fn conda_named(name: &str, packages: &[&str]) -> Result<PathBuf> {
     cached(name, &packages.join(" "), |dir| {
         let Some(installer) = ["micromamba", "mamba", "conda"].into_iter().find(|name| find(name).is_some())
         else {

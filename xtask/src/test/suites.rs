@@ -479,7 +479,12 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[
             tests("python environments", 2, &[Uv], "exec", &["python::"]),
             tests("python job files", 1, &[Uv], "cluster", &["cli::interpreter::"]),
-            custom("python", 15, &[Python, NewestPython, Uv, Postgres, Nginx], python::test_sdk),
+            custom(
+                "python",
+                25,
+                &[Python, NewestPython, OldestPython, Uv, Postgres, Nginx],
+                python::test_sdk,
+            ),
         ],
     },
     Suite {
