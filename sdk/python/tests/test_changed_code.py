@@ -140,12 +140,18 @@ def test_retry_rejects_an_edited_function_and_names_what_it_keeps(
         cluster.check(tmp_path, "berth run retry bill --current", f"--from {task}", succeeds=False)
 
     # The user decides whether an edited helper matters.
-    write(tmp_path, fix, ("19", "20"))
+    write(tmp_path, ("19", "20"))
     cluster.check(tmp_path, "berth job apply flow.py")
     with pytest.warns(UserWarning) as warnings:
         client.retry(run, current=True)
     kept, files = (str(warning.message) for warning in warnings)
     assert "kept the results of `letter`, `stamp`, `fee`, `price`, although" in kept
-    assert files == "changed since version 1: `flow.py`, `rates/tax.py`"
+    assert files == "changed since version 1: `rates/tax.py`"
+    client.wait(run, check=False)
+
+    # The results are still those of version 1.
+    write(tmp_path, fix, ("19", "20"))
+    cluster.check(tmp_path, "berth job apply flow.py")
+    cluster.check(tmp_path, "berth run retry bill --current", ": `flow.py`; some kept results are even older")
     client.wait(run)
     assert "kept the results of `letter`, `stamp`" in cluster.check(tmp_path, "berth run show bill")

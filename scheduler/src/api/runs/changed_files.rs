@@ -2,13 +2,13 @@
 //!
 //! The state machine knows only the digests of the two manifests, so the server that answers the retry reads them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_state::State;
 use berth_types::blob::BlobKey;
 use berth_types::id::RunId;
 use berth_types::job_spec::upload::{Manifest, PINS_DIR, UploadedFile};
-use berth_types::model::ChangedInput;
+use berth_types::model::{ChangedInput, Run};
 use tonic::Status;
 
 use crate::api::authorize::Authorized;
@@ -29,9 +29,15 @@ pub(super) async fn warning(
 ) -> Option<String> {
     let old_run = before.run(before.run_with_id(id)?);
     let new_run = after.run(after.run_with_id(id)?);
-    if !new_run.retries.as_ref()?.kept.iter().any(|kept| kept.input == ChangedInput::Files) {
+    let kept = kept_despite_files(new_run);
+    if kept.is_empty() {
         return None;
     }
+
+    // The run does not record the version of each result, so an earlier retry's files cannot be named again.
+    let has_older_results = kept_despite_files(old_run).iter().any(|position| kept.contains(position));
+    let caveat =
+        if has_older_results { "; some kept results are even older, so more files may matter" } else { "" };
 
     let old = before.manifest_of(before.spec(old_run.spec));
     let new = after.manifest_of(after.spec(new_run.spec));
@@ -43,12 +49,18 @@ pub(super) async fn warning(
     match (read(admitted, old).await, read(admitted, new).await) {
         (Ok(old), Ok(new)) => {
             let changes = describe_changes(&old, &new)?;
-            Some(format!("changed since version {}: {changes}", old_run.version))
+            Some(format!("changed since version {}: {changes}{caveat}", old_run.version))
         }
         (Err(error), _) | (_, Err(error)) => {
             Some(format!("cannot list the changed files: {}", error.message()))
         }
     }
+}
+
+/// Returns the positions of the steps whose results a run has kept although its files had changed.
+fn kept_despite_files(run: &Run) -> BTreeSet<u16> {
+    let Some(retries) = &run.retries else { return BTreeSet::new() };
+    retries.kept.iter().filter(|kept| kept.input == ChangedInput::Files).map(|kept| kept.position).collect()
 }
 
 async fn read(admitted: &Authorized<'_>, key: Option<BlobKey>) -> Result<Manifest, Status> {
