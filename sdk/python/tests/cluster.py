@@ -16,6 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import berth
 
 ROOT = Path(__file__).parents[3]
@@ -56,6 +58,11 @@ def write(directory: Path, files: dict[str, str]) -> Path:
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(textwrap.dedent(text))
     return directory
+
+
+def other_python(version: str) -> str:
+    """Returns the `OLDEST` or the `NEWEST` interpreter that can apply a job and run its tasks."""
+    return os.environ.get(f"BERTH_TEST_{version}_PYTHON") or pytest.skip("run `cargo xtask setup python`")
 
 
 def fake(**settings: object) -> dict[str, Any]:

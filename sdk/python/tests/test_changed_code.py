@@ -38,13 +38,14 @@ def make(amount):
     @berth.task
     def fee():
         return amount
+    fee.__wrapped__.__qualname__ = "fee"
     return fee
 
 fee = make(800)
 
 @berth.task(timeout="1h")
 def price(discount=500):
-    total = 2 + 10
+    total: float = 2 + 10
     return {"sum": total + Cart().size() + BASE["net"] + rates.tax.vat() - discount, "at": STARTED}
 
 @berth.task
@@ -95,6 +96,8 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
         ("math.sqrt", "abs", ["total"]),
         ("2 + 10", "2 * 10", ["price"]),
         ("500", "1", ["price"]),
+        # Inside a body, an annotation can be behavior, as in a model.
+        ("total: float", "total: int", ["price"]),
         # This integer exceeds Python's limit of 4,300 digits for conversion to decimal.
         pytest.param("2 + 10", "0x" + "f" * 5000, ["price"], id="huge"),
         # A wrapper, a captured variable, and the body of a nested task.

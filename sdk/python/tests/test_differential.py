@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import write
+from cluster import other_python, write
 
 import berth
 
@@ -48,7 +48,8 @@ def shell(text):
     berth.add_task("shell", exec={"command": ["sh", "-c", 'echo "seen <$TEXT>"']}, env={"TEXT": text})
 """
 FILES = {
-    ".git/HEAD": "",
+    ".gitignore": "local_settings.py",
+    "local_settings.py": f"PASSWORD = {SECRET!r}",
     "helpers.py": """\
         TABLES = ["customer_orders", "customer_returns"]
         def location(day): return f"s3://lake/{day}"
@@ -106,6 +107,7 @@ class Project:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.root = write(directory / "project", FILES | {f"case_{c.name}.py": c.source for c in CASES})
+        subprocess.run(["git", "init", "-q", self.root], check=True)
         (directory / "plain").mkdir()
         shutil.copy(DIRECTORY / "plain.py", directory / "plain/berth.py")
         (directory / "sdk").mkdir()
@@ -198,9 +200,9 @@ def test_documented_limit_still_exists(case: Case, project: Project, client: ber
 
 
 @cases_that("works", "refused")
-def test_newest_python_records_the_same_spec(case: Case, project: Project) -> None:
-    python = os.environ.get("BERTH_TEST_NEWEST_PYTHON") or pytest.skip("run `cargo xtask setup python`")
-    job = project.export(case, python)
+@pytest.mark.parametrize("version", ["OLDEST", "NEWEST"])
+def test_other_python_records_the_same_spec(case: Case, project: Project, version: str) -> None:
+    job = project.export(case, other_python(version))
     if case.outcome == "refused":
         assert isinstance(job, str) and names_a_line(job, case), job
     else:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import write
+from cluster import other_python, write
 
 import berth
 from berth._rejections import describe
@@ -42,14 +42,17 @@ class Project:
         """Returns the reply, or else the error message."""
         write(self.root, {FILE: source})
         write(self.directory, {"request.json": json.dumps({"file": FILE})})
-        process = self._start("-P", "-m", "berth._cli", "export", self.directory, packages=["berth"])
+        process = self._start(
+            "-m", "berth._cli", "export", self.directory, packages=["berth"], PYTHONSAFEPATH="1"
+        )
         if process.returncode:
             return process.stderr
         (reply,) = json.loads((self.directory / "reply.json").read_text()).values()
         return reply
 
-    def run(self, source: str) -> subprocess.CompletedProcess[str]:
+    def run(self, source: str, node_python: str | None = None) -> subprocess.CompletedProcess[str]:
         reply = self.export(source)
+        self.python = node_python or self.python
         assert isinstance(reply, dict), reply
         self.spec = reply["jobs"][0]["spec"]
         task = self.spec["tasks"][0]
@@ -68,10 +71,6 @@ class Project:
 @pytest.fixture
 def project(tmp_path: Path) -> Project:
     return Project(tmp_path)
-
-
-def newest_python() -> str:
-    return os.environ.get("BERTH_TEST_NEWEST_PYTHON") or pytest.skip("run `cargo xtask setup python`")
 
 
 def flow(body: str = "pass", task: str = "", job: str = "", calls: str = "work()") -> str:
@@ -119,7 +118,7 @@ def flow():
 @pytest.mark.parametrize("is_newest", [False, True])
 def test_children_import_the_module_without_recording_its_job(project: Project, is_newest: bool) -> None:
     if is_newest:
-        project.python = newest_python()
+        project.python = other_python("NEWEST")
     process = project.run(CHILDREN)
     assert process.returncode == 0, process.stderr
     assert process.stdout.split() == [importlib.metadata.version("berth-scheduler")]
@@ -134,6 +133,28 @@ def test_neighbors_of_the_job_do_not_shadow_the_libraries_of_a_program(
     body = f"subprocess.run([sys.executable, '-c', {code!r}], check=True)"
     process = project.run("import subprocess, sys\n" + flow(body))
     assert process.returncode == 0, process.stderr
+
+
+@pytest.mark.parametrize(("client", "node"), [("OLDEST", "NEWEST"), ("NEWEST", "OLDEST")])
+def test_node_rebuilds_a_function_with_another_python(project: Project, client: str, node: str) -> None:
+    source = """
+    import berth
+
+    @berth.job
+    def flow():
+        import math
+        first = lambda: "first"
+        scales = [lambda number, by=by: number * by for by in (2, 3)]
+
+        @berth.task
+        def work(start: int = 1):
+            print(first(), [math.floor(scale(start + 0.5)) for scale in scales])
+
+        work()
+    """
+    project.python = other_python(client)
+    process = project.run(source, other_python(node))
+    assert process.stdout == "first [3, 4]\n", process.stderr
 
 
 def test_deferred_annotations_may_name_what_is_undefined(project: Project) -> None:
@@ -157,7 +178,7 @@ def test_deferred_annotations_may_name_what_is_undefined(project: Project) -> No
         tree, numbers = work(Tree(None))
         each.map(numbers)
     """
-    project.python = newest_python()
+    project.python = other_python("NEWEST")
     process = project.run(source)
     assert process.returncode == 0, process.stderr
     assert project.spec["params"]["limit"]["type"] == "integer"

@@ -6,14 +6,16 @@ them together again. Data travels like an argument, whatever can be imported tra
 functions are recorded in turn, as `{"$function": position}`.
 
 Viewers can read the spec, and nobody expects that using a variable publishes it. Text is therefore refused
-unless the project's source shows it anyway.
+unless its words are in the project's source, where secrets do not belong.
 """
 
 from __future__ import annotations
 
 import functools
+import inspect
 import os
 import re
+import string
 import sys
 from collections.abc import Iterator
 from datetime import date, time
@@ -129,9 +131,9 @@ class Captures(Encoder):
             return reference
 
         if type(value) in (str, bytes):
-            self._check_text(value if type(value) is str else value.decode(errors="replace"))
+            self._check_text(value if type(value) is str else value.decode("latin-1"), type(value) is bytes)
             return self._call.encode(value)
-        # These are encoded as text, but are none.
+        # The payloads of these types are strings, which must not be checked for secrets.
         if isinstance(value, (Number, date, time, Enum)):
             return self._call.encode(value)
 
@@ -198,9 +200,12 @@ class Captures(Encoder):
         if isinstance(value, Value) and not isinstance(value, Item):
             self.encode([key for action, key in value._path if action == "item"])
 
-    def _check_text(self, text: str) -> None:
+    def _check_text(self, text: str, is_binary: bool = False) -> None:
         if len(text) < _SECRET_LENGTH_MIN:
             return
+        # A binary key has no words to look for.
+        if is_binary and not set(text) <= set(string.printable):
+            raise _PossibleSecret
 
         # A few digits may be computed, as in `part_0012`.
         known = self._call.node.graph.source_words
@@ -218,6 +223,9 @@ def words(text: str) -> set[str]:
 def is_exported(function: Any) -> bool:
     """Tests whether a node finds this very function under its name in its module."""
     if function.__name__ != function.__qualname__:
+        return False
+    # A factory has renamed this function. What it captures must count for a retry.
+    if getattr(inspect.unwrap(function), "__closure__", None):
         return False
 
     found = _exported(function)
