@@ -49,14 +49,14 @@ def call_sites(fields: Iterable[str]) -> dict[str, tuple[str, int]]:
     return dict.fromkeys(["", *fields], (os.path.abspath(frame.f_code.co_filename), frame.f_lineno))
 
 
-def own_line() -> str:
-    """Returns the innermost file and line on the stack that are not a library's."""
+def own_line(stack: Iterable[tuple[FrameType, int]]) -> str:
+    """Returns the first file and line of a stack that are not a library's."""
     from ._project import is_own
 
-    frame = sys._getframe()
-    while frame.f_back and not is_own(frame.f_code.co_filename):
-        frame = frame.f_back
-    return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
+    for frame, line in stack:
+        if is_own(frame.f_code.co_filename):
+            return f"{os.path.basename(frame.f_code.co_filename)}:{line}"
+    return "in the job function"
 
 
 def call_job(job: Any, params: dict[str, object]) -> Any:
