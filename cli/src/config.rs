@@ -17,7 +17,6 @@ use berth_executors::networks;
 use berth_executors::policy::Grant;
 pub(crate) use berth_executors::policy::Policy;
 use berth_proto::convert::facts::FACT_TEXT_MAX;
-use berth_scheduler::config::KEYS;
 use berth_transfer_spec::connection;
 use berth_types::job_spec::SecurityOptions;
 use berth_types::name::NameKind;
@@ -26,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::agent::Agent;
 pub(crate) use self::python::Python;
-pub(crate) use self::server::{Server, listed_members, members};
+pub(crate) use self::server::{Advertised, Server};
 use crate::failure::Failure;
 use crate::session::contexts::SERVER_VARIABLE;
 
@@ -59,6 +58,9 @@ impl Settings {
 impl Sections for Settings {
     const OPTIONAL: &'static [(&'static str, Kind)] = &[
         ("server.advertise", Kind::String),
+        ("server.secret_file", Kind::String),
+        ("server.agent_token_file", Kind::String),
+        ("server.operator_token_file", Kind::String),
         ("server.join", Kind::String),
         ("server.channels", Kind::String),
         ("server.providers", Kind::String),
@@ -79,6 +81,7 @@ impl Sections for Settings {
         ("agent.name", Kind::String),
         ("agent.pool", Kind::String),
         ("agent.join", Kind::String),
+        ("agent.join_file", Kind::String),
         ("agent.proxy_listen", Kind::String),
         ("agent.proxy_advertise", Kind::String),
         ("agent.shared_dir", Kind::String),
@@ -198,19 +201,23 @@ fn check_server(server: &Server, report: &mut impl FnMut(&str, Option<String>)) 
     }
 
     report("server.election_timeout", server.raft().err());
-    if server.standby && !server.joins_with_token() {
-        let message = "a standby must join a cluster; set `server.join` to a token from \
+    if server.standby && !server.joins() {
+        let message = "a standby must join a cluster; set `server.peers`, or set `server.join` to a token from \
                        `berth operator join-token server`";
         report("server.standby", Some(message.to_owned()));
     }
-    report("server.members", members(server).err());
 
-    if server.id == 0 {
-        report("server.id", Some("server IDs start at 1".to_owned()));
+    report("server.peers", server.peers_problem());
+    if server.secret_file.is_some() && server.peers.is_empty() {
+        report("server.secret_file", Some("requires `server.peers`".to_owned()));
     }
-    let standalone = server.members.is_empty() && server.join.is_none() && !server.may_have_file(KEYS);
-    if standalone && server.id > 1 {
-        report("server.id", Some("a standalone server must have ID 1".to_owned()));
+    for (key, file) in [
+        ("server.agent_token_file", &server.agent_token_file),
+        ("server.operator_token_file", &server.operator_token_file),
+    ] {
+        if file.is_some() && server.secret_file.is_none() {
+            report(key, Some("requires `server.secret_file`".to_owned()));
+        }
     }
 }
 
@@ -234,6 +241,9 @@ fn check_agent(agent: &Agent, report: &mut impl FnMut(&str, Option<String>)) {
     report("agent.name", invalid_node_name(agent));
     if agent.pool.as_ref().is_some_and(|name| !NameKind::Object.is_valid(name)) {
         report("agent.pool", Some(format!("a pool name must have {}", NameKind::Object.rule())));
+    }
+    if agent.join.is_some() && agent.join_file.is_some() {
+        report("agent.join_file", Some("cannot be combined with `agent.join`".to_owned()));
     }
     if agent.servers.is_empty() {
         report("agent.servers", Some("at least one server is required".to_owned()));

@@ -4,6 +4,7 @@
 //! Both run in the given task group, and stop when its cancellation token fires.
 
 mod executors;
+mod membership;
 pub(crate) mod web_ui;
 
 use std::fs;
@@ -18,7 +19,7 @@ use berth_agent::network::{self, ServiceNetwork};
 use berth_agent::runtime::{self, Deps, SecretClient, executor_events};
 use berth_agent::servers::saved_servers;
 use berth_agent::supervisor::retention::Retention;
-use berth_client::{IdempotencyKey, JoinedServer};
+use berth_client::IdempotencyKey;
 use berth_daemon::datadir::{self, DataDir};
 use berth_daemon::metrics::{Endpoint, Health, Registry};
 use berth_daemon::open_files;
@@ -28,24 +29,22 @@ use berth_executors::cgroups::Mounts;
 use berth_executors::networks::Firewall;
 use berth_executors::secrets::Secrets;
 use berth_proxy::PortGrant;
-use berth_raft::node::INITIALIZED_MARKER;
-use berth_scheduler::config::{self as scheduler, Bootstrap, KEYS};
+use berth_scheduler::config::{self as scheduler, KEYS};
 use berth_scheduler::leader;
 use berth_scheduler::raft_log::rate_limit::RateLimit;
 use berth_scheduler::server::Server;
 use berth_shim::fault;
 use berth_shim::process::Process;
 use berth_tls::{CertificateFiles, Credentials, Dialer};
-use berth_types::id::ClusterId;
 use tokio_util::sync::CancellationToken;
 
 use self::executors::ExecutorFactory;
+use self::membership::Membership;
 use crate::config;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::host::host_name;
-use crate::join;
-use crate::join_token::JoinToken;
+use crate::join::{self, AgentToken};
 use crate::session::local_socket;
 
 /// In-memory mount for task secrets, under the agent's data directory.
@@ -103,26 +102,22 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         Err(failure) => return Err(data_dir_in_use(&config.data_dir).unwrap_or(failure)),
     };
 
-    let marker = config.data_dir.join(INITIALIZED_MARKER);
-    let is_initialized = berth_durable::exists(&marker).map_err(|error| {
-        Failure::other(format!("cannot start the server: cannot read {}: {error}", marker.display()))
-    })?;
-    let existing_id = is_initialized.then_some(config.id);
-    let address = config.peer_listen.to_string();
-    let joined =
-        join::server(&config.data_dir, &address, existing_id, config.standby, config.join.as_deref()).await?;
+    let Membership { bootstrap, formation, advertised } =
+        Box::pin(membership::find(config, &health, tasks)).await?;
 
     let certificate_paths = config.grpc_certificate.clone().zip(config.grpc_key.clone());
     let settings = scheduler::Config {
         data_dir: config.data_dir.clone(),
         listen: config.listen,
         socket: Some(config.socket.clone()),
-        advertise: config.advertise.clone(),
+        advertise: advertised.for_clients,
         peer_listen: config.peer_listen,
+        peer_advertise: advertised.for_peers,
+        formation,
         insecure: config.insecure,
         init_tls: config.init_tls,
         grpc_certificate: certificate_paths.map(|(chain, key)| CertificateFiles { chain, key }),
-        bootstrap: bootstrap_mode(config, joined)?,
+        bootstrap,
         leader: leader::Config::default(),
         raft: config.raft().map_err(|reason| Failure::usage(format!("server.election_timeout: {reason}")))?,
         rate_limit: RateLimit::default(),
@@ -140,6 +135,8 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
     let clients = server.address();
     let promotion = server.promotion();
     tasks.spawn("server", OnFailure::StopProcess, server.join());
+
+    join::finish_founding(&config.data_dir)?;
     Ok(StartedServer { clients, metrics, promotion })
 }
 
@@ -162,38 +159,26 @@ fn data_dir_in_use(data_dir: &Path) -> Option<Failure> {
     }
 }
 
-/// Decides how the server finds its cluster: by joining an existing one, by founding one with the configured
-/// members, or by running alone. `joined` is set if it has joined with a token, now or at an earlier start.
-fn bootstrap_mode(config: &config::Server, joined: Option<JoinedServer>) -> Result<Bootstrap, Failure> {
-    if let Some(JoinedServer { cluster_id, id, members: saved }) = joined {
-        // The list that was saved when this server joined is outdated if the servers have moved since.
-        let listed =
-            config::listed_members(config).map_err(|reason| Failure::new(Exit::InvalidSpec, None, reason))?;
-        let members = if listed.is_empty() { saved } else { listed };
-        let cluster = cluster_id
-            .parse()
-            .map_err(|error| Failure::other(format!("invalid cluster ID `{cluster_id}`: {error}")))?;
-        return Ok(Bootstrap::Join { id, cluster, members });
-    }
+/// Loads an agent's credentials, for which it may have to wait until its cluster has formed.
+async fn agent_credentials(
+    config: &config::Agent,
+    dir: &Path,
+    name: &str,
+) -> Result<Option<Arc<Credentials>>, Failure> {
+    let has_credentials = Credentials::open(dir).map_err(join::credentials_error)?.is_some();
+    let text = match &config.join_file {
+        Some(file) => match fs::read_to_string(file) {
+            Ok(text) => Some(text),
+            // An agent that has joined no longer needs its token.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_credentials => None,
+            Err(error) => return Err(Failure::other(format!("cannot read {}: {error}", file.display()))),
+        },
+        None => config.join.clone(),
+    };
+    let are_default = config.servers == config::Agent::default().servers;
+    let token = text.map(|text| AgentToken::parse(&text, &config.servers, are_default)).transpose()?;
 
-    let members = config::members(config).map_err(|reason| Failure::new(Exit::InvalidSpec, None, reason))?;
-    let id = config.id;
-
-    // Without TLS, `join` is the cluster's ID instead of a token.
-    if let Some(cluster_id) = &config.join
-        && JoinToken::parse(cluster_id).is_none()
-    {
-        let cluster: ClusterId = cluster_id.parse().map_err(|error| {
-            Failure::new(Exit::InvalidSpec, None, format!("invalid cluster ID `{cluster_id}`: {error}"))
-        })?;
-        return Ok(Bootstrap::Join { id, cluster, members });
-    }
-
-    let cluster = config.cluster.clone();
-    if config.members.is_empty() {
-        return Ok(Bootstrap::Standalone { cluster });
-    }
-    Ok(Bootstrap::Initial { cluster, id, members })
+    Box::pin(join::agent(dir, name, token.as_ref())).await
 }
 
 /// Starts an agent. Returns once it is initialized, even if no server is reachable.
@@ -215,7 +200,7 @@ pub(crate) async fn start_agent(
 
     let known_name = known_node_name(config)?;
     let name = known_name.clone().map_or_else(host_name, Ok)?;
-    let keys = join::agent(&data_dir.path().join(KEYS), &name, config.join.as_deref()).await?;
+    let keys = agent_credentials(config, &data_dir.path().join(KEYS), &name).await?;
     if known_name.is_none() {
         save_node_name(config, &name);
     }

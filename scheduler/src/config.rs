@@ -14,8 +14,10 @@ pub use crate::auth::KEYS;
 use crate::auth::sso;
 use crate::raft_log::rate_limit::RateLimit;
 use crate::recovery::scheduled_backups;
-use crate::{leader, logs};
+use crate::{formation, leader, logs};
 
+/// The ID of the server that founds or restores a cluster.
+pub const FIRST_MEMBER: MemberId = 1;
 const HEARTBEATS_PER_LEASE_MIN: u64 = 3;
 
 #[derive(Debug, Clone)]
@@ -30,6 +32,10 @@ pub struct Config {
     pub advertise: Option<String>,
     /// The address for peers. Port 0 selects a free port.
     pub peer_listen: SocketAddr,
+    /// The address that peers should use instead of `peer_listen`, as `host:port`.
+    pub peer_advertise: Option<String>,
+    /// The list of servers, and the secrets that were generated in advance.
+    pub formation: formation::Config,
     /// Disables authentication, and allows listening on non-loopback addresses.
     pub insecure: bool,
     /// Generates a CA and certificates for a cluster that was started without TLS.
@@ -67,7 +73,10 @@ pub enum Bootstrap {
         /// The name of the cluster, which must differ from those of other clusters.
         cluster: String,
     },
-    /// An initial member of a new cluster. All of them must be started with the same list.
+    /// The first server of [`formation::Config::peers`], which [`formation::wait`] has allowed to found a cluster.
+    Found { cluster: ClusterId },
+    /// An initial member of a new cluster without TLS. All of them must be started with the same list. The `berth`
+    /// program does not use this, but it lets tests start several servers in one process.
     Initial {
         cluster: String,
         /// The ID of this member in `members`.
@@ -75,14 +84,24 @@ pub enum Bootstrap {
         /// All initial members, with their peer addresses.
         members: Vec<(MemberId, String)>,
     },
-    /// A member that was added to an existing cluster with `berth operator add`.
+    /// A member that was added to an existing cluster by its leader.
     Join {
-        /// The ID that `berth operator add` returned.
+        /// The ID that the leader has assigned.
         id: MemberId,
         cluster: ClusterId,
         /// Existing members, with their peer addresses.
         members: Vec<(MemberId, String)>,
     },
+}
+
+impl Bootstrap {
+    /// Returns the ID of this member.
+    pub fn member(&self) -> MemberId {
+        match self {
+            Bootstrap::Standalone { .. } | Bootstrap::Found { .. } => FIRST_MEMBER,
+            Bootstrap::Initial { id, .. } | Bootstrap::Join { id, .. } => *id,
+        }
+    }
 }
 
 /// An invalid configuration.
@@ -119,7 +138,7 @@ impl Config {
         }
 
         match &self.bootstrap {
-            Bootstrap::Standalone { .. } => Ok(()),
+            Bootstrap::Standalone { .. } | Bootstrap::Found { .. } => Ok(()),
             Bootstrap::Initial { id, members, .. } => {
                 // On later starts, the list only helps to find members that have moved.
                 let marker = self.data_dir.join(INITIALIZED_MARKER);

@@ -5,7 +5,7 @@
 //!   server                                          starts and stops everything below
 //!   api                                             gRPC services
 //!   autoscaler ──> notifier    config ──> recovery    standby    erasure
-//!   leader    logs, metrics ──> auth    health    blobs
+//!   leader    logs, metrics ──> auth    health    blobs    formation
 //!   raft_log ──> clock                              proposals, the state machine, views of the state
 //! ```
 //! A module imports only from the rows below it and along the arrows, so there are no cycles.
@@ -21,6 +21,7 @@ pub mod blobs;
 pub mod clock;
 pub mod config;
 mod erasure;
+pub mod formation;
 pub mod health;
 pub mod leader;
 pub mod logs;

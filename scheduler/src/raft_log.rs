@@ -400,11 +400,13 @@ impl Log {
         self.node.status().borrow().leader_ready_term.is_some()
     }
 
-    /// Returns `true` if this member is the leader, even if it is fenced and can only change the membership.
+    /// Returns `true` if this member is the leader, even if it can only change the membership, because it is fenced or
+    /// the cluster is forming.
     pub(crate) fn manages_membership(&self) -> bool {
         let status = self.node.status();
         let status = status.borrow();
-        status.leader_ready_term.is_some() || (status.role == Role::Leader && status.fenced)
+        let is_restricted = status.fenced || status.membership.is_forming();
+        status.leader_ready_term.is_some() || (status.role == Role::Leader && is_restricted)
     }
 
     /// Returns the warning for operators if this member is fenced.

@@ -43,8 +43,9 @@ use crate::auth::{
 };
 use crate::autoscaler::Autoscaler;
 use crate::blobs::{self, BlobStore};
-use crate::config::{self, Bootstrap, Config};
+use crate::config::{self, Bootstrap, Config, FIRST_MEMBER};
 use crate::erasure::Eraser;
+use crate::formation::{self, Admitter};
 use crate::health::clock_skew::ClockSkewMonitor;
 use crate::health::disk::DiskMonitor;
 use crate::health::state_hash::{self, StateHashCheck};
@@ -58,7 +59,7 @@ use crate::raft_log::views::Publisher;
 use crate::recovery::scheduled_backups::ScheduledBackups;
 use crate::recovery::{backup, epoch_fencing, restore};
 use crate::standby::LagMonitor;
-use crate::{logs, metrics};
+use crate::{clock, logs, metrics};
 use peer_handler::PeerHandler;
 use routes::{ApiRouter, routes};
 
@@ -100,6 +101,12 @@ pub enum StartError {
          client can request it; reissue it for the name that clients dial"
     )]
     GrpcCertificateWithoutName(PathBuf),
+    #[error(
+        "cannot use `secret_file`: this server has no TLS certificates; see docs/guides/access-control.md to enable TLS"
+    )]
+    SecretWithoutTls,
+    #[error("cannot create the token `{0}`: each token file must have a different token")]
+    FirstToken(&'static str),
     /// The server was stopped during startup.
     #[error("startup was cancelled")]
     Stopped,
@@ -203,7 +210,7 @@ impl Server {
         metrics::register_listeners(registry, limiters.clone(), peering.limiter.clone());
         let dialer = peering.dialer().map_err(node::StartError::Tls)?;
         let deps = Deps {
-            initial: ClusterStateMachine::new(),
+            initial: initial_state(&config)?,
             observer: publisher,
             listener: peers,
             peering,
@@ -249,6 +256,13 @@ impl Server {
         tasks.spawn_until_stop("state-hash", OnFailure::StopProcess, hash_check.run());
         tasks.spawn_until_stop("confirm-skips", OnFailure::Log, log.clone().confirm_skipped_entries());
         metrics::register(registry, &log, metrics, lag);
+
+        // The leader admits the listed servers that wait for a cluster.
+        if let Some(admitter) = Admitter::new(config.formation.clone(), log.clone(), keys.clone()) {
+            tasks.spawn_until_stop("admission", OnFailure::StopProcess, admitter.run());
+        }
+        let ignored_tokens = formation::report_ignored_tokens(log.clone(), config.formation.tokens.clone());
+        tasks.spawn_until_stop("first-tokens", OnFailure::Log, ignored_tokens);
 
         // Keep the certificates and keys current.
         let require_auth = keys::enforce_peer_tls(log.clone(), keys.clone(), Arc::clone(&mixed));
@@ -421,27 +435,38 @@ async fn transfer_on_shutdown(
     member_stop.cancel();
 }
 
+/// Returns the state for an empty data directory. Only a founder's has anything in it.
+fn initial_state(config: &Config) -> Result<ClusterStateMachine, StartError> {
+    let Bootstrap::Found { .. } = config.bootstrap else { return Ok(ClusterStateMachine::new()) };
+
+    let state = formation::initial_state(&config.formation.tokens, clock::now().wall);
+    state.map(ClusterStateMachine::from).map_err(StartError::FirstToken)
+}
+
 fn node_config(
     config: &Config,
     peer_address: SocketAddr,
     shutdown: CancellationToken,
 ) -> Result<node::Config, StartError> {
+    let own = config.peer_advertise.clone().unwrap_or_else(|| peer_address.to_string());
     let (mode, peers, address) = match &config.bootstrap {
         Bootstrap::Standalone { cluster } => {
-            let only_member: MemberId = 1;
-            let members = vec![(only_member, peer_address.to_string())];
+            let members = vec![(FIRST_MEMBER, own.clone())];
 
             // The cluster ID is derived from the name and the members. The random suffix keeps two standalone
             // servers with the same configuration from getting the same ID.
             let name = format!("{cluster}/{:032x}", random()?);
-            (bootstrap(&name, only_member, &members)?, Vec::new(), peer_address.to_string())
+            (bootstrap(&name, FIRST_MEMBER, &members)?, Vec::new(), own)
+        }
+        Bootstrap::Found { cluster } => {
+            let identity = identity(ClusterId(cluster.0), FIRST_MEMBER)?;
+            let membership = Membership::founded(FIRST_MEMBER, own.clone(), config.formation.peers.len());
+            (recovery::StartMode::Bootstrap { identity, membership }, Vec::new(), own)
         }
         Bootstrap::Initial { cluster, id, members } => {
-            (bootstrap(cluster, *id, members)?, members.clone(), address_of(*id, members, peer_address))
+            (bootstrap(cluster, *id, members)?, members.clone(), address_of(*id, members).unwrap_or(own))
         }
-        Bootstrap::Join { id, cluster, members } => {
-            (join(ClusterId(cluster.0), *id)?, members.clone(), address_of(*id, members, peer_address))
-        }
+        Bootstrap::Join { id, cluster, members } => (join(ClusterId(cluster.0), *id)?, members.clone(), own),
     };
 
     Ok(node::Config {
@@ -449,6 +474,7 @@ fn node_config(
         mode,
         address,
         peers,
+        listed: config.formation.peers.clone(),
         settings: config.raft.clone(),
         seed: random_u64()?,
         runtime: tokio::runtime::Handle::current(),
@@ -477,11 +503,8 @@ fn identity(cluster: ClusterId, id: MemberId) -> Result<Identity, StartError> {
     Ok(Identity { cluster, member: id, incarnation: random_u64()? })
 }
 
-fn address_of(id: MemberId, members: &[(MemberId, String)], own: SocketAddr) -> String {
-    match members.iter().find(|(listed, _)| *listed == id) {
-        Some((_, address)) => address.clone(),
-        None => own.to_string(),
-    }
+fn address_of(id: MemberId, members: &[(MemberId, String)]) -> Option<String> {
+    members.iter().find(|(listed, _)| *listed == id).map(|(_, address)| address.clone())
 }
 
 fn random_u64() -> Result<u64, StartError> {

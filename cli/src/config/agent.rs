@@ -39,6 +39,8 @@ pub(crate) struct Agent {
     /// Join token from `berth operator join-token`, used when the agent first joins a cluster, or when its
     /// certificate is no longer valid.
     pub(crate) join: Option<String>,
+    /// File that contains the join token, such as `agent.token` from `berth operator init`.
+    pub(crate) join_file: Option<PathBuf>,
     /// Directory shared with other nodes, which holds the run directories. If `None`, puts them under
     /// `data_dir`.
     pub(crate) shared_dir: Option<PathBuf>,
@@ -91,6 +93,7 @@ impl Default for Agent {
             pool: None,
             servers: vec![local_socket::address(&local_socket::own_socket())],
             join: None,
+            join_file: None,
             metrics_listen: (Ipv4Addr::LOCALHOST, 7073).into(),
             metrics_public: false,
             proxy_listen: None,

@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use berth_logstore::index;
 use berth_logstore::limits::Limits;
 use berth_raft::config::{ELECTION_TIMEOUTS, Settings};
-use berth_raft::node::INITIALIZED_MARKER;
 use berth_scheduler::config::KEYS;
-use berth_scheduler::logs;
+use berth_scheduler::{formation, logs};
 use berth_types::resources::MEMORY;
 use serde::{Deserialize, Serialize};
 
 use super::backup::Backup;
 use super::sso::Sso;
 use crate::args::duration::DurationArg;
+use crate::failure::Failure;
+use crate::host::host_name;
 use crate::join::MEMBER;
-use crate::join_token::JoinToken;
 use crate::output::units;
 use crate::session::local_socket;
 
@@ -33,19 +33,24 @@ pub(crate) struct Server {
     pub(crate) metrics_listen: SocketAddr,
     /// Allows `metrics_listen` to be a non-loopback address.
     pub(crate) metrics_public: bool,
-    /// Address (host:port) to advertise to clients instead of `listen`.
+    /// Address (host:port) to advertise to clients instead of `listen`. If `peer_listen` is a wildcard, the
+    /// other servers use this host too.
     pub(crate) advertise: Option<String>,
     /// Directory for the Raft log and snapshots.
     pub(crate) data_dir: PathBuf,
     /// Cluster name. The cluster ID is derived from it when the cluster first starts.
     pub(crate) cluster: String,
-    /// ID of this server.
-    pub(crate) id: u64,
-    /// Initial servers, as `ID=HOST:PORT` with their peer addresses. Empty for a single-server cluster. On
-    /// later starts, the addresses to try for servers that do not respond at their recorded ones.
-    pub(crate) members: Vec<String>,
-    /// Join token from `berth operator join-token`, used when the server first joins a cluster. For a cluster
-    /// without TLS, the cluster ID printed by `berth operator add`.
+    /// Peer addresses (HOST:PORT) of all servers, in the same order on each. New servers form a cluster or join it.
+    /// Empty for a single server.
+    pub(crate) peers: Vec<String>,
+    /// The servers' secret from `berth operator init`. Without it, `peers` forms a cluster without TLS.
+    pub(crate) secret_file: Option<PathBuf>,
+    /// The agents' token from `berth operator init`. It is read into the cluster only when that is founded.
+    pub(crate) agent_token_file: Option<PathBuf>,
+    /// The first operator's token from `berth operator init`. Servers with a secret found a cluster only while they
+    /// have this file.
+    pub(crate) operator_token_file: Option<PathBuf>,
+    /// Join token from `berth operator join-token`, used when the server first joins a cluster.
     pub(crate) join: Option<String>,
     /// Joins the standby site. Like `join`, it applies only to the first start.
     pub(crate) standby: bool,
@@ -92,9 +97,7 @@ pub(crate) struct Server {
 impl Server {
     /// Returns true if the server has TLS certificates or will obtain them at startup.
     pub(crate) fn uses_tls(&self) -> bool {
-        // Listing the members, or joining by the cluster's ID, forms a cluster without TLS.
-        let joins_by_id = self.join.as_deref().is_some_and(|join| JoinToken::parse(join).is_none());
-        let gets_certificates = self.members.is_empty() && !joins_by_id;
+        let gets_certificates = self.peers.is_empty() || self.secret_file.is_some() || self.join.is_some();
         self.init_tls || gets_certificates || self.may_have_file(KEYS)
     }
 
@@ -104,10 +107,53 @@ impl Server {
         berth_durable::exists(self.data_dir.join(name)).unwrap_or(true)
     }
 
-    /// Returns true if the server has joined its cluster with a token, or will do so at startup.
-    pub(crate) fn joins_with_token(&self) -> bool {
-        self.join.as_deref().and_then(JoinToken::parse).is_some()
-            || self.may_have_file(Path::new(KEYS).join(MEMBER))
+    /// Returns true if the server has joined a cluster, or may do so at startup.
+    pub(crate) fn joins(&self) -> bool {
+        self.join.is_some() || !self.peers.is_empty() || self.may_have_file(MEMBER)
+    }
+
+    /// Returns the problem with `peers`, if it has one.
+    pub(crate) fn peers_problem(&self) -> Option<String> {
+        for (at, name) in self.peers.iter().enumerate() {
+            if name.contains('=') || !formation::is_address(name) {
+                return Some(format!(
+                    "invalid server `{name}`: expected HOST:PORT, such as berth-1.example.org:7071"
+                ));
+            }
+            if self.peers[..at].contains(name) {
+                return Some(format!("`{name}` is listed twice"));
+            }
+        }
+        None
+    }
+
+    /// Returns the addresses to advertise, which are never wildcards. `admitted_as` is the name at which the cluster has
+    /// admitted this server, if it has.
+    pub(crate) fn advertised(&self, admitted_as: Option<&str>) -> Result<Advertised, Failure> {
+        let own_host = match &self.advertise {
+            Some(address) => host_of(address).to_owned(),
+            None => host_name()?,
+        };
+
+        // After a restore or a move, the server has to recognize its name in the list.
+        let port = format!(":{}", self.peer_listen.port());
+        let looks_like_own = |name: &&String| {
+            let host = host_of(name);
+            let is_own_host = host == own_host || host.split('.').next() == Some(own_host.as_str());
+            **name == self.peer_listen.to_string() || (is_own_host && name.ends_with(&port))
+        };
+        let admitted = self.peers.iter().find(|name| Some(name.as_str()) == admitted_as);
+        let listed = admitted.or_else(|| self.peers.iter().find(looks_like_own));
+
+        let host = listed.map_or(own_host.as_str(), |name| host_of(name));
+        let instead_of_wildcard = |address: SocketAddr| {
+            let is_wildcard = address.ip().is_unspecified() && address.port() != 0;
+            is_wildcard.then(|| format!("{host}:{}", address.port()))
+        };
+        Ok(Advertised {
+            for_clients: self.advertise.clone().or_else(|| instead_of_wildcard(self.listen)),
+            for_peers: listed.cloned().or_else(|| instead_of_wildcard(self.peer_listen)),
+        })
     }
 
     /// The Raft settings. Fails if `election_timeout` is out of range.
@@ -151,8 +197,10 @@ impl Default for Server {
             advertise: None,
             data_dir: "/var/lib/berth/server".into(),
             cluster: "berth".to_owned(),
-            id: 1,
-            members: Vec::new(),
+            peers: Vec::new(),
+            secret_file: None,
+            agent_token_file: None,
+            operator_token_file: None,
             join: None,
             standby: false,
             election_timeout: Settings::default().election_timeout().into(),
@@ -177,50 +225,48 @@ impl Default for Server {
     }
 }
 
-/// The initial members and their peer addresses.
-pub(crate) fn members(server: &Server) -> Result<Vec<(u64, String)>, String> {
-    if server.members.is_empty() {
-        return Ok(vec![(server.id, server.peer_listen.to_string())]);
-    }
-
-    let members = listed_members(server)?;
-    if server.may_have_file(INITIALIZED_MARKER) || server.join.is_some() {
-        return Ok(members);
-    }
-
-    // The remaining rules apply only to the first start of a new cluster.
-    if ![1, 3, 5].contains(&members.len()) {
-        return Err(format!("a cluster must start with 1, 3 or 5 servers, not {}", members.len()));
-    }
-    if !members.iter().any(|(id, _)| *id == server.id) {
-        return Err(format!("this server's ID, {}, is not in the list", server.id));
-    }
-    Ok(members)
+/// The addresses at which others reach a server. `None` stands for the address that it listens on.
+#[derive(Debug)]
+pub(crate) struct Advertised {
+    pub(crate) for_clients: Option<String>,
+    pub(crate) for_peers: Option<String>,
 }
 
-/// Parses `server.members`.
-pub(crate) fn listed_members(server: &Server) -> Result<Vec<(u64, String)>, String> {
-    let mut members = Vec::new();
-    for text in &server.members {
-        let invalid = || format!("invalid server `{text}`: expected ID=HOST:PORT, such as 1=10.0.0.1:7071");
-        let (id, address) = text.split_once('=').ok_or_else(invalid)?;
-        let id: u64 = id.trim().parse().map_err(|_| invalid())?;
-        let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
-        if id == 0 || host.is_empty() || port.parse::<u16>().is_err() {
-            return Err(invalid());
-        }
-
-        if members.iter().any(|(other, existing): &(u64, String)| *other == id || existing == address) {
-            return Err(format!("duplicate ID or address in `{text}`"));
-        }
-        members.push((id, address.to_owned()));
-    }
-    Ok(members)
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wildcards_are_never_advertised() {
+        let advertised = |advertise: Option<&str>, peers: &[&str], admitted_as| {
+            let server = Server {
+                listen: "0.0.0.0:7070".parse().unwrap(),
+                peer_listen: "[::]:7071".parse().unwrap(),
+                advertise: advertise.map(str::to_owned),
+                peers: peers.iter().map(|name| (*name).to_owned()).collect(),
+                ..Server::default()
+            };
+            let Advertised { for_clients, for_peers } = server.advertised(admitted_as).unwrap();
+            format!("{} {}", for_clients.unwrap(), for_peers.unwrap())
+        };
+        let host = host_name().unwrap();
+        let listed = format!("{host}.example.org:7071");
+
+        assert_eq!(advertised(Some("a:80"), &[], None), "a:80 a:7071");
+        assert_eq!(advertised(None, &[], None), format!("{host}:7070 {host}:7071"));
+        assert_eq!(advertised(None, &["a:1", "b:2"], Some("b:2")), "b:7070 b:2");
+        assert_eq!(
+            advertised(None, &["a:1", &listed], Some("old:1")),
+            format!("{host}.example.org:7070 {listed}")
+        );
+
+        let Advertised { for_clients, for_peers } = Server::default().advertised(None).unwrap();
+        assert_eq!((for_clients, for_peers), (None, None));
+    }
 
     #[test]
     fn election_timeout_is_validated_and_rounded_up_to_ticks() {

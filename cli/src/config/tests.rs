@@ -14,12 +14,11 @@ fn loaded_with(env: &[(&str, &str)], flags: Vec<Flag>) -> Result<Loaded<Settings
 }
 
 #[test]
-fn defaults_and_member_flags_are_valid() {
+fn defaults_and_a_list_of_peers_are_valid() {
     loaded(Vec::new()).unwrap();
-    let members =
-        Flag::new("server.members", "--member", "1=127.0.0.1:7071,2=127.0.0.1:7171,3=127.0.0.1:7271");
-    let loaded = loaded(vec![members, Flag::new("server.id", "--id", 2)]).unwrap();
-    assert_eq!(super::members(&loaded.value.server).unwrap().len(), 3);
+    let loaded =
+        loaded(vec![Flag::new("server.peers", "--peers", "a:7071,10.0.0.2:7071,[::1]:7071")]).unwrap();
+    assert_eq!(loaded.value.server.peers.len(), 3);
 }
 
 #[test]
@@ -53,9 +52,9 @@ fn standby_requires_a_join_token() {
 #[test]
 fn public_listener_requires_tls_or_insecure() {
     let listen = || Flag::new("server.listen", "--listen", "0.0.0.0:7070");
-    // A new single-server cluster uses TLS; one started from a member list does not.
-    let members =
-        || Flag::new("server.members", "--member", "1=10.0.0.1:7071,2=10.0.0.2:7071,3=10.0.0.3:7071");
+    // A new single-server cluster uses TLS; one started from a list without a secret does not.
+    let members = || Flag::new("server.peers", "--peers", "10.0.0.1:7071,10.0.0.2:7071,10.0.0.3:7071");
+    loaded(vec![listen(), members(), Flag::new("server.secret_file", "secret", "/server.pem")]).unwrap();
     let text = loaded(vec![listen(), members()]).unwrap_err().to_string();
     assert!(text.contains("--insecure") && text.contains("--listen"), "{text}");
     loaded(vec![listen(), members(), Flag::new("server.insecure", "--insecure", true)]).unwrap();
@@ -130,10 +129,9 @@ fn agent_accepts_amounts_in_display_format() {
 }
 
 #[test]
-fn rejects_invalid_member_lists() {
-    // No port, a non-numeric ID, two members, a list without this server (ID 1), and a duplicate ID.
-    for invalid in ["1=a", "x=a:1", "1=a:1,2=b:1", "2=a:1", "1=a:1,1=b:1,3=c:1"] {
-        assert!(loaded(vec![Flag::new("server.members", "--member", invalid)]).is_err(), "{invalid}");
+fn rejects_invalid_lists_of_peers() {
+    for invalid in ["a", "1=a:1", "a:0", "0.0.0.0:7071", "a:1,b:1,a:1"] {
+        assert!(loaded(vec![Flag::new("server.peers", "--peers", invalid)]).is_err(), "{invalid}");
     }
 }
 

@@ -203,7 +203,7 @@ fn remedy_without_leader(survey: &Survey) -> &'static str {
     }
 
     "start a majority of the servers, and make sure they are not overloaded and can reach each other; if \
-     their addresses have changed, restart them with `--member ID=HOST:PORT` for each; \
+     their addresses have changed, restart them with the new ones in `server.peers`; \
      if they are permanently lost, see docs/guides/disaster-recovery.md"
 }
 
@@ -259,7 +259,8 @@ fn redundancy(survey: &Survey, findings: &mut Vec<Finding>) {
         _ => return,
     };
 
-    let remedy = "run three or five servers; add one with `berth operator join-token server`";
+    let remedy =
+        "run three or five servers; add one to `server.peers`, or with `berth operator join-token server`";
     findings.push(Finding::note("few_servers", text, remedy));
 }
 

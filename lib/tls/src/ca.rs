@@ -8,6 +8,7 @@ use rcgen::{
     PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
 };
 use rustls::pki_types::CertificateDer;
+use x509_cert::der::Decode as _;
 
 use crate::certificate::CertificateRequest;
 
@@ -44,6 +45,12 @@ impl CertificateAuthority {
 
     pub(crate) fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
+    }
+
+    /// Returns whether the private key is the one that the certificate names.
+    pub(crate) fn has_matching_key(&self) -> bool {
+        let Ok(parsed) = x509_cert::Certificate::from_der(&self.certificate) else { return false };
+        parsed.tbs_certificate.subject_public_key_info.subject_public_key.raw_bytes() == self.key.der_bytes()
     }
 
     /// Returns the private key as PKCS #8. Anyone who has it can issue server and node certificates.
@@ -83,7 +90,7 @@ impl CertificateAuthority {
     }
 }
 
-fn ca_params(generation: usize) -> CertificateParams {
+pub(crate) fn ca_params(generation: usize) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     // Verifiers build a path by name, so each CA in a chain needs its own.
@@ -95,7 +102,7 @@ fn ca_params(generation: usize) -> CertificateParams {
 }
 
 /// A peer's raw P-256 public key.
-struct PublicKey<'a>(&'a [u8]);
+pub(crate) struct PublicKey<'a>(pub(crate) &'a [u8]);
 
 impl PublicKeyData for PublicKey<'_> {
     fn der_bytes(&self) -> &[u8] {

@@ -241,12 +241,26 @@ impl Keyring {
     /// Returns the certificates that a server sends after its own. Clients know only a CA's fingerprint, so
     /// the chain includes the recent CAs and the cross-certificates that lead from each to the active one.
     pub(crate) fn chain(&self) -> Vec<CertificateDer<'static>> {
-        let recent =
-            &self.0.authorities[self.active().saturating_sub(CROSS_CERTIFICATES_MAX)..=self.active()];
+        let (oldest, _) = self.oldest_in_chain();
+        let recent = &self.0.authorities[oldest..=self.active()];
         // OpenSSL takes the first certificate with the issuer's name, so the cross-certificates come first.
         let links = recent[1..].iter().rev().map(|authority| &authority.cross_certificate);
         let roots = recent.iter().rev().map(|authority| &authority.certificate);
         links.chain(roots).map(|der| der.clone().into()).collect()
+    }
+
+    /// Returns the generation and the certificate of the CA at which [`Keyring::chain`] starts.
+    pub(crate) fn oldest_in_chain(&self) -> (usize, &[u8]) {
+        let generation = self.active().saturating_sub(CROSS_CERTIFICATES_MAX);
+        (generation, &self.0.authorities[generation].certificate)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn with_first_authority(&self, certificate: &[u8], key: &[u8]) -> Keyring {
+        let mut keyring = self.clone();
+        keyring.0.authorities[0].certificate = certificate.to_vec();
+        keyring.0.authorities[0].key = key.to_vec();
+        keyring
     }
 
     fn active(&self) -> usize {

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 
 use crate::certificate::{Certificate, CertificateRequest, Identity};
 use crate::keyring::Keyring;
+use crate::servers_secret::ServersSecret;
 use crate::signed_epoch::SignedEpoch;
 
 const CREDENTIALS: &str = "credentials";
@@ -147,6 +148,21 @@ struct Current {
     certificate: Certificate,
 }
 
+impl Current {
+    /// Adds the certificates that lead from the servers' secret to the cluster's CAs.
+    fn extend_chain(&mut self, secret: &ServersSecret) -> Result<(), Error> {
+        let (generation, authority) = self.keyring.oldest_in_chain();
+        let cross_certificate = secret.cross_sign(generation, authority)?;
+
+        // OpenSSL takes the first certificate with the issuer's name, so this one precedes the CA's own.
+        let mut chain = self.certified_key.cert.clone();
+        chain.insert(1, cross_certificate);
+        chain.push(secret.certificate().clone());
+        self.certified_key = Arc::new(CertifiedKey::new(chain, Arc::clone(&self.certified_key.key)));
+        Ok(())
+    }
+}
+
 /// Follows a host's credentials through renewals and rotations. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct LiveKeys(watch::Receiver<Current>);
@@ -198,6 +214,8 @@ pub struct Credentials {
     /// A newer cluster epoch that this server has observed, if any. Observing one fences the server, which
     /// must then stop permanently.
     fenced_by: watch::Sender<Option<u64>>,
+    /// See [`Credentials::cross_signed_by`].
+    secret: Option<Arc<ServersSecret>>,
 }
 
 impl fmt::Debug for Credentials {
@@ -241,6 +259,22 @@ impl Credentials {
     /// Fails if a file cannot be written or a key is invalid.
     pub fn install(dir: &Path, key: &HostKey, bundle: &CredentialBundle) -> Result<Credentials, Error> {
         Credentials::store(dir, key, bundle, false)
+    }
+
+    /// Stores the cluster's keys on the new server `member`, which issues its own certificate with them.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be written or the keyring has no private keys.
+    pub fn install_keyring(
+        dir: &Path,
+        member: u64,
+        keyring: Keyring,
+        signed_epoch: Option<SignedEpoch>,
+    ) -> Result<Credentials, Error> {
+        let key = HostKey::create()?;
+        let bundle =
+            CredentialBundle { signed_epoch, ..CredentialBundle::for_server(member, &key, keyring)? };
+        Credentials::install(dir, &key, &bundle)
     }
 
     /// Like [`Credentials::install`], but starts in mixed mode, for a cluster that has been running without TLS.
@@ -296,7 +330,19 @@ impl Credentials {
             replacing: Mutex::default(),
             signed_epoch: epoch::read_signed_epoch(&dir.join(epoch::EPOCH))?,
             fenced_by: watch::Sender::new(fenced_by.map(|fenced_by| fenced_by.epoch)),
+            secret: None,
         })
+    }
+
+    /// Makes this server acceptable to clients that pin the servers' secret, also after renewals and rotations.
+    ///
+    /// # Errors
+    /// Fails if the secret cannot sign.
+    pub fn cross_signed_by(self, secret: Arc<ServersSecret>) -> Result<Credentials, Error> {
+        let mut result = Ok(());
+        self.current.send_modify(|current| result = current.extend_chain(&secret));
+        result?;
+        Ok(Credentials { secret: Some(secret), ..self })
     }
 
     pub fn dir(&self) -> &Path {
@@ -390,7 +436,10 @@ impl Credentials {
     }
 
     fn replace(&self, file: &CredentialsFile) -> Result<(), Error> {
-        let current = file.parse()?;
+        let mut current = file.parse()?;
+        if let Some(secret) = &self.secret {
+            current.extend_chain(secret)?;
+        }
         let path = self.dir.join(CREDENTIALS);
 
         // The temporary files of interrupted writes can hold keys that this write retires.

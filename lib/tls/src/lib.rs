@@ -20,6 +20,7 @@ mod names;
 mod node;
 mod peering;
 mod public;
+mod servers_secret;
 mod signed_epoch;
 mod trust;
 
@@ -31,8 +32,9 @@ pub use keyring::{Keyring, SecretsKey};
 pub use keys::{CredentialBundle, Credentials, Error, HostKey, LiveKeys};
 pub use names::ServerNames;
 pub use node::NodeTls;
-pub use peering::{Peering, dialer};
+pub use peering::{Peering, dialer, is_unknown_issuer};
 pub use public::{CertificateFiles, PublicCertificate};
+pub use servers_secret::ServersSecret;
 pub use signed_epoch::{FIRST_EPOCH, SignedEpoch};
 
 #[cfg(test)]

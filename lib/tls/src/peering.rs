@@ -11,6 +11,12 @@ use crate::incoming::AcceptPolicy;
 use crate::keys::Credentials;
 use crate::trust::CertResolver;
 
+/// Returns whether a dialer has failed because the server's certificate is from another CA.
+pub fn is_unknown_issuer(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    matches!(cause, Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)))
+}
+
 /// Creates a dialer that trusts the given CA and presents a client certificate if one is provided.
 /// If the CA is one that the credentials know, the dialer trusts whichever CAs they trust at the time of
 /// each handshake, so that it follows rotations.

@@ -72,7 +72,7 @@ impl Roots for LiveKeys {
 /// the certificate after the handshake and treats the client as anonymous if that fails. An agent with an
 /// unusable certificate thus gets a response that explains the remedy, and can still use a join token.
 #[derive(Debug)]
-struct KeyPossession(Arc<CryptoProvider>);
+pub(crate) struct KeyPossession(pub(crate) Arc<CryptoProvider>);
 
 impl ClientCertVerifier for KeyPossession {
     fn client_auth_mandatory(&self) -> bool {

@@ -230,6 +230,8 @@ fn server_config(issuer: &Issuer) -> config::Config {
         peer_listen: "127.0.0.1:0".parse().unwrap(),
         insecure: false,
         init_tls: false,
+        peer_advertise: None,
+        formation: Default::default(),
         grpc_certificate: None,
         bootstrap: Bootstrap::Standalone { cluster: "test".into() },
         leader: Default::default(),

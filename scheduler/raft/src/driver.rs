@@ -342,6 +342,11 @@ impl<O> Driver<O> {
         self.leader_term = current_leader_term;
     }
 
+    /// Returns whether this member, as the leader, accepts more than membership changes.
+    fn may_serve(&self) -> bool {
+        !self.is_fenced() && !self.membership.is_forming()
+    }
+
     fn update_status(&mut self) {
         let fenced = self.is_fenced();
         let status = Status {
@@ -354,7 +359,7 @@ impl<O> Driver<O> {
                 && !fenced
                 && self.leader().is_none()
                 && self.term() > self.raw.raft.raft_log.last_term(),
-            leader_ready_term: if fenced { None } else { self.leader_ready },
+            leader_ready_term: if self.may_serve() { self.leader_ready } else { None },
             fenced,
             transferring: self.raw.raft.lead_transferee.is_some(),
             applied: self.applied,

@@ -52,6 +52,8 @@ pub struct Membership {
     members: BTreeMap<MemberId, Member>,
     next_id: MemberId,
     fence_after_ms: Option<u32>,
+    /// The number of members that must finish joining before a new cluster serves. It is 0 for good once they have.
+    awaited: u32,
 }
 
 /// A membership change, as stored in the log.
@@ -93,7 +95,16 @@ impl Membership {
             })
             .collect();
         let next_id = members.keys().next_back().map_or(1, |last| last + 1);
-        Self { members, next_id, fence_after_ms: None }
+        Self { members, next_id, fence_after_ms: None, awaited: 0 }
+    }
+
+    /// Creates the membership of a cluster that has only its founder, and serves once it has `size` members
+    /// (`docs/adr/0226`).
+    pub fn founded(id: MemberId, address: String, size: usize) -> Self {
+        let awaited = u32::try_from(size).unwrap_or(u32::MAX);
+        let mut membership = Self { awaited, ..Self::initial([(id, address)]) };
+        membership.finish_forming();
+        membership
     }
 
     /// Creates the single-member membership of a restored cluster. Later members get IDs starting at
@@ -157,6 +168,23 @@ impl Membership {
     /// How long a leader keeps serving without a response from the other site. Removing the last standby clears it.
     pub fn fence_after(&self) -> Option<Duration> {
         self.fence_after_ms.map(|millis| Duration::from_millis(millis.into()))
+    }
+
+    /// Returns `true` until all servers of a new cluster have joined. Its leader accepts only membership changes.
+    pub fn is_forming(&self) -> bool {
+        self.awaited > 0
+    }
+
+    /// Returns how many more members must finish joining before a new cluster serves.
+    pub fn still_awaited(&self) -> usize {
+        let joined = self.members().filter(|member| member.suffrage != Suffrage::Learner).count();
+        usize::try_from(self.awaited).unwrap_or(usize::MAX).saturating_sub(joined)
+    }
+
+    fn finish_forming(&mut self) {
+        if self.still_awaited() == 0 {
+            self.awaited = 0;
+        }
     }
 
     pub fn next_id(&self) -> MemberId {
@@ -235,6 +263,7 @@ impl Membership {
 
         member.suffrage = suffrage;
         member.incarnation = incarnation;
+        self.finish_forming();
         true
     }
 
@@ -248,7 +277,12 @@ impl Membership {
     /// Converts to the wire and storage format.
     pub fn to_proto(&self) -> peer::Membership {
         let members = self.members().map(member_to_proto).collect();
-        peer::Membership { members, next_id: self.next_id, fence_after_ms: self.fence_after_ms }
+        peer::Membership {
+            members,
+            next_id: self.next_id,
+            fence_after_ms: self.fence_after_ms,
+            awaited: self.awaited,
+        }
     }
 
     /// The inverse of [`Membership::to_proto`].
@@ -271,7 +305,12 @@ impl Membership {
             let incarnation = member.incarnation;
             members.insert(id, Member { id, address, suffrage, standby: member.standby, incarnation });
         }
-        Ok(Self { members, next_id: proto.next_id, fence_after_ms: proto.fence_after_ms })
+        Ok(Self {
+            members,
+            next_id: proto.next_id,
+            fence_after_ms: proto.fence_after_ms,
+            awaited: proto.awaited,
+        })
     }
 }
 

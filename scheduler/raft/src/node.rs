@@ -24,6 +24,7 @@ mod event_loop;
 mod writer;
 
 use std::fs::{File, OpenOptions};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::sync_channel;
@@ -71,8 +72,11 @@ pub struct Config {
     /// This member's peer address, as `host:port`.
     pub address: String,
     /// Addresses to try for members that the log does not list yet, or that do not respond at the address in
-    /// the log. Required for a joining member, and after all members have moved.
+    /// the log. Required for a joining member.
     pub peers: Vec<(MemberId, String)>,
+    /// The operator's list of peer addresses, which does not say who is where. A member that does not respond is
+    /// looked for at each of them.
+    pub listed: Vec<String>,
     pub settings: Settings,
     /// Random value generated at each start. Seeds the election timeouts and identifies this process.
     pub seed: u64,
@@ -130,7 +134,7 @@ impl Node {
         let listen = listener.local_addr().map_err(StartError::Listener)?;
         let mut driver = Driver::new(opened.start)?;
         // An unspecified IP address cannot be used to reach this member.
-        if !listen.ip().is_unspecified() {
+        if !config.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
             driver.step(driver::Input::Listening { address: config.address.clone() });
         }
 
@@ -155,6 +159,7 @@ impl Node {
             listen,
             start: config.seed,
             configured_peers: &config.peers,
+            listed: &config.listed,
         };
         let transport = Transport::new(local_identity, admission, local, dialer, tasks.clone());
         transport.set_members(&driver.status().membership);
@@ -341,7 +346,7 @@ pub enum FatalError {
     /// The log records that this member was removed from the cluster.
     #[error(
         "server {member} was removed from the cluster; to add this host again, empty its data \
-         directory and rejoin with a token from `berth operator join-token server`"
+         directory and rejoin through `server.peers` or `berth operator join-token server`"
     )]
     Removed { member: MemberId },
     /// A peer reported that this member may no longer use its ID.

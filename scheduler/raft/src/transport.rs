@@ -140,6 +140,8 @@ pub struct LocalIdentity<'a> {
     pub start: u64,
     /// See [`crate::node::Config::peers`].
     pub configured_peers: &'a [(MemberId, String)],
+    /// See [`crate::node::Config::listed`].
+    pub listed: &'a [String],
 }
 
 impl Transport {
@@ -151,7 +153,7 @@ impl Transport {
         dialer: Dialer,
         tasks: Tasks,
     ) -> Self {
-        let LocalIdentity { identity, address, listen, start, configured_peers } = own;
+        let LocalIdentity { identity, address, listen, start, configured_peers, listed } = own;
         let own = crate::peer::Identity {
             start,
             listen: listen.to_string(),
@@ -162,7 +164,7 @@ impl Transport {
 
         let peers = ArcSwap::default();
         let connector = Connector(dialer);
-        let addresses = Mutex::new(AddressBook::new(identity.member, configured_peers));
+        let addresses = Mutex::new(AddressBook::new(identity.member, configured_peers, listed));
         Self { shared: Arc::new(Shared { own, admission, local, addresses, peers, connector, tasks }) }
     }
 

@@ -139,33 +139,6 @@ impl Operator for Api {
         Ok(Response::new(v1::MembersReply { members, as_of_index: view.applied.index }))
     }
 
-    async fn add_member(
-        &self,
-        request: Request<v1::AddMemberRequest>,
-    ) -> Result<Response<v1::AddMemberReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        if !is_address(&request.address) {
-            return Err(invalid("address", "must be a host:port that the other servers can reach"));
-        }
-
-        let Subsystems { log, .. } = admitted.server;
-        if log.latest().state.restore().is_some() {
-            let message = "a server needs TLS certificates to join a restored cluster; use a token from `berth \
-             operator join-token server`";
-            return Err(error_status(ErrorCode::Membership, message));
-        }
-
-        let done = admitted
-            .server
-            .change_membership(ChangeRequest::Add { address: request.address.clone() })
-            .await?;
-        admitted.audit_completed(audit_event("", "add server", &request.address, [])).await;
-
-        let cluster_id = log.node().identity().cluster.to_string();
-        let index = log.node().status().borrow().applied.index;
-        Ok(Response::new(v1::AddMemberReply { id: done.id, index, cluster_id }))
-    }
-
     async fn remove_member(
         &self,
         request: Request<v1::RemoveMemberRequest>,
@@ -513,17 +486,6 @@ fn retention(state: &State) -> v1::RetentionView {
         bytes: retention.bytes,
         used_bytes: state.finished_run_memory(),
     }
-}
-
-/// Returns `true` if `text` is a valid `host:port` with a nonzero port.
-pub(super) fn is_address(text: &str) -> bool {
-    // A URI's authority may start with a user name, but an address may not.
-    if text.contains('@') {
-        return false;
-    }
-
-    let Ok(address) = text.parse::<http::uri::Authority>() else { return false };
-    !address.host().is_empty() && address.port_u16().is_some_and(|port| port > 0)
 }
 
 fn change_error_detail(error: &ChangeError) -> v1::ErrorDetail {

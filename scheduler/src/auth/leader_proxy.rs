@@ -52,7 +52,6 @@ const LEADER_METHODS: &[&str] = &[
     "/berth.v1.Recovery/TransferLeader",
     "/berth.v1.Recovery/SetFenceAfter",
     "/berth.v1.Operator/Members",
-    "/berth.v1.Operator/AddMember",
     "/berth.v1.Operator/SwitchOver",
     "/berth.v1.Operator/RequireAuth",
 ];

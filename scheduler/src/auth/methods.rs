@@ -128,7 +128,6 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Upgrades/Status", Action::Read),
     ("berth.v1.Upgrades/Finalize", Action::Operate),
     ("berth.v1.Operator/Members", Action::Read),
-    ("berth.v1.Operator/AddMember", Action::Operate),
     ("berth.v1.Operator/RemoveMember", Action::Operate),
     ("berth.v1.Operator/Standbys", Action::Read),
     ("berth.v1.Operator/SwitchOver", Action::Operate),

@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this server's state has diverged from the majority, so it must not serve or vote. Run `berth \
-     operator remove` on a healthy server, move this data directory aside, and rejoin with a token from \
+     operator remove` on a healthy server, move this data directory aside, and rejoin through `server.peers` or \
      `berth operator join-token server`"
 )]
 pub struct DivergedError;

@@ -8,7 +8,6 @@ use berth_raft::driver::ProposeError;
 use berth_state::State;
 use berth_types::command::{Command, Envelope};
 use berth_types::encoding::level;
-use berth_types::time::Timestamp;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -46,9 +45,8 @@ impl Log {
 
     fn needs_initial_level(&self) -> bool {
         let header = self.latest().state.tables().header;
-        // Every command advances the state's time, so a time of zero means that no command has been applied
-        // yet.
-        header.time == Timestamp(0) && header.feature_level < level::MAX_SUPPORTED
+        // Every command records its term, so a term of zero means that no leader has applied one yet.
+        header.term == 0 && header.feature_level < level::MAX_SUPPORTED
     }
 
     /// Makes one attempt to initialize the feature level. Returns `None` if a member does not respond or the

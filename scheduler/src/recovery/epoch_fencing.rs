@@ -23,8 +23,8 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster was restored without this server (epoch {0}), so this server must not be \
-            started again. To reuse this host, move its data directory elsewhere and rejoin with a token \
-            from `berth operator join-token server`"
+            started again. To reuse this host, move its data directory elsewhere and rejoin through \
+            `server.peers` or `berth operator join-token server`"
 )]
 pub struct FencedError(pub u64);
 

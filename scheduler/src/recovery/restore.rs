@@ -34,6 +34,8 @@ use crate::health::state_hash::{self, StateHashCheck};
 use crate::raft_log::state_machine::ClusterStateMachine;
 
 const UNFINISHED: &str = "unfinished.backup";
+/// Marks the data directory of a trial restore, whose server must not take part in the real cluster's formation.
+pub const TRIAL_MARKER: &str = "trial";
 /// The gap between the last index of the old log and the first index of the new one. It keeps clients that
 /// remember a log index from mistaking new entries for old ones.
 const INDEX_GAP: u64 = 1_000_000_000;
@@ -78,7 +80,19 @@ fn read_and_extract(path: &Path, extract_to: Option<&Disk>) -> Result<Backup, Er
     Ok(Backup { path: Some(path.to_owned()), ..backup })
 }
 
-pub(crate) fn check_finished(data_dir: &Path) -> Result<(), Error> {
+/// Returns whether a data directory has any part of a Raft log, or an unfinished restore.
+///
+/// # Errors
+/// Fails if the directory cannot be read.
+pub fn has_state(data_dir: &Path) -> Result<bool, Error> {
+    Ok(has_log(data_dir)? || exists(&data_dir.join(UNFINISHED))?)
+}
+
+/// Checks that no restore or recovery was interrupted in a data directory.
+///
+/// # Errors
+/// Fails if one was, or if the directory cannot be read.
+pub fn check_finished(data_dir: &Path) -> Result<(), Error> {
     if exists(&data_dir.join(UNFINISHED))? { Err(Error::Unfinished) } else { Ok(()) }
 }
 
@@ -198,6 +212,10 @@ impl Plan {
             metadata.members.into_values().filter(|former| !trial && *former != address).collect();
         write_private_file(&dir.join(FORMER_SERVERS_FILE), former.join("\n").as_bytes())
             .map_err(file_error(dir.path()))?;
+
+        if trial {
+            write_private_file(&dir.join(TRIAL_MARKER), &[]).map_err(file_error(dir.path()))?;
+        }
 
         let cluster = ClusterId(if trial { random } else { metadata.cluster });
         let identity = Identity { cluster, member, incarnation: epoch };

@@ -25,23 +25,30 @@ const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const KEYRING_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Loads this server's keys. A server that starts a new cluster on its own generates them.
-pub(super) fn open(config: &Config) -> Result<Option<Arc<Credentials>>, berth_tls::Error> {
+pub(super) fn open(config: &Config) -> Result<Option<Arc<Credentials>>, StartError> {
     let dir = config.data_dir.join(KEYS);
     let marker = config.data_dir.join(node::INITIALIZED_MARKER);
     let had_log = marker.try_exists().map_err(|source| berth_tls::Error::File { path: marker, source })?;
-    let member = match &config.bootstrap {
-        Bootstrap::Standalone { .. } => 1,
-        Bootstrap::Initial { id, .. } | Bootstrap::Join { id, .. } => *id,
-    };
+    let member = config.bootstrap.member();
+    let secret = &config.formation.secret;
 
     let keys = match (Credentials::open(&dir)?, &config.bootstrap) {
         (None, Bootstrap::Standalone { .. }) if !had_log => Some(Credentials::bootstrap(&dir, member)?),
+        (None, Bootstrap::Found { .. }) if !had_log && secret.is_some() => {
+            Some(Credentials::bootstrap(&dir, member)?)
+        }
         // The cluster has been running without TLS and may include servers that have no certificates, so keep
         // accepting plaintext peers.
         (None, bootstrap) if config.init_tls || matches!(bootstrap, Bootstrap::Standalone { .. }) => {
             Some(Credentials::bootstrap_mixed(&dir, member)?)
         }
         (keys, _) => keys,
+    };
+
+    let keys = match (keys, secret) {
+        (Some(keys), Some(secret)) => Some(keys.cross_signed_by(Arc::clone(secret))?),
+        (None, Some(_)) => return Err(StartError::SecretWithoutTls),
+        (keys, None) => keys,
     };
 
     // The last run may have had a wrong clock. If this fails, the renewal task retries and logs the error.

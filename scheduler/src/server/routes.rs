@@ -155,8 +155,19 @@ fn watch_health(
     let mut status = handle.status();
     tasks.spawn_until_stop("health", OnFailure::Log, async move {
         loop {
-            let leader = status.borrow_and_update().leader;
+            let (leader, is_forming) = {
+                let status = status.borrow_and_update();
+                // A server that has just been admitted knows no members until its first snapshot.
+                (
+                    status.leader,
+                    status.membership.is_forming() || status.membership.members().next().is_none(),
+                )
+            };
             let (readiness, serving) = match leader {
+                Some(_) if is_forming => (
+                    Status::NotReady("not all servers have joined yet".to_owned()),
+                    ServingStatus::NotServing,
+                ),
                 Some(_) => (Status::Ready, ServingStatus::Serving),
                 None => (Status::NotReady("no leader is known".to_owned()), ServingStatus::NotServing),
             };

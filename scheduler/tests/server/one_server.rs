@@ -63,6 +63,8 @@ fn config(dir: &tempfile::TempDir) -> Config {
         peer_listen: "127.0.0.1:0".parse().unwrap(),
         insecure: true,
         init_tls: false,
+        peer_advertise: None,
+        formation: Default::default(),
         grpc_certificate: None,
         bootstrap: Bootstrap::Standalone { cluster: "test".into() },
         leader: leader::Config::default(),

@@ -66,6 +66,8 @@ fn config(data_dir: PathBuf, peer_listen: SocketAddr, bootstrap: Bootstrap) -> C
         peer_listen,
         insecure: true,
         init_tls: false,
+        peer_advertise: None,
+        formation: Default::default(),
         grpc_certificate: None,
         bootstrap,
         leader: leader::Config::default(),

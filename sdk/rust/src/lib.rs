@@ -75,10 +75,10 @@ pub use jobs::{Submit, Submitted};
 pub use logs::decoder::{LogDecoder, LogText};
 pub use logs::{LogFrom, LogItem, LogQuery, LogStream, Logs};
 pub use notifications::NotificationFilter;
+pub use operator::RetentionUpdate;
 #[doc(hidden)]
 pub use operator::join::JoinedServer;
 pub use operator::recovery::Snapshot;
-pub use operator::{AddedMember, RetentionUpdate};
 pub use runs::RunRef;
 pub use runs::follow::{RunResult, RunUpdates};
 pub use runs::watch::{RunWatch, WatchFilter, WatchMessage};

@@ -10,11 +10,11 @@ use berth_api::time;
 use berth_api::v1::operator_client::OperatorClient;
 use berth_api::v1::upgrades_client::UpgradesClient;
 use berth_api::v1::{
-    AddMemberRequest, FinalizeRequest, MemberView, MembersRequest, MetricsRequest, RemoveMemberRequest,
-    RequireAuthRequest, ResetClockReply, ResetClockRequest, SetBlobSpaceRequest, SetMaintenanceRequest,
-    SetRetentionRequest, SetStateMemoryRequest, SetStopAfterRequest, SetUserIdsRequest, StandbysReply,
-    StandbysRequest, StatusReply, StatusRequest, SwitchOverReply, SwitchOverRequest, UpgradeStatusReply,
-    UpgradeStatusRequest, UserIds,
+    FinalizeRequest, MemberView, MembersRequest, MetricsRequest, RemoveMemberRequest, RequireAuthRequest,
+    ResetClockReply, ResetClockRequest, SetBlobSpaceRequest, SetMaintenanceRequest, SetRetentionRequest,
+    SetStateMemoryRequest, SetStopAfterRequest, SetUserIdsRequest, StandbysReply, StandbysRequest,
+    StatusReply, StatusRequest, SwitchOverReply, SwitchOverRequest, UpgradeStatusReply, UpgradeStatusRequest,
+    UserIds,
 };
 
 use crate::client::idempotency_key::IdempotencyKey;
@@ -22,14 +22,6 @@ use crate::client::pagination::PAGE_SIZE_MAX;
 use crate::client::status::{Verdict, classify};
 use crate::client::{Client, call};
 use crate::error::{Error, ServerFailure};
-
-/// A member that has been added but not started yet.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AddedMember {
-    pub id: u64,
-    /// The cluster ID in base 32. The new member needs both IDs to start.
-    pub cluster_id: String,
-}
 
 /// Retention settings for the details of finished runs: steps, tasks, attempts, outputs and parameters.
 /// Summaries are not affected.
@@ -49,19 +41,6 @@ impl Client {
         let request = MembersRequest { stale_ok: self.stale_ok() };
         let reply = self.read(call!(OperatorClient::members, request)).await?;
         Ok(reply.members)
-    }
-
-    /// Adds a member with the peer address `address` (`host:port`). It replicates the log, and becomes a
-    /// voter once it has caught up.
-    ///
-    /// # Errors
-    /// Returns [`Error::Conflict`] if another membership change is in progress.
-    pub async fn add_member(&self, address: &str) -> Result<AddedMember, Error> {
-        // Safe to retry without an idempotency key, because the same address yields the same member ID.
-        let key = IdempotencyKey::random();
-        let request = AddMemberRequest { address: address.to_owned() };
-        let reply = self.write(key, call!(OperatorClient::add_member, request)).await?;
-        Ok(AddedMember { id: reply.id, cluster_id: reply.cluster_id })
     }
 
     /// Removes a member. Succeeds if the member has already been removed.

@@ -4,6 +4,7 @@ mod agent_restart;
 mod blobs;
 mod busy_agent;
 mod disconnect;
+mod formation;
 mod membership;
 mod restore;
 mod schedules;

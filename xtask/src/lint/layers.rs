@@ -111,6 +111,7 @@ const LAYERS: &[Layers] = &[
             "raft_log",
             "auth",
             "blobs",
+            "formation",
             "health",
             "leader",
             "logs",

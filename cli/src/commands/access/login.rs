@@ -4,10 +4,14 @@ mod sso;
 
 use std::io::{self, BufRead, IsTerminal};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use berth_client::api::WhoAmIReply;
 use berth_client::{Client, Config};
 use berth_json as json;
+use berth_proto::bearer;
 use berth_spec::escape;
+use berth_tls::Fingerprint;
 use clap::Args;
 
 use crate::failure::Failure;
@@ -64,6 +68,7 @@ impl Login {
             }
         }
 
+        let token = pin_cluster_ca(token, &caller.ca_certificate);
         let tenant = if caller.tenant.is_empty() { None } else { Some(caller.tenant.clone()) };
         let context = Context { servers: servers.clone(), token: Some(token), tenant, ca_file };
         contexts.all.insert(name.clone(), context);
@@ -90,6 +95,19 @@ impl Login {
                 json
             },
         )
+    }
+}
+
+/// Replaces a token's pin with the cluster's CA. A token that was generated in advance pins the servers' secret, which
+/// should be trusted only for the first contact.
+fn pin_cluster_ca(token: String, ca_pem: &str) -> String {
+    let (secret, pin) = bearer::split_token(&token);
+    let encoded: String = ca_pem.lines().filter(|line| !line.starts_with("-----")).collect();
+    match STANDARD.decode(encoded) {
+        Ok(der) if pin.is_some() && !der.is_empty() => {
+            bearer::with_fingerprint(secret, &Fingerprint::of(&der).to_string())
+        }
+        Ok(_) | Err(_) => token,
     }
 }
 

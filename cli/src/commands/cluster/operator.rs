@@ -3,6 +3,7 @@
 mod upgrade;
 
 mod diagnostics;
+mod init;
 mod join_token;
 mod keys;
 mod promote;
@@ -21,7 +22,7 @@ mod transfer_leader;
 use std::time::Duration;
 
 use berth_client::api::MemberView;
-use berth_client::{AddedMember, Client, Error, RetentionUpdate, time};
+use berth_client::{Client, Error, RetentionUpdate, time};
 use berth_types::time::Timestamp;
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -37,6 +38,8 @@ use crate::view::operator as view;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Operator {
+    /// Generate the secrets of the servers, the agents and the first operator for a new cluster
+    Init(init::Init),
     /// List the cluster's servers
     Members,
     /// Create a join token for a new server or agent, and print the command to run on its host
@@ -44,12 +47,6 @@ pub(crate) enum Operator {
     /// Rotate the cluster's CA and the key that encrypts secrets
     #[command(subcommand)]
     Keys(keys::Keys),
-    /// Add a server to a cluster without TLS; it joins as a learner and becomes a voter once it has caught up
-    Add {
-        /// Peer address of the new server
-        #[arg(value_name = "HOST:PORT")]
-        address: String,
-    },
     /// Remove a server, which revokes its certificate
     Remove {
         /// ID of the server to remove
@@ -138,7 +135,8 @@ pub(crate) enum Operator {
 }
 
 const KEYS_REMAIN: &str = "the `keys` directory of a removed server still holds the cluster's keys; destroy it, or \
-                           rotate them with `berth operator keys`";
+                           rotate them with `berth operator keys`; if its name is in `server.peers`, a server that has \
+                           the secret and an empty data directory is admitted there again";
 
 /// How long `status` waits for the member list.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -161,10 +159,10 @@ impl Operator {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
         match self {
+            Operator::Init(command) => command.run(session),
             Operator::Members => list_members(session, client).await,
             Operator::JoinToken(command) => command.run(session, &client).await,
             Operator::Keys(command) => command.run(session, &client).await,
-            Operator::Add { address } => add_member(session, &client, &address).await,
             Operator::Remove { id } => {
                 client.remove_member(id).await?;
                 session.output.info(KEYS_REMAIN);
@@ -232,22 +230,6 @@ async fn list_members(session: &Session, client: Client) -> Result<Exit, Failure
     session.output.data(|| view::members(&members), json)
 }
 
-async fn add_member(session: &Session, client: &Client, address: &str) -> Result<Exit, Failure> {
-    let added = client.add_member(address).await?;
-    let id = added.id;
-
-    // The member has been added, so a failure to list the others is not an error.
-    let members = client.members().await.unwrap_or_default();
-    let command = start_command(&added, address, &members);
-    let json = || json!({ "id": id, "cluster_id": added.cluster_id, "address": address, "start": command });
-
-    session.output.info(&format!(
-        "added server {id} at {}; start it on that host with an empty data directory:",
-        berth_spec::escape(address),
-    ));
-    session.output.data(|| format!("{command}\n"), json)
-}
-
 async fn set_maintenance(
     session: &Session,
     client: &Client,
@@ -293,17 +275,6 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, berth_spec::ParseValueError
     berth_spec::parse_amount("memory", text)
 }
 
-/// Returns the command line that starts a new member. It includes the list of existing members.
-fn start_command(added: &AddedMember, address: &str, members: &[MemberView]) -> String {
-    let mut command =
-        format!("berth server --id {} --join {} --peer-listen {address}", added.id, added.cluster_id);
-    for member in members.iter().filter(|member| member.id != added.id) {
-        command.push_str(&format!(" --member {}={}", member.id, member.address));
-    }
-    command.push_str(" --data-dir DIR --listen IP:PORT --metrics-listen IP:PORT");
-    berth_spec::escape(&command)
-}
-
 fn print_status(
     session: &Session,
     responses: &[(String, Result<berth_client::api::StatusReply, Error>)],
@@ -330,20 +301,4 @@ fn print_status(
 
     let any_down = !unreachable.is_empty() || responses.iter().any(|(_, response)| response.is_err());
     Ok(if any_down { Exit::Unavailable } else { Exit::Ok })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn start_command_lists_existing_members() {
-        let added = AddedMember { id: 4, cluster_id: "7zq0".into() };
-        let member = |id| MemberView { id, address: format!("10.0.0.{id}:7071"), ..MemberView::default() };
-        assert_eq!(
-            start_command(&added, "10.0.0.4:7071", &[member(1), member(2), member(4)]),
-            "berth server --id 4 --join 7zq0 --peer-listen 10.0.0.4:7071 --member 1=10.0.0.1:7071 \
-             --member 2=10.0.0.2:7071 --data-dir DIR --listen IP:PORT --metrics-listen IP:PORT"
-        );
-    }
 }

@@ -57,7 +57,8 @@ impl Agent {
         if let Some(file) = config.filter(|path| !path.as_os_str().is_empty()) {
             policy.private_files.push(std::path::absolute(file)?);
         }
-        for file in policy.registries.iter().filter_map(|registry| registry.auth_file.as_ref()) {
+        let auth_files = policy.registries.iter().filter_map(|registry| registry.auth_file.as_ref());
+        for file in auth_files.chain(&loaded.agent.join_file) {
             policy.private_files.push(std::path::absolute(file)?);
         }
 

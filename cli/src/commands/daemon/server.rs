@@ -1,6 +1,6 @@
 //! `berth server`
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
@@ -8,6 +8,7 @@ use std::process::Command;
 use berth_daemon::config::Flag;
 use berth_daemon::shutdown;
 use berth_daemon::tasks::Tasks;
+use berth_scheduler::formation;
 use berth_scheduler::recovery::restore::Plan;
 use clap::Args;
 
@@ -30,9 +31,10 @@ pub(crate) struct Server {
     /// Directory for the Raft log and snapshots
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// IP address to listen on for clients, agents and peers, using the default ports
-    #[arg(long, value_name = "IP", conflicts_with_all = ["listen", "peer_listen"])]
-    address: Option<IpAddr>,
+    /// IP address to listen on for clients, agents and peers, using the default ports; a DNS name is
+    /// advertised, and the server listens on all interfaces
+    #[arg(long, value_name = "HOST", conflicts_with_all = ["listen", "peer_listen"], value_parser = parse_host)]
+    address: Option<String>,
     /// Address to listen on for clients and agents
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<String>,
@@ -69,13 +71,9 @@ pub(crate) struct Server {
     /// Address to advertise to clients instead of --listen
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// ID of this server
-    #[arg(long, value_name = "N")]
-    id: Option<u64>,
-    /// Initial servers and their peer addresses, identical on every server, or their new addresses after all
-    /// have moved (repeatable or comma-separated)
-    #[arg(long = "member", value_name = "ID=HOST:PORT")]
-    members: Vec<String>,
+    /// Peer addresses of all servers, in the same order on each (repeatable or comma-separated)
+    #[arg(long, value_name = "HOST:PORT")]
+    peers: Vec<String>,
     /// Join token from `berth operator join-token server`; use BERTH_SERVER_JOIN to hide it from other users
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
@@ -119,9 +117,12 @@ impl Server {
         shutdown::on_signals(&tasks)?;
 
         let ui = ServerUi::prepare(&loaded.server)?;
-        let started = daemons::start_server(&loaded.server, &tasks)
-            .await
-            .map_err(|failure| daemons::first_cause(&tasks, failure))?;
+        let started = match daemons::start_server(&loaded.server, &tasks).await {
+            Ok(started) => started,
+            // A signal or a failed task has ended the start, which may have been waiting for the other servers.
+            Err(_) if tasks.token().is_cancelled() => return wait_for_shutdown(&tasks).await,
+            Err(failure) => return Err(failure),
+        };
         if let Err(failure) = ui.start(&tasks).await {
             // A server that must stop closes its socket first, and reports why only once it has shut down.
             if let Err(error) = tasks.shutdown(SHUTDOWN_TIMEOUT).await {
@@ -150,7 +151,12 @@ impl Server {
         flag("server.data_dir", "--data-dir", self.data_dir);
 
         let defaults = config::Server::default();
-        let at = |port| self.address.map(|ip| SocketAddr::new(ip, port).to_string());
+        let (ip, name) = match self.address.map(|host| (host.parse::<IpAddr>(), host)) {
+            Some((Ok(ip), _)) => (Some(ip), None),
+            Some((Err(_), name)) => (Some(Ipv4Addr::UNSPECIFIED.into()), Some(name)),
+            None => (None, None),
+        };
+        let at = |port| ip.map(|ip| SocketAddr::new(ip, port).to_string());
         flag("server.listen", "--address", at(defaults.listen.port()));
         flag("server.peer_listen", "--address", at(defaults.peer_listen.port()));
 
@@ -168,8 +174,8 @@ impl Server {
         flag("server.grpc_certificate", "--grpc-certificate", self.grpc_certificate);
         flag("server.grpc_key", "--grpc-key", self.grpc_key);
 
-        flag("server.advertise", "--advertise", self.advertise);
-        flag("server.id", "--id", self.id.map(|id| id.to_string()));
+        let named = name.map(|name| format!("{name}:{}", defaults.listen.port()));
+        flag("server.advertise", "--advertise", self.advertise.or(named));
         flag("server.join", "--join", self.join);
         flag("server.standby", "--standby", self.standby.then(|| "true".to_owned()));
         flag("server.election_timeout", "--election-timeout", self.election_timeout);
@@ -179,12 +185,20 @@ impl Server {
         flag("server.init_tls", "--init-tls", self.init_tls.then(|| "true".to_owned()));
         flag("server.insecure", "--insecure", self.insecure.then(|| "true".to_owned()));
 
-        for member in self.members {
-            flag("server.members", "--member", Some(member));
+        for peer in self.peers {
+            flag("server.peers", "--peers", Some(peer));
         }
 
         flags
     }
+}
+
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    if text.parse::<IpAddr>().is_ok() || (!text.contains(':') && formation::is_address(&format!("{text}:1")))
+    {
+        return Ok(text.to_owned());
+    }
+    Err("expected an IP address or a DNS name, without a port")
 }
 
 /// Replaces this process with a new server, which releases all files and ports but keeps the PID for the service

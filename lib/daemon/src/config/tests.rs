@@ -150,7 +150,7 @@ fn missing_file_error_mentions_flag() {
 
 #[test]
 fn parses_lists_and_maps_and_appends_repeated_flags() {
-    let member = |value: &str| Flag::new("server.members", "--member", value);
+    let member = |value: &str| Flag::new("server.members", "--members", value);
     let env = [("BERTH_LABELS", "zone=a, rack=7"), ("BERTH_SERVER_SHARED_DIR", "/srv/shared")];
     let loaded = load_from("", &env, vec![member("a:1,b:2"), member("c:3")]).unwrap();
     assert_eq!(loaded.value.server.members, ["a:1", "b:2", "c:3"]);
@@ -171,12 +171,12 @@ fn alias_overrides_file_but_not_env_or_flag() {
     let text = "[server]\nmembers = [\"file:1\"]\n";
     let alias = ("BERTH_TEST_MEMBERS", "a:1,b:1");
     let own = ("BERTH_SERVER_MEMBERS", "own:1");
-    let flag = || vec![Flag::new("server.members", "--member", "flag:1")];
+    let flag = || vec![Flag::new("server.members", "--members", "flag:1")];
     let env = |name: &str| Origin::Env { name: name.to_owned() };
     for (env, flags, members, origin) in [
         (vec![alias], Vec::new(), vec!["a:1", "b:1"], env("BERTH_TEST_MEMBERS")),
         (vec![alias, own], Vec::new(), vec!["own:1"], env("BERTH_SERVER_MEMBERS")),
-        (vec![alias], flag(), vec!["flag:1"], Origin::Flag { name: "--member".to_owned() }),
+        (vec![alias], flag(), vec!["flag:1"], Origin::Flag { name: "--members".to_owned() }),
     ] {
         let loaded = load_from(text, &env, flags).unwrap();
         assert_eq!(loaded.value.server.members, members);

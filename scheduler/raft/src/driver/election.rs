@@ -134,6 +134,12 @@ impl<O> Driver<O> {
             self.check_quorum();
         }
 
+        // The founder of a cluster has no leader to wait for. If raft-rs refuses, the usual timeout applies.
+        let is_founder = self.membership.is_forming() && self.membership.voters().eq([self.member]);
+        if is_founder && self.election.phase == Phase::Unknown && self.raw.raft.state == StateRole::Follower {
+            let _ = self.with_raw(raft::RawNode::campaign);
+        }
+
         self.with_raw(raft::RawNode::tick);
         self.decay_backoff();
     }

@@ -122,6 +122,10 @@ pub enum ChangeRequest {
     },
     /// Adds a learner to the standby site. It does not vote until a switchover.
     AddStandby { address: String },
+    /// Adds a learner. Unlike the requests above, it fails if one has this address, so it never returns an ID twice.
+    Admit { address: String, standby: bool },
+    /// Removes a member only if it is still a learner.
+    RemoveLearner { id: MemberId },
     /// Starts a switchover, after which exactly these members vote and all others are standbys. This and any later
     /// leader carry it out without further requests.
     SwitchOver { to: BTreeSet<MemberId> },

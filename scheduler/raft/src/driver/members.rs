@@ -128,7 +128,9 @@ impl<O> Driver<O> {
                 (same.suffrage == Suffrage::Learner && same.standby == standby).then_some(same.id)
             }
             ChangeRequest::Remove { id } => self.membership.was_removed(*id).then_some(*id),
-            ChangeRequest::SetFenceAfter { .. } => None,
+            ChangeRequest::Admit { .. }
+            | ChangeRequest::RemoveLearner { .. }
+            | ChangeRequest::SetFenceAfter { .. } => None,
             ChangeRequest::SwitchOver { to } => {
                 self.membership.active().eq(to.iter().copied()).then_some(self.member)
             }
@@ -151,13 +153,13 @@ impl<O> Driver<O> {
         self.check_can_change()?;
 
         match change {
-            ChangeRequest::Add { address } | ChangeRequest::AddStandby { address } => {
-                let standby = matches!(change, ChangeRequest::AddStandby { .. });
-                if let Some(existing) = self.membership.members().find(|member| member.address == *address) {
-                    return Err(ChangeError::AddressTaken { id: existing.id });
-                }
-                Ok(Change::AddLearner { id: self.membership.next_id(), address: address.clone(), standby })
-            }
+            ChangeRequest::Add { address } => self.check_new_learner(address, false),
+            ChangeRequest::AddStandby { address } => self.check_new_learner(address, true),
+            ChangeRequest::Admit { address, standby } => self.check_new_learner(address, *standby),
+            ChangeRequest::RemoveLearner { id } => match self.membership.get(*id) {
+                Some(member) if member.suffrage == Suffrage::Learner => Ok(Change::Remove { id: *id }),
+                Some(_) | None => Err(ChangeError::NoSuchMember { id: *id }),
+            },
             ChangeRequest::SwitchOver { to } => {
                 if to.is_empty() {
                     return Err(ChangeError::NoActiveMember);
@@ -200,6 +202,13 @@ impl<O> Driver<O> {
                 Ok(Change::Remove { id })
             }
         }
+    }
+
+    fn check_new_learner(&self, address: &str, standby: bool) -> Result<Change, ChangeError> {
+        if let Some(existing) = self.membership.members().find(|member| member.address == address) {
+            return Err(ChangeError::AddressTaken { id: existing.id });
+        }
+        Ok(Change::AddLearner { id: self.membership.next_id(), address: address.to_owned(), standby })
     }
 
     fn propose_change(&mut self, request: Option<u64>, change: &Change) -> Result<(), ChangeError> {
@@ -328,7 +337,13 @@ impl<O> Driver<O> {
         let since = |id| self.members.caught_up_since.get(&id).copied().unwrap_or(self.tick);
         self.members.caught_up_since = caught_up.map(|id| (id, since(id))).collect();
 
-        let wait = u64::from(self.settings.election_ticks) * 2;
+        // The founder of a new cluster remains its only voter until all others can follow, so that it can still
+        // replace one whose start has failed. No client is served yet, so the waiting period would protect nobody.
+        if self.members.caught_up_since.len() < self.membership.still_awaited() {
+            return None;
+        }
+        let wait = if self.membership.is_forming() { 0 } else { u64::from(self.settings.election_ticks) * 2 };
+
         // `is_live` stays true for a while after a member has died, and promoting a dead member could cost
         // the quorum. Require a response from after both the waiting period and the previous change.
         let Members { caught_up_since, last_contact, last_step, .. } = &self.members;
@@ -365,7 +380,10 @@ impl<O> Driver<O> {
 
         let moved = self.membership.members().find_map(|member| {
             let address = self.members.addresses.get(&member.id).or(unconfirmed)?;
-            (*address != member.address && self.is_live(member.id))
+
+            // A stale DNS record can lead to a member under the name of another.
+            let is_taken = self.membership.members().any(|other| other.address == *address);
+            (!is_taken && self.is_live(member.id))
                 .then(|| Change::Move { id: member.id, address: address.clone() })
         });
         if let Some(change) = moved

@@ -66,7 +66,7 @@ impl<O> Driver<O> {
 
         // `leader_term` lags behind raft-rs until the next turn. A fenced leader has lost contact with the
         // standby site, which may have taken over.
-        if !self.is_leader() || self.term() != term || self.leader_term != Some(term) || self.is_fenced() {
+        if !self.is_leader() || self.term() != term || self.leader_term != Some(term) || !self.may_serve() {
             return Err(ProposeError::NotLeader { leader: self.leader() });
         }
 

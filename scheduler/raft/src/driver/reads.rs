@@ -48,7 +48,7 @@ impl<O> Driver<O> {
     /// Queues a read for the next round. A fenced leader, which has lost contact with the standby site,
     /// rejects reads because that site may have taken over.
     pub(super) fn on_read(&mut self, request: u64) {
-        let rejection = if !self.is_leader() || self.is_fenced() {
+        let rejection = if !self.is_leader() || !self.may_serve() {
             Some(ReadError::NotLeader { leader: self.leader() })
         } else if self.reads.waiting.len() >= WAITING_MAX {
             Some(ReadError::Busy { retry_after_ms: self.settings.retry_after_ms })

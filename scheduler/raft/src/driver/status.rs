@@ -40,7 +40,8 @@ pub struct Status {
     /// has no leader.
     pub leaderless: bool,
     /// The term in which this member is the leader and has applied the term's first entry. It must not act as
-    /// leader before that, nor while it is fenced. Once cleared, this is not set again in the same term.
+    /// leader before that, nor while it is fenced or the cluster is forming. Once cleared, this is not set again in
+    /// the same term.
     pub leader_ready_term: Option<u64>,
     /// This voter has had no response from the other site within [`Membership::fence_after`]. As the leader, it
     /// accepts only membership changes.

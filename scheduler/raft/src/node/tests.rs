@@ -109,6 +109,7 @@ impl Members {
             mode,
             address: self.addresses[index].clone(),
             peers: (1..).zip(self.addresses.iter().take(listed_peers).cloned()).collect(),
+            listed: Vec::new(),
             settings: self.settings.clone(),
             seed: self.starts.fetch_add(1, Ordering::Relaxed),
             runtime: tokio::runtime::Handle::current(),

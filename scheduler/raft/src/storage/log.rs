@@ -70,8 +70,8 @@ pub enum Error {
     #[error(
         "this server's Raft log is corrupt ({reason}). It may have lost acknowledged votes and \
          entries, so it must not reuse its ID. Move this data directory aside, and keep it for its keys \
-         and task logs. Then run `berth operator remove` on a healthy server, and rejoin with a token \
-         from `berth operator join-token server`. If this is the only server, restore a backup with \
+         and task logs. Then run `berth operator remove` on a healthy server, and rejoin through \
+         `server.peers` or `berth operator join-token server`. If this is the only server, restore a backup with \
          `berth operator snapshot restore` instead"
     )]
     Corrupt { reason: String },

@@ -61,8 +61,8 @@ pub enum Error {
     #[error(
         "the Raft log is empty, but this data directory was used before. The server has lost its \
          votes, so it must not reuse its ID. Move this data directory aside, and keep it for its keys \
-         and task logs. Then run `berth operator remove` on a healthy server, and rejoin with a token \
-         from `berth operator join-token server`. If this is the only server, restore a backup with \
+         and task logs. Then run `berth operator remove` on a healthy server, and rejoin through \
+         `server.peers` or `berth operator join-token server`. If this is the only server, restore a backup with \
          `berth operator snapshot restore` instead"
     )]
     Empty,

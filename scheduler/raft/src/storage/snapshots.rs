@@ -41,8 +41,8 @@ pub enum Error {
     #[error(
         "this server's snapshots are corrupt ({reason}) and the log before \
          them was compacted. Move this data directory aside, and keep it for its keys \
-         and task logs. Then run `berth operator remove` on a healthy server, and rejoin with a token \
-         from `berth operator join-token server`. If this is the only server, restore a backup with \
+         and task logs. Then run `berth operator remove` on a healthy server, and rejoin through \
+         `server.peers` or `berth operator join-token server`. If this is the only server, restore a backup with \
          `berth operator snapshot restore` instead"
     )]
     Corrupt { reason: String },

@@ -14,6 +14,8 @@ use crate::peer;
 pub(super) struct AddressBook {
     own: MemberId,
     peers: BTreeMap<MemberId, Addresses>,
+    /// See [`crate::node::Config::listed`].
+    listed: Vec<String>,
 }
 
 /// The possible addresses of one peer, in order of preference.
@@ -28,18 +30,24 @@ struct Addresses {
 }
 
 impl AddressBook {
-    pub(super) fn new(own: MemberId, configured: &[(MemberId, String)]) -> Self {
+    pub(super) fn new(own: MemberId, configured: &[(MemberId, String)], listed: &[String]) -> Self {
         let others = configured.iter().filter(|(id, _)| *id != own);
         let peers = others.map(|(id, address)| {
             (*id, Addresses { configured: Some(address.clone()), ..Addresses::default() })
         });
-        Self { own, peers: peers.collect() }
+        Self { own, peers: peers.collect(), listed: listed.to_vec() }
     }
 
     pub(super) fn set_members(&mut self, membership: &Membership) {
         self.peers.retain(|id, _| !membership.was_removed(*id));
         for member in membership.members().filter(|member| member.id != self.own) {
-            self.peers.entry(member.id).or_default().logged = Some(member.address.clone());
+            let addresses = self.peers.entry(member.id).or_default();
+            addresses.logged = Some(member.address.clone());
+
+            // A peer takes the address at which it is dialed for its own, so stop dialing it at an unlisted one.
+            if self.listed.contains(&member.address) {
+                addresses.verified.take_if(|verified| !self.listed.contains(verified));
+            }
         }
     }
 
@@ -76,14 +84,17 @@ impl AddressBook {
         let Some(Addresses { announced, logged, configured, .. }) = self.peers.get(&peer) else {
             return Vec::new();
         };
+
+        // A listed name outlives the IP address behind it, so a peer that has one is never looked for elsewhere.
+        let has_listed_name =
+            logged.as_ref().or(configured.as_ref()).is_some_and(|name| self.listed.contains(name));
+        let mut candidates: Vec<&String> = self.listed.iter().collect();
+        if !has_listed_name {
+            candidates.extend(announced.iter().chain(logged).chain(configured));
+        }
+
         let mut seen = BTreeSet::from([failed]);
-        announced
-            .iter()
-            .chain(logged)
-            .chain(configured)
-            .filter(|address| seen.insert(address.as_str()))
-            .cloned()
-            .collect()
+        candidates.into_iter().filter(|address| seen.insert(address.as_str())).cloned().collect()
     }
 }
 
@@ -93,7 +104,7 @@ mod tests {
 
     #[test]
     fn unverified_address_is_only_an_alternative() {
-        let mut book = AddressBook::new(1, &[(1, "own:1".into()), (2, "configured:1".into())]);
+        let mut book = AddressBook::new(1, &[(1, "own:1".into()), (2, "configured:1".into())], &[]);
         book.set_members(&Membership::initial([(1, "own:1".into()), (2, "logged:1".into())]));
         let identity = peer::Identity {
             member_id: 2,
@@ -106,5 +117,20 @@ mod tests {
         assert_eq!(book.alternatives(2, "logged:1"), ["10.0.0.9:7071", "configured:1"]);
         book.record_verified(2, "10.0.0.9:7071");
         assert_eq!(book.preferred(), [(2, "10.0.0.9:7071".to_owned())].into());
+    }
+
+    #[test]
+    fn listed_name_is_never_replaced_by_an_ip_address() {
+        let mut book = AddressBook::new(1, &[], &["a:1".into(), "b:1".into(), "c:1".into()]);
+        book.set_members(&Membership::initial([(1, "a:1".into()), (2, "old:1".into())]));
+        let identity =
+            peer::Identity { member_id: 2, address: "10.0.0.9:1".into(), ..peer::Identity::default() };
+        book.record_announcement(&identity, None);
+        assert_eq!(book.alternatives(2, "old:1")[..4], ["a:1", "b:1", "c:1", "10.0.0.9:1"]);
+        book.record_verified(2, "10.0.0.9:1");
+
+        book.set_members(&Membership::initial([(1, "a:1".into()), (2, "b:1".into())]));
+        assert_eq!(book.preferred(), [(2, "b:1".to_owned())].into());
+        assert_eq!(book.alternatives(2, "b:1"), ["a:1", "c:1"]);
     }
 }

@@ -38,7 +38,7 @@ pub enum Rejection {
     /// The peer reconnected with a new data directory, so it has lost its record of the votes it cast.
     #[error(
         "server {member} previously had a different data directory; remove it with `berth operator \
-         remove`, move its directory aside, and rejoin with a token from `berth operator join-token \
+         remove`, move its directory aside, and rejoin through `server.peers` or `berth operator join-token \
          server`"
     )]
     OtherIncarnation { member: MemberId },
@@ -47,12 +47,12 @@ pub enum Rejection {
     #[error(
         "the log of server {member} was rolled back to an older copy. It has lost acknowledged \
          votes and entries, so it must not reuse its ID. Remove it with `berth operator remove`, \
-         move its directory aside, and rejoin with a token from `berth operator join-token server`"
+         move its directory aside, and rejoin through `server.peers` or `berth operator join-token server`"
     )]
     RolledBack { member: MemberId },
     #[error(
         "server {member} was removed from the cluster; to add its host again, empty the data \
-         directory and rejoin with a token from `berth operator join-token server`"
+         directory and rejoin through `server.peers` or `berth operator join-token server`"
     )]
     Removed { member: MemberId },
     /// This member could not read its records of the peer.

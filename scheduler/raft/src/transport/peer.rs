@@ -133,8 +133,7 @@ impl Link {
             let advice = if matches!(failure, LinkError::Timeout) {
                 "retrying with longer timeouts; check the load on both hosts, and the network path to this address"
             } else {
-                "check that it is running; if all servers have new addresses, restart them with `--member \
-                 ID=HOST:PORT` for each"
+                "check that it is running; if all servers have new addresses, list them in `server.peers`"
             };
             tracing::warn!(peer, address, error, "cannot reach a peer; {advice}");
         } else {

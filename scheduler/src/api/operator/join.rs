@@ -27,12 +27,12 @@ use berth_types::model::{CertificateClaims, CertificateSerial, JoinTerms, NodeBi
 use berth_types::name::NameKind;
 use tonic::{Request, Response, Status};
 
-use super::is_address;
 use crate::api::authorize::Authorized;
 use crate::api::nodes::parse_drain;
 use crate::api::{Api, Subsystems, error_status, failed, invalid, unexpected};
 use crate::auth::certificates::{NodeCredential, timestamp};
 use crate::auth::{Peer, Resource};
+use crate::formation::is_address;
 use crate::raft_log::audit::audit_event;
 
 /// The length of an uncompressed P-256 point.

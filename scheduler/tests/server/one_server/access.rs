@@ -297,7 +297,6 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Upgrades/Status", None),
         ("berth.v1.Upgrades/Finalize", None),
         ("berth.v1.Operator/Members", None),
-        ("berth.v1.Operator/AddMember", Some(Invalid)),
         ("berth.v1.Operator/RemoveMember", Some(UnknownMember)),
         ("berth.v1.Operator/Standbys", None),
         ("berth.v1.Operator/SwitchOver", Some(Membership)),

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use berth_proto::convert::status;
 use berth_proto::time;
 use berth_proto::v1::jobs_client::JobsClient;
-use berth_proto::v1::operator_client::OperatorClient;
-use berth_proto::v1::{AddMemberRequest, ErrorCode, GetJobRequest, ListJobsRequest, MembersRequest};
+use berth_proto::v1::{ErrorCode, GetJobRequest, ListJobsRequest};
 use berth_raft::config::Settings;
 use berth_scheduler::config::Config;
 use berth_scheduler::raft_log::rate_limit::RateLimit;
@@ -71,21 +70,6 @@ async fn full_queue_returns_retry_delay() {
 async fn rate_limit_returns_retry_delay() {
     let slow = |config| Config { rate_limit: RateLimit { per_second: 40, burst: 2 }, ..config };
     assert!(submit_all_with_retries(slow).await > 0, "the rate limit was never hit");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejects_invalid_member_address() {
-    let cluster = cluster().await;
-    wait_for_leader(&cluster).await;
-    let mut operator = OperatorClient::new(cluster.channel.clone());
-    for address in ["", "10.0.0.4", "10.0.0.4:", ":7071", "10.0.0.4:0", "http://10.0.0.4:7071", "a b:1"] {
-        let error = operator.add_member(AddMemberRequest { address: address.into() }).await.unwrap_err();
-        assert_eq!(error.code(), Code::InvalidArgument, "{address}: {error}");
-        assert!(error.message().contains("host:port"), "{address}: {error}");
-    }
-    let members = operator.members(MembersRequest::default()).await.unwrap().into_inner();
-    assert_eq!(members.members.len(), 1);
-    cluster.tasks.begin_shutdown();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

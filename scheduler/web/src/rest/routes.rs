@@ -159,7 +159,6 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::GET, "/v1/audit", "Audit/List"),
     route(Method::GET, "/v1/status", "Operator/Status"),
     route(Method::GET, "/v1/members", "Operator/Members"),
-    route(Method::POST, "/v1/members", "Operator/AddMember"),
     route(Method::DELETE, "/v1/members/{id}", "Operator/RemoveMember"),
     route(Method::GET, "/v1/standbys", "Operator/Standbys"),
     route(Method::POST, "/v1/standbys/switch-over", "Operator/SwitchOver"),

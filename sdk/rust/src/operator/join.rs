@@ -71,7 +71,7 @@ impl Client {
     /// can pass its ID to request only that. With `standby`, a new member joins the standby site.
     ///
     /// # Errors
-    /// See [`Client::add_member`].
+    /// Returns [`Error::Conflict`] if another membership change is in progress.
     #[doc(hidden)]
     pub async fn join_server(
         &self,

@@ -80,8 +80,7 @@ impl Cluster {
         let berth = binary()?;
         let ports = free_ports(2 * servers)?;
         let (clients, peers) = ports.split_at(servers);
-        let members: Vec<String> =
-            (1..).zip(peers).map(|(id, port)| format!("{id}=127.0.0.1:{port}")).collect();
+        let names: Vec<String> = peers.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let endpoints = clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
 
         let cgroup = format!("berth-{}", agent_name());
@@ -91,7 +90,7 @@ impl Cluster {
             let mut command = Command::new(&berth);
             command
                 .envs(env.iter().copied())
-                .args(["server", "--id", &(at + 1).to_string(), "--member", &members.join(",")])
+                .args(["server", "--peers", &names.join(",")])
                 .args(["--listen", &format!("127.0.0.1:{client}")])
                 .args(["--peer-listen", &format!("127.0.0.1:{peer}")])
                 .args(["--metrics-listen", "127.0.0.1:0", "--insecure"])

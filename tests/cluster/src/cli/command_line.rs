@@ -307,9 +307,9 @@ fn daemons_reject_unsafe_configuration() {
         )?;
 
         let new = cluster.path().join("new").display().to_string();
-        // A cluster started from a member list has no TLS.
-        let members = "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3";
-        let listen = ["--listen", "0.0.0.0:0", "--peer-listen", any, "--member", members];
+        // A cluster started from a list without a secret has no TLS.
+        let peers = "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3";
+        let listen = ["--listen", "0.0.0.0:0", "--peer-listen", any, "--peers", peers];
         let open = berth(&[&["server", "--data-dir", &new][..], &listen].concat())?;
         check_output(&open, exit::INVALID_SPEC, &["--insecure", "0.0.0.0:0"])?;
         let open = berth(&["agent", "--data-dir", &new, "--metrics-listen", "0.0.0.0:0"])?;

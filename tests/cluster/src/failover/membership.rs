@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::MemberRole;
-use serde_json::Value;
 
 use crate::harness::cluster::{Cluster, with_cluster};
-use crate::harness::specs;
 use crate::harness::waiting::until;
+use crate::harness::{ports, specs};
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,11 +25,15 @@ fn member_with_lost_or_corrupt_store_must_rejoin_with_new_id() {
         let leader = cluster.leader().await?;
         let [lost, damaged] = [(leader + 1) % 3, (leader + 2) % 3];
 
-        // One follower loses its whole data directory.
+        // One follower loses its whole data directory. It then waits, and names the command that lets it in.
         cluster.kill_server(lost)?;
         fs::remove_dir_all(&cluster.servers[lost].data_dir)?;
-        check_startup_fails(cluster, lost, "a different data directory").await?;
-        rejoin_with_new_id(cluster, lost).await?;
+        cluster.start_server(lost)?;
+        let remedy = format!("`berth operator remove {}`", cluster.servers[lost].id);
+        let daemon = cluster.servers[lost].daemon.as_ref().context("the server was not started")?;
+        until("the remedy", EXIT_TIMEOUT, async || Ok(daemon.log()?.contains(&remedy).then_some(()))).await?;
+        remove(cluster, lost)?;
+        wait_for_new_id(cluster, lost).await?;
 
         // The other follower's log is damaged in four ways: flipped bytes, garbage, emptied, and cut in half.
         register_jobs(cluster, "between").await?;
@@ -85,6 +88,27 @@ fn member_restored_from_old_copy_must_rejoin_with_new_id() {
     });
 }
 
+#[test]
+fn all_members_move_at_once_to_a_new_list() {
+    with_cluster(3, async |cluster| {
+        for at in 0..3 {
+            cluster.kill_server(at)?;
+            cluster.servers[at].peers = ports::free();
+        }
+        (0..3).try_for_each(|at| cluster.start_server(at))?;
+
+        let client = cluster.client()?;
+        let expected: Vec<String> = cluster.servers.iter().map(|server| server.peers.to_string()).collect();
+        until("the new addresses", PROMOTION_TIMEOUT, async || {
+            let recorded: Vec<String> =
+                client.members().await?.into_iter().map(|member| member.address).collect();
+            Ok((recorded == expected).then_some(()))
+        })
+        .await?;
+        register_jobs(cluster, "moved").await
+    });
+}
+
 fn copy_files(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to)?;
     for file in fs::read_dir(from)? {
@@ -125,51 +149,45 @@ async fn check_startup_fails(cluster: &mut Cluster, at: usize, expected: &str) -
     let log = daemon.log()?;
     let message = log[offset..].split_once("\nerror").map_or(&log[offset..], |(_, message)| message);
     ensure!(status.code().is_some_and(|code| code != 0), "the server exited with {status}: {message}");
-    for part in [expected, "berth operator remove", "berth operator join-token server"] {
+    for part in [expected, "berth operator remove", "server.peers", "berth operator join-token server"] {
         ensure!(message.contains(part), "`{part}` not found in: {message}");
     }
     Ok(())
 }
 
-/// Rejoins a server to the cluster by following the instructions in its startup error, running the commands
-/// exactly as printed.
+/// Rejoins a server to the cluster by following the instructions in its startup error.
 async fn rejoin_with_new_id(cluster: &mut Cluster, at: usize) -> Result<()> {
-    let old = &cluster.servers[at];
-    let removed = cluster.berth(&["operator", "remove", &old.id.to_string()])?;
+    remove(cluster, at)?;
+    fs::remove_dir_all(&cluster.servers[at].data_dir)?;
+    cluster.start_server(at)?;
+    wait_for_new_id(cluster, at).await
+}
+
+fn remove(cluster: &Cluster, at: usize) -> Result<()> {
+    let removed = cluster.berth(&["operator", "remove", &cluster.servers[at].id.to_string()])?;
     ensure!(removed.status.success(), "{}", String::from_utf8_lossy(&removed.stderr));
-    let added = cluster.berth(&["operator", "add", &old.peers.to_string(), "-o", "json"])?;
-    ensure!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
-    let added: Value = serde_json::from_slice(&added.stdout)?;
-    let id = added["id"].as_u64().context("no member ID in the output")?;
+    Ok(())
+}
 
-    let listed = cluster.berth(&["operator", "members", "-o", "json"])?;
-    let listed: Value = serde_json::from_slice(&listed.stdout)?;
-    let new = listed["members"].as_array().and_then(|all| all.iter().find(|member| member["id"] == id));
-    ensure!(
-        new.is_some_and(|new| new["role"] == "learner"),
-        "the new member is a voter before catching up: {listed}"
-    );
-
-    let _ = fs::remove_dir_all(&old.data_dir);
-
-    // The printed command ends with placeholders for the operator to fill in.
-    let line = added["start"].as_str().and_then(|line| line.strip_prefix("berth server "));
-    let (flags, placeholders) =
-        line.and_then(|line| line.split_once(" --data-dir DIR")).context("no start command in the output")?;
-    ensure!(placeholders == " --listen IP:PORT --metrics-listen IP:PORT", "{placeholders}");
-    let flags: Vec<&str> = flags.split_whitespace().collect();
-
-    cluster.servers[at].id = id;
-    cluster.start_server_with(at, &flags)?;
-
+/// Waits until a server votes again, under an ID that no server has had.
+async fn wait_for_new_id(cluster: &mut Cluster, at: usize) -> Result<()> {
+    let highest = cluster.servers.iter().map(|server| server.id).max().unwrap_or_default();
+    let address = cluster.servers[at].peers.to_string();
     let client = cluster.client()?;
-    until("the new member's promotion", PROMOTION_TIMEOUT, async || {
+    let id = until("the new member's promotion", PROMOTION_TIMEOUT, async || {
         let members = client.members().await?;
         ensure!(members.len() == 3, "{members:?}");
-        let new = members.iter().find(|member| member.id == id).context("the new member is not listed")?;
+        let new = members
+            .iter()
+            .find(|member| member.address == address)
+            .context("the new member is not listed")?;
         let caught_up = new.reachable == Some(true) && new.match_index.is_some_and(|index| index > 0);
-        Ok((new.role() != MemberRole::Learner && caught_up && !new.client_address.is_empty()).then_some(()))
+        Ok((new.role() != MemberRole::Learner && caught_up && !new.client_address.is_empty())
+            .then_some(new.id))
     })
     .await?;
+    ensure!(id > highest, "the ID {id} was used again");
+
+    cluster.servers[at].id = id;
     cluster.wait_for_convergence().await
 }

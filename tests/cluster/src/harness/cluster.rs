@@ -209,35 +209,21 @@ impl Cluster {
         Ok(self.command().args(arguments).stdin(Stdio::null()).output()?)
     }
 
-    /// The initial members, formatted for `--member`.
-    pub(crate) fn members(&self) -> String {
-        let members = self.servers.iter().map(|server| format!("{}={}", server.id, server.peers));
-        members.collect::<Vec<_>>().join(",")
-    }
-
-    /// Starts or restarts a server as one of the initial members.
+    /// Starts or restarts a server. Its list of peers has all `servers`.
     pub(crate) fn start_server(&mut self, at: usize) -> Result<()> {
-        self.start_member(at, &[])
-    }
-
-    fn start_member(&mut self, at: usize, more_flags: &[&str]) -> Result<()> {
-        let id = self.servers[at].id.to_string();
-        let peers = self.servers[at].peers.to_string();
-        let members = self.members();
-        let flags = ["--id", &id, "--peer-listen", &peers, "--member", &members];
-        self.start_server_with(at, &[&flags, more_flags].concat())
+        self.start_server_with(at, &[])
     }
 
     /// Gives the servers certificates, by restarting one at a time. Clients still need no token.
     pub(crate) async fn enable_tls(&mut self) -> Result<()> {
         self.kill_server(0)?;
-        self.start_member(0, &["--init-tls"])?;
+        self.start_server_with(0, &["--init-tls"])?;
         self.wait_for_convergence().await?;
 
         for at in 1..self.servers.len() {
             let token = self.join_token("server")?;
             self.kill_server(at)?;
-            self.start_member(at, &["--join", &token])?;
+            self.start_server_with(at, &["--join", &token])?;
             self.wait_for_convergence().await?;
         }
         Ok(())
@@ -252,8 +238,9 @@ impl Cluster {
         Ok(reply["join"].as_str().context("no join token")?.to_owned())
     }
 
-    /// Starts a server with the standard flags plus `flags`, which set its membership.
-    pub(crate) fn start_server_with(&mut self, at: usize, flags: &[&str]) -> Result<()> {
+    /// Starts a server with the standard flags plus `flags`.
+    fn start_server_with(&mut self, at: usize, flags: &[&str]) -> Result<()> {
+        let peers: Vec<String> = self.servers.iter().map(|server| server.peers.to_string()).collect();
         let log = self.path().join(format!("server-{at}.log"));
         let channels = self.channels();
         let providers = self.providers();
@@ -261,6 +248,7 @@ impl Cluster {
         let mut command = programs::command_at(&server.program);
         command
             .args(["server", "--insecure", "--listen", &server.clients.to_string()])
+            .args(["--peer-listen", &peers[at], "--peers", &peers.join(",")])
             .args(flags)
             .envs(server.env.iter().cloned())
             .stdout(Stdio::null());

@@ -5,6 +5,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -28,6 +29,8 @@ pub(crate) fn address(host: u32) -> String {
 pub(crate) struct Network {
     /// Unique among the networks of all test processes.
     pub(crate) name: String,
+    /// Replaces `/etc/hosts` for the commands that are created from now on.
+    pub(crate) hosts_file: Option<PathBuf>,
 }
 
 impl Network {
@@ -40,7 +43,7 @@ impl Network {
         }
 
         ip(&format!("netns add {name}"))?;
-        let network = Network { name: name.clone() };
+        let network = Network { name: name.clone(), hosts_file: None };
         // Without an address of its own, a bridge takes that of a port, and changes it in a partition.
         ip(&format!("-n {name} link add {BRIDGE} address 02:00:00:00:00:01 up type bridge"))?;
         ip(&format!("-n {name} addr add {CLIENT}/24 dev {BRIDGE}"))?;
@@ -59,12 +62,26 @@ impl Network {
 
     /// A `berth` command that runs as a client.
     pub(crate) fn command(&self) -> Command {
-        command_in(&self.name, programs::program("berth"))
+        self.command_in(&self.name, programs::program("berth"))
     }
 
     /// A command that runs on a host.
     pub(crate) fn command_on(&self, host: u32, program: impl AsRef<OsStr>) -> Command {
-        command_in(&format!("{}-{host}", self.name), program)
+        self.command_in(&format!("{}-{host}", self.name), program)
+    }
+
+    /// Unlike `ip netns exec`, `nsenter` keeps the mount namespace, so a restarted agent finds its mounts.
+    fn command_in(&self, namespace: &str, program: impl AsRef<OsStr>) -> Command {
+        let mut command = programs::command_at("nsenter".as_ref());
+        command.arg(format!("--net=/run/netns/{namespace}"));
+        if let Some(file) = &self.hosts_file {
+            command
+                .args(["unshare", "--mount", "sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#])
+                .arg(file);
+        }
+
+        command.arg(program).stdin(Stdio::null()).stdout(Stdio::null());
+        command
     }
 
     /// Makes this thread a client, along with the threads and processes that it starts from now on.
@@ -89,14 +106,6 @@ impl Drop for Network {
         }
         let _ = ip(&format!("netns del {}", self.name));
     }
-}
-
-/// Unlike `ip netns exec`, `nsenter` keeps the mount namespace, so a restarted agent finds its mounts.
-fn command_in(namespace: &str, program: impl AsRef<OsStr>) -> Command {
-    let mut command = programs::command_at("nsenter".as_ref());
-    command.arg(format!("--net=/run/netns/{namespace}")).arg(program);
-    command.stdin(Stdio::null()).stdout(Stdio::null());
-    command
 }
 
 fn ip(arguments: &str) -> Result<()> {

@@ -19,6 +19,7 @@ use berth_raft::config::Settings;
 use berth_scheduler::config::{Bootstrap, Config};
 use berth_scheduler::server::Server;
 use berth_test_support::Capability;
+use berth_types::id::ClusterId;
 use berth_types::job_spec::{JobSpec, VolumeMount};
 use nix::unistd::Uid;
 use tokio::time::timeout;
@@ -175,12 +176,11 @@ async fn take_snapshot(cluster: &Cluster) -> Result<()> {
         peer_listen: stopped.peers,
         insecure: true,
         init_tls: false,
+        peer_advertise: None,
+        formation: Default::default(),
         grpc_certificate: None,
-        bootstrap: Bootstrap::Initial {
-            cluster: "kept".into(),
-            id: 1,
-            members: vec![(1, stopped.peers.to_string())],
-        },
+        // The directory already has a cluster, so this ID is not used.
+        bootstrap: Bootstrap::Found { cluster: ClusterId(0) },
         leader: Default::default(),
         raft,
         rate_limit: Default::default(),

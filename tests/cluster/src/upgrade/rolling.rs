@@ -131,16 +131,8 @@ fn new_cluster_starts_at_highest_common_feature_level() {
         cluster.stop_server(2).await?;
         client.remove_member(3).await?;
         fs::remove_dir_all(&cluster.servers[2].data_dir)?;
-        let peers = cluster.servers[2].peers.to_string();
-        let added = client.add_member(&peers).await?;
-        (cluster.servers[2].id, cluster.servers[2].program) = (added.id, old);
-        let flags = format!(
-            "--id {} --join {} --peer-listen {peers} --member {}",
-            added.id,
-            added.cluster_id,
-            cluster.members()
-        );
-        cluster.start_server_with(2, &flags.split(' ').collect::<Vec<_>>())?;
+        cluster.servers[2].program = old;
+        cluster.start_server(2)?;
         check_exits_as_too_old(cluster, 2).await
     });
 }

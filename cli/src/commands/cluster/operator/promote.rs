@@ -118,7 +118,8 @@ impl Promote {
         }
 
         let exit = self.resume.run(session, client).await?;
-        let advice = "the cluster now has one server; add more with `berth operator join-token server`";
+        let advice = "the cluster now has one server; start the others with empty data directories; without \
+                      `server.secret_file`, each needs a token from `berth operator join-token server`";
         session.output.info(advice);
         Ok(exit)
     }

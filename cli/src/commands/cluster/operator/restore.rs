@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use berth_client::IdempotencyKey;
 use berth_daemon::config::Flag;
+use berth_scheduler::config::FIRST_MEMBER;
 use berth_scheduler::recovery::restore::{Error, Plan, Restored, read_backup};
 use clap::Args;
 use serde_json::json;
@@ -14,6 +15,7 @@ use super::saved_logs;
 use crate::config;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
+use crate::join;
 use crate::output::terminal::confirm;
 use crate::session::Session;
 
@@ -94,12 +96,13 @@ impl Restore {
                 .help("pass the same --address or --peer-listen that you will pass to `berth server`"));
         }
 
-        let peer_address = address.to_string();
+        let advertised = config::Server { peer_listen: address, ..server.clone() }.advertised(None)?;
+        let peer_address = advertised.for_peers.unwrap_or_else(|| address.to_string());
         let plan = Plan::restore(
             backup,
             &server.data_dir,
             self.keys.as_deref(),
-            server.id,
+            FIRST_MEMBER,
             peer_address,
             self.trial,
         )?;
@@ -112,6 +115,9 @@ impl Restore {
         } else {
             self.target.ensure_others_stopped(&plan).await?
         }
+
+        // The restored server has a new identity, whichever one its directory had before.
+        join::forget_member(&server.data_dir)?;
 
         let address_flag = match self.address {
             Some(ip) => format!("--address {ip}"),
@@ -189,7 +195,8 @@ impl Target {
         let text = format!(
             "cluster {cluster} will start at epoch {epoch}, with server {member} as its only server and \
             the state as of {}\n1. {start}\n2. once the agents have reconnected: berth operator \
-            resume\n3. for each additional server: berth operator join-token server\n",
+            resume\n3. start the other servers with empty data directories; without `server.secret_file`, each \
+            needs a token from `berth operator join-token server`\n",
             as_of.rfc3339()
         );
         let json = || {

@@ -148,6 +148,7 @@ async fn serve(member: Member) -> Result<()> {
         mode: StartMode::Bootstrap { identity, membership },
         address: address.clone(),
         peers: Vec::new(),
+        listed: Vec::new(),
         settings: Settings::default(),
         seed: member.id,
         runtime: tokio::runtime::Handle::current(),
