@@ -26,9 +26,9 @@ use crate::setup::{Environment, Lifetime, Prerequisite, Venv};
 use crate::workspace;
 
 pub(crate) const PYTHON_SOURCE: &str = "./sdk/python";
-const TOOLS: [(&str, &str); 3] = [("dpkg-deb", "dpkg"), ("apt-get", "apt"), ("objdump", "binutils")];
-const TEST_TOOLS: [(&str, &str); 3] =
-    [("mmdebstrap", "mmdebstrap"), ("mkfs.ext4", "e2fsprogs"), ("qemu-system-x86_64", "qemu-system-x86")];
+const TOOLS: [(&str, &str); 4] =
+    [("dpkg-deb", "dpkg"), ("apt-get", "apt"), ("objdump", "binutils"), ("mmdebstrap", "mmdebstrap")];
+const TEST_TOOLS: [(&str, &str); 2] = [("mkfs.ext4", "e2fsprogs"), ("qemu-system-x86_64", "qemu-system-x86")];
 
 pub(crate) fn run(arguments: &[&str], host: Host) -> Result<()> {
     let with_tests = arguments.ends_with(&["--test"]);

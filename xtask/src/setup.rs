@@ -105,6 +105,9 @@ impl fmt::Display for BuildFailed {
     }
 }
 
+/// The release of uv that the tests use, and that the agent's image contains.
+pub(crate) const UV: &str = "uv==0.13.15";
+
 pub(crate) const STORES: &[Prerequisite] =
     &[Postgres, MariaDb, Azurite, SeaweedFs, FakeGcs, Rclone, Sshd, StoreTools];
 
@@ -326,12 +329,11 @@ fn oidc_provider(host: &Host) -> Result<PathBuf> {
 
 /// Installs uv, and returns a directory that contains nothing else, for tests to add to an agent's `PATH`.
 fn uv(host: &Host) -> Result<PathBuf> {
-    const PACKAGE: &str = "uv==0.13.15";
     Venv::require(host)?;
     system_python(host)?;
 
-    let install = |dir: &Path| Venv::named("uv")?.install(&["--target", &dir.to_string_lossy(), PACKAGE]);
-    let dir = packages::cached("uv", PACKAGE, install)?;
+    let install = |dir: &Path| Venv::named("uv")?.install(&["--target", &dir.to_string_lossy(), UV]);
+    let dir = packages::cached("uv", UV, install)?;
     Ok(dir.join("bin"))
 }
 

@@ -1,5 +1,5 @@
-//! Builds container images for `docker load`, without a Docker engine or a registry. Both images share a
-//! single layer.
+//! Builds container images for `docker load`, without a Docker engine or a registry. Each has a single
+//! layer, which the server and the client share.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -12,6 +12,7 @@ use super::archive::{copy, names, pack, sha256, write};
 use super::deb::architecture;
 use super::tree::VERSION;
 use crate::command::{command, quiet};
+use crate::setup::{UV, Venv};
 use crate::workspace;
 
 pub(super) const LAYER: &str = "layer.tar";
@@ -20,31 +21,82 @@ pub(super) const LAYER: &str = "layer.tar";
 const BASE: [&str; 4] = ["libc6", "libgcc-s1", "busybox-static", "ca-certificates"];
 const USER: &str = "7070";
 const HOME: &str = "/var/lib/berth";
+/// The release of Debian in the agent's image, and the minor version of its glibc.
+const DEBIAN: &str = "bookworm";
+pub(super) const DEBIAN_GLIBC_MINOR: u32 = 36;
+/// What the agent's image has besides apt. `tini` reaps the processes that the agent's children leave behind.
+const AGENT_PACKAGES: &str = "ca-certificates,curl,iptables,python3,tini,tzdata";
+/// The legal notices in the installation tree, which every image has.
+pub(super) const NOTICES: [&str; 2] = ["share/doc/berth/copyright", "share/doc/berth/LIBRARIES"];
 
 pub(super) fn build(tree: &Path, packages: &Path) -> Result<()> {
     let dir = workspace::fresh_dir("packing/image")?;
     build_layer(tree, &dir.join(LAYER))?;
-
     for (name, config) in configs() {
-        let layer_digest = format!("sha256:{}", sha256(&dir.join(LAYER))?);
-        let image = json!({
-            "architecture": architecture()?,
-            "os": "linux",
-            "config": config,
-            "rootfs": { "type": "layers", "diff_ids": [layer_digest] },
-        });
-        let tag = format!("{name}:{VERSION}");
-        let manifest = json!([{ "Config": "config.json", "RepoTags": [tag], "Layers": [LAYER] }]);
-        write(&dir.join("config.json"), image.to_string())?;
-        write(&dir.join("manifest.json"), manifest.to_string())?;
+        write_image(name, &config, &dir, packages)?;
+    }
 
-        let archive = packages.join(format!("{name}-{VERSION}-{}.image.tar.gz", architecture()?));
-        pack(&dir, &["manifest.json", "config.json", LAYER], &archive)?;
+    let dir = workspace::fresh_dir("packing/image")?;
+    build_agent_layer(tree, &dir)?;
+    write_image("berth-agent", &agent_config(), &dir, packages)
+}
+
+/// Writes the archive of an image whose layer is in `dir`.
+fn write_image(name: &str, config: &Value, dir: &Path, packages: &Path) -> Result<()> {
+    let layer_digest = format!("sha256:{}", sha256(&dir.join(LAYER))?);
+    let image = json!({
+        "architecture": architecture()?,
+        "os": "linux",
+        "config": config,
+        "rootfs": { "type": "layers", "diff_ids": [layer_digest] },
+    });
+    let tag = format!("{name}:{VERSION}");
+    let manifest = json!([{ "Config": "config.json", "RepoTags": [tag], "Layers": [LAYER] }]);
+    write(&dir.join("config.json"), image.to_string())?;
+    write(&dir.join("manifest.json"), manifest.to_string())?;
+
+    let archive = packages.join(format!("{name}-{VERSION}-{}.image.tar.gz", architecture()?));
+    pack(dir, &["manifest.json", "config.json", LAYER], &archive)
+}
+
+fn agent_config() -> Value {
+    json!({
+        "Entrypoint": ["tini", "--", "berth", "agent"],
+        "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
+        // Tasks end with the container, so the agent must stop them as it does when its host shuts down.
+        "StopSignal": "SIGUSR1",
+        "Volumes": { HOME: {} },
+    })
+}
+
+/// Writes the agent's layer to `dir`. It is a whole Debian system, because `exec` tasks run the programs in it.
+fn build_agent_layer(tree: &Path, dir: &Path) -> Result<()> {
+    let root = workspace::fresh_dir("packing/root")?;
+    copy_programs(tree, &root)?;
+
+    let uv = workspace::fresh_dir("packing/uv")?;
+    Venv::named("dist")?.install(&["--target", &uv.to_string_lossy(), UV])?;
+    copy(uv.join("bin/uv"), &root.join("usr/bin/uv"))?;
+    // The wheel's metadata has the license.
+    let metadata = names(&uv)?.into_iter().find(|name| name.ends_with(".dist-info"));
+    copy(uv.join(metadata.context("uv's wheel has no metadata")?), &root.join("usr/share/doc/uv"))?;
+    pack(&root, &["usr"], &dir.join("berth.tar"))?;
+
+    let mut bootstrap = command("mmdebstrap", &["--quiet", "--variant=apt", "--skip=output/dev"]);
+    bootstrap.arg(format!("--include={AGENT_PACKAGES}")).arg("--customize-hook=tar-in berth.tar /");
+    // These files are copies of the build host's.
+    bootstrap.arg(r#"--customize-hook=rm -f "$1/etc/hostname" "$1/etc/resolv.conf""#);
+    quiet(bootstrap.args([DEBIAN, LAYER]).current_dir(dir)).map(drop)
+}
+
+fn copy_programs(tree: &Path, root: &Path) -> Result<()> {
+    for part in ["bin"].into_iter().chain(NOTICES) {
+        copy(tree.join(part), &root.join("usr").join(part))?;
     }
     Ok(())
 }
 
-/// Returns the name and the runtime configuration of each image.
+/// Returns the name and the runtime configuration of the images that share a layer.
 fn configs() -> [(&'static str, Value); 2] {
     let user = format!("{USER}:{USER}");
     let path = "PATH=/usr/bin";
@@ -70,9 +122,7 @@ fn configs() -> [(&'static str, Value); 2] {
 fn build_layer(tree: &Path, layer: &Path) -> Result<()> {
     let root = workspace::fresh_dir("packing/root")?;
     install_base(&root)?;
-    for part in ["bin", "share/doc/berth/copyright", "share/doc/berth/LIBRARIES"] {
-        copy(tree.join(part), &root.join("usr").join(part))?;
-    }
+    copy_programs(tree, &root)?;
 
     write(
         &root.join("etc/passwd"),
@@ -129,4 +179,20 @@ fn bundle_certificates(root: &Path) -> Result<()> {
     let ca_dir = root.join("usr/share/ca-certificates/mozilla");
     let bundle = quiet(command("cat", &[]).args(names(&ca_dir)?).current_dir(ca_dir))?;
     write(&root.join("etc/ssl/certs/ca-certificates.crt"), bundle)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compose_file_and_chart_use_the_images_of_this_version() {
+        let compose = include_str!("../../../packaging/compose/compose.yaml");
+        let images: Vec<&str> = compose.lines().filter(|line| line.contains(" image: ")).collect();
+        let tag = format!(":{VERSION}");
+        assert!(!images.is_empty() && images.iter().all(|line| line.ends_with(&tag)), "{images:?}");
+
+        let chart = include_str!("../../../packaging/helm/berth/Chart.yaml");
+        assert!(chart.contains(&format!("\nversion: {VERSION}\nappVersion: {VERSION}\n")), "{chart}");
+    }
 }

@@ -15,10 +15,12 @@ pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(super) const UNITS: &str = "lib/systemd/system";
 
 /// Files to install, as (repository path, installed path).
-const FILES: [(&str, &str); 5] = [
+const FILES: [(&str, &str); 7] = [
     ("packaging/systemd", UNITS),
     ("packaging/sysusers.conf", "lib/sysusers.d/berth.conf"),
     ("packaging/berth.toml", "share/berth/berth.toml"),
+    ("packaging/compose", "share/berth/compose"),
+    ("packaging/helm", "share/berth/helm"),
     ("packaging/monitoring", "share/berth/monitoring"),
     ("LICENSE", "share/doc/berth/copyright"),
 ];
