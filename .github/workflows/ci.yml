@@ -39,7 +39,7 @@ jobs:
       matrix:
         # A test of xtask checks that this list is complete.
         suite: [
-          default, airflow, cgroup-v2, client, cluster, company, connectors, counts, databases, docker, docs, exhaustive, faults, hosts, images,
+          default, airflow, cgroup-v2, client, cluster, company, connectors, counts, databases, deploy, docker, docs, exhaustive, faults, hosts, images,
           mongodb, mysql, packages, python, remote, sdk-examples, search, service-examples, services, simulation, stores, sweep, systemd, upgrade, web
         ]
     steps:

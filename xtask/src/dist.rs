@@ -9,6 +9,7 @@ mod archive;
 pub(crate) mod binaries;
 mod tree;
 mod deb;
+pub(crate) mod deploy;
 mod images;
 mod manifests;
 

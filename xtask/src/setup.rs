@@ -89,6 +89,8 @@ pub(crate) enum Prerequisite {
     /// Cachegrind, and the tools for a release build.
     Cachegrind,
     PackagingTools,
+    /// Kubernetes, Helm, Docker and Compose as programs that the tests start, and the tools to build the images.
+    Orchestrators,
     /// Rust's standard library for macOS.
     MacosTarget,
 }
@@ -215,6 +217,7 @@ impl Environment {
             }
             Qemu => return guest::require(host),
             PackagingTools => return dist::require(host, true),
+            Orchestrators => (dist::deploy::TOOLS_VARIABLE, orchestrators(host)?),
             MacosTarget => return client::require_macos_target(host),
             Uv => ("BERTH_TEST_UV", uv(host)?),
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
@@ -325,6 +328,38 @@ fn oidc_provider(host: &Host) -> Result<PathBuf> {
         let install = ["install", "--no-audit", "--no-fund", "--ignore-scripts", PACKAGE, "--prefix"];
         quiet(command("npm", &install).arg(dir)).map(drop)
     })
+}
+
+/// Installs what the `deploy` suite needs, and returns the directory of the programs that are not Debian's.
+fn orchestrators(host: &Host) -> Result<PathBuf> {
+    const PACKAGES: [&str; 8] = [
+        "kubernetes-server=1.34",
+        "kubernetes-node=1.34",
+        "kubernetes-client=1.34",
+        "kubernetes-helm=4.2",
+        "etcd=3.4",
+        "coredns=1.8",
+        "cni-plugins=1.3",
+        "docker-compose=5",
+    ];
+    if !Capability::Sandboxes.is_available() {
+        bail!(Missing {
+            what: "namespaces and cgroups".to_owned(),
+            remedy: "run as root on a host".to_owned()
+        });
+    }
+
+    dist::require(host, false)?;
+    host.require(&[
+        ("busybox", "busybox-static"),
+        ("dockerd", "docker.io"),
+        ("containerd", "containerd"),
+        ("ip", "iproute2"),
+        ("iptables", "iptables"),
+        ("jq", "jq"),
+        ("openssl", "openssl"),
+    ])?;
+    Ok(packages::conda(host, &PACKAGES)?.join("bin"))
 }
 
 /// Installs uv, and returns a directory that contains nothing else, for tests to add to an agent's `PATH`.

@@ -89,7 +89,12 @@ pub(crate) fn split(name: &str, built: &Path, bin: &Path, debug: &Path) -> Resul
 
 /// Returns the minor glibc version that the binaries in a directory require.
 pub(super) fn glibc_minor(dir: &Path) -> Result<u32> {
-    let headers = quiet(command("objdump", &["-p"]).args(BINARIES.map(|name| dir.join(name))))?;
+    glibc_minor_of(dir, &BINARIES)
+}
+
+/// Like [`glibc_minor`], for only the named binaries.
+pub(super) fn glibc_minor_of(dir: &Path, names: &[&str]) -> Result<u32> {
+    let headers = quiet(command("objdump", &["-p"]).args(names.iter().map(|name| dir.join(name))))?;
     let minor = |word: &str| word.strip_prefix("GLIBC_2.")?.split('.').next()?.parse().ok();
     Ok(headers.split_whitespace().filter_map(minor).max().unwrap_or(0))
 }

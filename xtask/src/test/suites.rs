@@ -527,6 +527,11 @@ pub(super) const SUITES: &[Suite] = &[
         ],
     },
     Suite {
+        name: "deploy",
+        about: "the Compose file and the Helm chart on Docker and Kubernetes, while servers and agents are deleted",
+        steps: &[custom("deploy", 25, &[Orchestrators], dist::deploy::test).exclusive()],
+    },
+    Suite {
         name: "packages",
         about: "a release build, installed from each package in Docker and on a clean Debian",
         steps: &[standalone("packages", 60, &[PackagingTools, Docker], dist::build_and_test).exclusive()],
