@@ -90,7 +90,8 @@ def test_client_builds_no_package_of_a_spec_that_may_be_foreign(cluster: Cluster
     job = berth.Job("foreign")
     job.add("code", python={"code": "pass", "requirements": [f"package @ {package.as_uri()}"]})
 
-    for tenant, source in [(None, berth.Spec(job.text)), ("acme", job)]:
+    sources: dict[str | None, berth.Spec | berth.Job] = {None: berth.Spec(job.text), "acme": job}
+    for tenant, source in sources.items():
         client = berth.Client(cluster.servers, token=cluster.token, tenant=tenant)
         with client, pytest.warns(berth.SpecWarning, match="each node resolves"):
             client.validate(source)
