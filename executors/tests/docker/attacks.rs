@@ -188,6 +188,34 @@ fn rejects_fifo_that_would_hang_engine() {
 }
 
 #[test]
+fn unpacked_archive_cannot_choose_what_the_engine_mounts() {
+    let Some(fixture) = privileged_fixture() else { return };
+    let mut agent = fixture.start();
+    let file = |path: &str, source| LaunchFile { path: path.to_owned(), executable: false, source };
+
+    // The archive is the first file. Its symlink has the name under which the agent stores the second.
+    let unpacking_at = |path: &str, mut launch: Launch| {
+        let archive = file(path, FileSource::Output { directory: false, unpack: true });
+        launch.params.files = vec![archive, file("/opt/text", FileSource::Text("text".to_owned()))];
+
+        let inputs = launch.dir.join(berth_shim::INPUTS_DIR);
+        fs::create_dir_all(&inputs).unwrap();
+        let pack = "ln -s / 1; tar -cf 0 1; rm 1";
+        assert!(Command::new("sh").args(["-ec", pack]).current_dir(inputs).status().unwrap().success());
+        launch
+    };
+
+    let harmless = unpacking_at("/src", script(&fixture, A, "readlink /src/1"));
+    assert_eq!(run(&fixture, &mut agent, &harmless).trim(), "/");
+
+    let over_other_files = unpacking_at(".berth-files", script(&fixture, A, "true"));
+    assert!(agent.rejection(&over_other_files).contains("is reserved for the system"));
+
+    let image = Image::new(&fixture, "true", "VOLUME /src/1/volume");
+    assert!(agent.rejection(&unpacking_at("/src", image.script("true"))).contains("leads into the mount"));
+}
+
+#[test]
 fn static_port_is_denied_by_default() {
     let Some(fixture) = privileged_fixture() else { return };
     let mut launch = script(&fixture, A, "true");
