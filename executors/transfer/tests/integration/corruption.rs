@@ -58,20 +58,24 @@ impl CorruptingProxy {
             }
         };
 
-        thread::spawn(move || -> Result<()> {
-            loop {
-                let mut stream = BufReader::new(listener.accept()?.0);
+        let answer = move |stream: TcpStream| -> Result<()> {
+            let mut stream = BufReader::new(stream);
 
-                // The head ends with an empty line, which is the two bytes of CRLF.
-                let mut head = String::new();
-                while stream.read_line(&mut head)? > 2 {}
-                let mut body = vec![0; header(&head, "content-length").unwrap_or("0").parse()?];
-                stream.read_exact(&mut body)?;
+            // The head ends with an empty line, which is the two bytes of CRLF.
+            let mut head = String::new();
+            while stream.read_line(&mut head)? > 2 {}
+            let mut body = vec![0; header(&head, "content-length").unwrap_or("0").parse()?];
+            stream.read_exact(&mut body)?;
 
-                corrupt(&mut body);
-                let mut response = serve(&head, &body)?;
-                corrupt(&mut response);
-                stream.get_mut().write_all(&response)?;
+            corrupt(&mut body);
+            let mut response = serve(&head, &body)?;
+            corrupt(&mut response);
+            Ok(stream.get_mut().write_all(&response)?)
+        };
+        thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                // Either side may give up on a connection. The transfer then retries, so the proxy must go on.
+                let _ = answer(stream);
             }
         });
 
