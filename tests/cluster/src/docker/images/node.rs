@@ -28,7 +28,9 @@ fn credential_helper_gives_access_and_a_denial_never_uses_the_cache() {
         fixture.registry.require_login().await?;
 
         // The credential helper prints the JSON file next to it, so the test can change the password.
-        let dir = fixture.cluster.directory("helper")?;
+        // It is outside the cluster's directory, which tasks can read.
+        let home = tempfile::tempdir()?;
+        let dir = home.path();
         let helper = dir.join("docker-credential-test");
         fs::write(&helper, "#!/bin/sh\ncat > /dev/null; cat $0.json")?;
         fs::set_permissions(&helper, Permissions::from_mode(0o755))?;
