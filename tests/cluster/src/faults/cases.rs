@@ -1,7 +1,7 @@
 //! Faults that once had a wrong result.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use nix::errno::Errno;
@@ -20,7 +20,13 @@ fn assert_harmless(workload: Workload, phase: Phase, faults: &[(&str, Errno)]) {
         for &(site, error) in faults {
             let name = site.rsplit('/').next().unwrap_or(site);
             let similar = Vec::from_iter(expected.calls.keys().filter(|known| known.ends_with(name)));
-            let seen = rig.observe(workload, phase, Some(Fault::once(site, error))).await?;
+
+            // A run skips some calls if it follows another closely. The tenant's hosts file is still current then.
+            let deadline = Instant::now() + TIMEOUT;
+            let mut seen = rig.observe(workload, phase, Some(Fault::once(site, error))).await?;
+            while !seen.has_fired && Instant::now() < deadline {
+                seen = rig.observe(workload, phase, Some(Fault::once(site, error))).await?;
+            }
             ensure!(seen.has_fired, "there was no call `{site}`, but {similar:?}");
 
             let verdict = judge(&seen, &expected, error);
