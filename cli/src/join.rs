@@ -243,7 +243,9 @@ async fn join_as_node(
     let mut config = join_token.config();
     let own =
         current.as_deref().filter(|keys| keys.certificate().identity == Identity::Node(node.to_owned()));
-    if let Some(keys) = current.as_deref().filter(|_| join.may_precede_cluster) {
+    if join.may_precede_cluster
+        && let Some(keys) = current.as_deref()
+    {
         // Such a token pins the servers' secret, which is trusted only for the first contact.
         config.dialer = Some(berth_tls::dialer(keys.fingerprint(), own)?);
     } else if let Some(keys) = own {
