@@ -63,6 +63,8 @@ pub(super) struct Backfill<'a> {
     examined: BTreeMap<(TenantHandle, Option<PoolId>), usize>,
     /// The pools in which the blocked steps have had their turns.
     turns: BTreeSet<(StepHandle, PoolId)>,
+    /// The pools in which a step has been the first to wait for nodes.
+    contested: BTreeSet<PoolId>,
     /// The number of searches that the pass may still make for steps without a recorded reservation.
     searches_left: usize,
     /// The number of tasks with a recorded reservation for which the pass may still look for better nodes.
@@ -180,6 +182,7 @@ impl<'a> Backfill<'a> {
             blocked: Vec::new(),
             examined: BTreeMap::new(),
             turns: BTreeSet::new(),
+            contested: BTreeSet::new(),
             searches_left: searches,
             movable_tasks: searches.max(1) * TASKS_PER_SEARCH as usize,
             services: OnceCell::new(),
@@ -198,6 +201,22 @@ impl<'a> Backfill<'a> {
                 pool: Some(pool),
             });
         }
+    }
+
+    /// Returns whether a blocked step is the first of this pass that waits only for tasks in a pool to finish.
+    pub(super) fn takes_first_place(
+        &mut self,
+        model: &mut ClusterModel<'a>,
+        pending: &PendingStep<'a>,
+        pool: PoolId,
+    ) -> bool {
+        if self.contested.contains(&pool) || model.limit_owner(pending.group).is_some() {
+            return false;
+        }
+
+        let mut nodes = model.eligible(pending);
+        nodes.intersect(&model.hosts.pools().all()[pool].nodes);
+        self.ever_fits(model, pending, &nodes) && self.contested.insert(pool)
     }
 
     /// Notes that a step with a reservation in the state does not fit yet.

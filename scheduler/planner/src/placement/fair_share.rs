@@ -63,6 +63,8 @@ pub(super) enum ServeResult {
     Assigned,
     /// The step does not fit.
     Blocked,
+    /// The step does not fit, and uses its turn for a reservation.
+    Reserves,
     /// Nothing was assigned, because the best node is in this other pool.
     Elsewhere(PoolId),
     /// The pass should stop.
@@ -114,6 +116,10 @@ pub(super) fn serve_all<'a>(
             model.served.insert(step, pending);
         }
 
+        if let ServeResult::Reserves = result {
+            queue.count_reservation(pool, group);
+        }
+
         // The steps of a group have the same requirements, so if one does not fit, skip them all. The
         // exception is a step that is restricted to fewer nodes than the rest of its group.
         match result {
@@ -124,15 +130,13 @@ pub(super) fn serve_all<'a>(
                 continue;
             }
             // If the other pool is waiting for this one, the step gives way here, and has its turn there.
-            ServeResult::Blocked | ServeResult::Elsewhere(_) => {
-                queue.update(
-                    model,
-                    pool,
-                    |cursor| {
-                        if is_narrowed { cursor.skip_step() } else { cursor.skip_group() }
-                    },
-                )
-            }
+            ServeResult::Blocked | ServeResult::Reserves | ServeResult::Elsewhere(_) => queue.update(
+                model,
+                pool,
+                |cursor| {
+                    if is_narrowed { cursor.skip_step() } else { cursor.skip_group() }
+                },
+            ),
         }
         detours.pop_if(|detour| detour.step == step);
     }

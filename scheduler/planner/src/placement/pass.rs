@@ -65,10 +65,13 @@ impl<'a> Pass<'a> {
                 }
 
                 let result = pass.serve(model, pending, &[], Some(turn));
-                if let ServeResult::Blocked = result {
-                    pass.backfill.add_blocked(pending, turn.pool);
+                let ServeResult::Blocked = result else { return result };
+
+                pass.backfill.add_blocked(pending, turn.pool);
+                if pass.backfill.takes_first_place(model, pending, turn.pool) {
+                    return ServeResult::Reserves;
                 }
-                result
+                ServeResult::Blocked
             },
         );
         pass

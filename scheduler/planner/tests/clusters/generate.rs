@@ -259,10 +259,11 @@ pub(crate) fn large_work(random: &mut Random, model: &Model, cpus: u64) -> Work 
     Work { kind, pool: Some(MAIN), priority: 90, ..work }
 }
 
-/// Keeps the endless task of [`bystanders`] out of the main pool. It could use up its tenant's share there, and the weights
-/// would then rightly give that tenant nothing more.
-pub(crate) fn move_endless_task_away(model: &mut Model) {
-    if model.work[0].ticks == ENDLESS && model.work[0].pool.is_none() {
+/// Keeps the endless task of [`bystanders`] out of the main pool if it belongs to the same top-level tenant as `tenant`. It
+/// could use up their share there, and the weights would then rightly give them nothing more.
+pub(crate) fn move_endless_task_away(model: &mut Model, tenant: usize) {
+    let is_related = model.path(model.work[0].tenant).last() == model.path(tenant).last();
+    if is_related && model.work[0].ticks == ENDLESS && model.work[0].pool.is_none() {
         model.nodes.push(Node { pool: OTHER, capacity: amounts(1, PLENTY, 1), owner: None });
         model.work[0].pool = Some(OTHER);
     }

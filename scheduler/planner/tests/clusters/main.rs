@@ -105,6 +105,11 @@ fn simultaneous_reservations_of_one_tenant_settle() {
 }
 
 #[test]
+fn small_tasks_of_a_parent_do_not_take_the_turns_of_its_child() {
+    assert_eq!(properties::starvation(&mut Random(55)).violations, Vec::<String>::new());
+}
+
+#[test]
 fn backlogged_tenants_converge_to_their_weights() {
     check(properties::weights, 2, &["share"], &["share of a child", "GPU", "gang"]);
 }

@@ -206,7 +206,7 @@ pub(crate) fn starvation(random: &mut Random) -> Report {
         model.tenants[limited].limit[CPU] = large.request[CPU] * u64::from(large.count) + 1;
     }
     let (bystanders, obstacle) = generate::bystanders(random, &mut model);
-    generate::move_endless_task_away(&mut model);
+    generate::move_endless_task_away(&mut model, large.tenant);
     let mut cluster = cluster_with_bystanders(&model, &bystanders);
     cluster.report.count(obstacle);
     for _ in 0..=random.below(6) {

@@ -45,6 +45,8 @@ struct Branch<'a> {
     cursor: Option<QueueCursor<'a>>,
     /// The step that the branch offers.
     next: Option<Next<'a>>,
+    /// The group whose next task or gang has used the branch's turn for a reservation.
+    reserving: Option<&'a Group>,
 }
 
 #[derive(Clone, Copy)]
@@ -144,6 +146,7 @@ impl<'a> FairQueue<'a> {
             children: BinaryHeap::new(),
             cursor: None,
             next: None,
+            reserving: None,
         });
         self.branches.len() - 1
     }
@@ -183,6 +186,16 @@ impl<'a> FairQueue<'a> {
             if self.leaf(pool) == Some(leaf) {
                 return self.branches[leaf].next.map(|Next { position: (_, step), group, .. }| (step, group));
             }
+        }
+    }
+
+    /// Ranks a pool's first tenant and its ancestors as if a task or gang of `group` were running. Their smaller tasks could
+    /// otherwise take each turn a second time, and leave them behind others by the time that reservations are recorded.
+    pub(super) fn count_reservation(&mut self, pool: PoolId, group: &'a Group) {
+        let mut next = self.leaf(pool);
+        while let Some(at) = next {
+            self.branches[at].reserving = Some(group);
+            next = self.branches[at].parent;
         }
     }
 
@@ -289,16 +302,17 @@ impl Branch<'_> {
             })
         };
 
-        let mut share = share_with(&Resources::NONE);
+        let mut added = self.reserving.map_or(Resources::NONE, |group| group.request.times(group.gang_size));
+        let mut share = share_with(&added);
         let Standing { credit, heaviest } = self.standing;
         if credit >= 0 && heaviest == 0 {
             return share - credit;
         }
 
         // A debtor is ranked as if its next task were running. Credit alone would take hours to outweigh a whole task.
-        let requested = next.group.request.times(next.group.gang_size);
         if credit < 0 {
-            let growth = share_with(&requested) - share;
+            added.add(&next.group.request.times(next.group.gang_size));
+            let growth = share_with(&added) - share;
             share += if share > 0 { growth - growth / TIE_PARTS } else { growth };
         }
 
