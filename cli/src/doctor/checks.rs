@@ -184,6 +184,10 @@ fn not_examined(what: &str, gap: &CollectError) -> Finding {
             Finding::note(check, text, "if that server is running, rerun this from a host that can reach it")
                 .with_cause(reason)
         }
+        CollectError::Truncated => {
+            Finding::note(check, text, "fix the other findings first, and then run this again")
+                .with_cause(gap.reason())
+        }
         CollectError::Failed(reason) => {
             Finding::problem(check, text, "try again; if the error persists, check the leader's log")
                 .with_cause(reason)

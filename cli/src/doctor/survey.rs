@@ -54,6 +54,8 @@ pub(crate) enum CollectError {
     Denied,
     /// One server is unreachable from this host. It may still be healthy if the leader can reach it.
     Unreachable(String),
+    /// There are too many items to examine all of them.
+    Truncated,
     /// The request failed unexpectedly.
     Failed(String),
 }
@@ -62,6 +64,7 @@ impl CollectError {
     pub(crate) fn reason(&self) -> &str {
         match self {
             CollectError::Denied => "a valid operator token is required",
+            CollectError::Truncated => "there are too many, so only the first were read",
             CollectError::Unreachable(reason) | CollectError::Failed(reason) => reason,
         }
     }
@@ -174,8 +177,9 @@ impl Survey {
         let mut runs = self.read_prefix("the runs", running).await;
         runs.retain(|run| tenants.contains(&run.tenant));
         runs.sort_by_key(|run| time::timestamp_ms(run.created_at));
+        self.truncate("the runs for repeated preemption", &mut runs, PREEMPTED_RUNS_MAX);
 
-        for run in runs.into_iter().take(PREEMPTED_RUNS_MAX) {
+        for run in runs {
             let Some(why) = self.ok_or_record("the preemptions", client.why(&run.id, None).await) else {
                 return;
             };
@@ -194,7 +198,18 @@ impl Survey {
 
     /// Reads the first items of a list, or records the error.
     pub(crate) async fn read_prefix<T>(&mut self, what: &str, list: Pages<T>) -> Vec<T> {
-        self.ok_or_record(what, list.take(ITEMS_MAX).try_collect().await).unwrap_or_default()
+        let items = list.take(ITEMS_MAX + 1).try_collect().await;
+        let mut items = self.ok_or_record(what, items).unwrap_or_default();
+        self.truncate(what, &mut items, ITEMS_MAX);
+        items
+    }
+
+    /// Keeps the first `max` items, and records it if there are more.
+    fn truncate<T>(&mut self, what: &str, items: &mut Vec<T>, max: usize) {
+        if items.len() > max {
+            items.truncate(max);
+            self.errors.insert(format!("all of {what}"), CollectError::Truncated);
+        }
     }
 
     fn ok_or_record<T>(&mut self, what: &str, response: Result<T, Error>) -> Option<T> {

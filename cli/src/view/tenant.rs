@@ -10,22 +10,11 @@ use crate::output::{labels, units};
 
 /// Renders the tenant tree, with children indented under their parent.
 pub(crate) fn list(tenants: &[TenantView]) -> String {
-    let by_name: BTreeMap<&str, &TenantView> = tenants.iter().map(|tenant| (&*tenant.name, tenant)).collect();
-    let with_path = tenants.iter().map(|tenant| {
-        let ancestors = std::iter::successors(Some(tenant), |tenant| by_name.get(&*tenant.parent).copied());
-        // Bound the walk: the tenant list is read page by page, not atomically, so the parent links could
-        // form a cycle.
-        let mut path: Vec<&str> = ancestors.take(tenants.len()).map(|tenant| &*tenant.name).collect();
-        path.reverse();
-        (path, tenant)
-    });
-
     let mut table =
         Table::new(["TENANT", "WEIGHT", "JOBS", "ACTIVE", "QUEUED", "USED", "LIMIT", "GUARANTEE"])
             .right([1, 2, 3, 4]);
 
-    // Sorting by the path from the root puts each tenant directly before its descendants.
-    let tree: BTreeMap<_, _> = with_path.collect();
+    let tree = by_path(tenants);
     let guarantees = guarantees(tree.values().rev().copied());
     for (path, tenant) in tree {
         let is_paused = tenant.policy.as_ref().is_some_and(|policy| policy.max_running == Some(0));
@@ -43,6 +32,20 @@ pub(crate) fn list(tenants: &[TenantView]) -> String {
         ]);
     }
     table.render()
+}
+
+/// Sorts tenants by their paths from the root, which puts each directly before its descendants.
+fn by_path(tenants: &[TenantView]) -> BTreeMap<Vec<&str>, &TenantView> {
+    let by_name: BTreeMap<&str, &TenantView> = tenants.iter().map(|tenant| (&*tenant.name, tenant)).collect();
+    let with_path = tenants.iter().map(|tenant| {
+        let ancestors = std::iter::successors(Some(tenant), |tenant| by_name.get(&*tenant.parent).copied());
+        // Bound the walk: the tenant list is read page by page, not atomically, so the parent links could
+        // form a cycle.
+        let mut path: Vec<&str> = ancestors.take(tenants.len()).map(|tenant| &*tenant.name).collect();
+        path.reverse();
+        (path, tenant)
+    });
+    with_path.collect()
 }
 
 /// Computes each tenant's effective guarantee, which is at least the sum of its children's guarantees.
@@ -63,7 +66,8 @@ fn guarantees<'a>(children_first: impl Iterator<Item = &'a TenantView>) -> BTree
     all
 }
 
-pub(crate) fn show(tenant: &TenantView) -> String {
+/// Renders one tenant. The guarantees of its descendants among `tenants` count toward its own.
+pub(crate) fn show(tenant: &TenantView, tenants: &[TenantView]) -> String {
     let policy = tenant.policy.clone().unwrap_or_default();
     let with_limit =
         |count: u64, max: Option<u32>| max.map_or(count.to_string(), |max| format!("{count} (limit {max})"));
@@ -84,7 +88,8 @@ pub(crate) fn show(tenant: &TenantView) -> String {
     ]);
 
     let mut table = Table::new(["RESOURCE", "USED", "LIMIT", "GUARANTEE"]).right([1, 2, 3]);
-    let settings = [&tenant.limit, &policy.guarantee];
+    let guarantees = guarantees(by_path(tenants).into_values().rev());
+    let settings = [&tenant.limit, guarantees.get(&*tenant.name).unwrap_or(&policy.guarantee)];
     let names: BTreeSet<&String> =
         settings.iter().flat_map(|all| all.keys()).chain(tenant.used.keys()).collect();
     for name in names {
@@ -122,8 +127,12 @@ mod tests {
         let policy = Some(TenantPolicy { guarantee, max_running: Some(0), ..TenantPolicy::default() });
         let named = |name: &str| TenantView { name: name.into(), ..TenantView::default() };
         let child = |name| TenantView { parent: "p".into(), policy: policy.clone(), ..named(name) };
-        let text = list(&[child("a"), child("b"), named("p")]);
+        let tenants = [child("a"), child("b"), named("p")];
+
+        let text = list(&tenants);
         assert!(text.contains("cpu 4\n  a (paused)"), "{text}");
+        let text = show(&tenants[2], &tenants);
+        assert!(text.ends_with("none          4\n"), "{text}");
     }
 
     #[test]
@@ -138,7 +147,7 @@ mod tests {
             active_runs: 1,
             ..TenantView::default()
         };
-        insta::assert_snapshot!(format!("{}\n{}", list(std::slice::from_ref(&tenant)), show(&tenant)), @r"
+        insta::assert_snapshot!(format!("{}\n{}", list(std::slice::from_ref(&tenant)), show(&tenant, &[])), @r"
         TENANT  WEIGHT  JOBS  ACTIVE  QUEUED  USED                   LIMIT  GUARANTEE
         acme         2     3       1       0  cpu 0.5, memory 256Mi  cpu 4  -
 

@@ -75,7 +75,8 @@ impl Tenant {
             }
             Tenant::Show { name } => {
                 let tenant = client.tenant(&name).await?;
-                session.output.data(|| view::show(&tenant), || json::render(&tenant))
+                let tenants = client.tenants().collect().await?;
+                session.output.data(|| view::show(&tenant, &tenants), || json::render(&tenant))
             }
             Tenant::Delete { name } => {
                 client.delete_tenant(&name).await?;

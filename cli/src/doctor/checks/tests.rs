@@ -230,9 +230,11 @@ fn summarizes_many_lost_nodes_in_one_line() {
 
 #[test]
 fn unreadable_list_is_a_problem_unless_permission_denied() {
-    for (gap, severity) in
-        [(CollectError::Failed("busy".into()), Severity::Problem), (CollectError::Denied, Severity::Note)]
-    {
+    for (gap, severity) in [
+        (CollectError::Failed("busy".into()), Severity::Problem),
+        (CollectError::Denied, Severity::Note),
+        (CollectError::Truncated, Severity::Note),
+    ] {
         let found = findings_after(|survey| {
             (survey.nodes, survey.errors) = (None, [("the nodes".into(), gap)].into())
         });
