@@ -285,7 +285,6 @@ async fn join_as_node(
 pub(crate) struct Waiting<'a> {
     pub(crate) formation: &'a formation::Config,
     pub(crate) peer_listen: SocketAddr,
-    pub(crate) insecure: bool,
     pub(crate) standby: bool,
     pub(crate) may_found: bool,
 }
@@ -326,9 +325,8 @@ pub(crate) async fn listed_server(
 
     // A membership without a log or keys is from a first start that was interrupted before the server could vote, so it
     // is safe to forget.
-    let Waiting { formation, peer_listen, insecure, standby, may_found } = waiting;
-    let has_tls = formation.secret.is_some();
-    let bound = listen::bind("members", peer_listen, insecure || has_tls).await;
+    let Waiting { formation, peer_listen, standby, may_found } = waiting;
+    let bound = listen::bind("members", peer_listen, formation.insecure || formation.secret.is_some()).await;
     let (listener, _) = bound.map_err(|error| Failure::other(format!("cannot start the server: {error}")))?;
 
     let random = || u128::from_be_bytes(IdempotencyKey::random().bytes());
@@ -350,7 +348,7 @@ pub(crate) async fn listed_server(
     let members = invitation.members.into_iter().collect();
     let member = JoinedServer { cluster_id: invitation.cluster, id: invitation.id, members };
     write_member(data_dir, &member)?;
-    if has_tls {
+    if !invitation.keyring.is_empty() {
         let signed_epoch = SignedEpoch::parse(&invitation.signed_epoch);
         Credentials::install_keyring(dir, member.id, decode_keyring(&invitation.keyring)?, signed_epoch)
             .map_err(credentials_error)?;

@@ -36,8 +36,10 @@ const READ_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Config {
     /// The peer addresses of all servers, as `host:port`.
     pub peers: Vec<String>,
-    /// Without a secret, the cluster has no TLS.
+    /// Without a secret, a new cluster has no TLS.
     pub secret: Option<Arc<ServersSecret>>,
+    /// Whether the operator trusts every host on the network. Only then may keys travel without a secret.
+    pub insecure: bool,
     pub tokens: Vec<FirstToken>,
 }
 

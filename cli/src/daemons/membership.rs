@@ -45,7 +45,6 @@ pub(super) async fn find(
         let waiting = Waiting {
             formation: &formation,
             peer_listen: config.peer_listen,
-            insecure: config.insecure,
             standby: config.standby,
             may_found: may_found(config, &formation),
         };
@@ -122,7 +121,12 @@ fn formation_config(config: &config::Server) -> Result<formation::Config, Failur
         tokens.push(FirstToken { name, role, hash });
     }
 
-    Ok(formation::Config { peers: config.peers.clone(), secret: secret.map(Arc::new), tokens })
+    Ok(formation::Config {
+        peers: config.peers.clone(),
+        secret: secret.map(Arc::new),
+        insecure: config.insecure,
+        tokens,
+    })
 }
 
 /// Returns the hash of the token in a file, or `None` if the file does not exist.

@@ -35,6 +35,10 @@ enum Error {
     StillMember(MemberId),
     #[error("it is not a member, and does not answer as a new server: {0}")]
     NoGreeting(conversation::Error),
+    #[error(
+        "the cluster requires authentication; set `server.secret_file` on all servers, or use a join token"
+    )]
+    SecretRequired,
     #[error(transparent)]
     Change(#[from] ChangeError),
     #[error("cannot send the invitation: {0}")]
@@ -54,12 +58,13 @@ pub(crate) struct Admitter {
 }
 
 impl Admitter {
-    /// Returns `None` if this server admits nobody: it has no list, or would have to send its keys in plaintext.
+    /// Returns `None` if this server admits nobody: it has no list, or would have to send its keys in plaintext
+    /// without being insecure.
     pub(crate) fn new(config: Config, log: Log, keys: Option<Arc<Credentials>>) -> Option<Admitter> {
         if config.peers.is_empty() {
             return None;
         }
-        if keys.is_some() && config.secret.is_none() {
+        if keys.is_some() && config.secret.is_none() && !config.insecure {
             tracing::info!(
                 "new servers need a join token, because the cluster has TLS and `server.secret_file` is not set"
             );
@@ -129,6 +134,12 @@ impl Admitter {
         // A stale name may lead to a server of another cluster that has the same secret.
         if !greeting.peers.iter().any(|listed| listed == name) {
             return Err(Error::NotListed);
+        }
+
+        // An insecure server gives anyone a join token, and thus its keys, but only until authentication is required.
+        let exposes_keys = self.keys.is_some() && self.config.secret.is_none();
+        if exposes_keys && self.log.latest().state.tables().header.auth_required {
+            return Err(Error::SecretRequired);
         }
 
         match step {

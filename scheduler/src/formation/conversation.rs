@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   caller                              waiting server
-//!     <── TLS with the servers' secret ──>     unless the cluster has no TLS
+//!     <── TLS with the servers' secret ──>     unless there is no secret
 //!     ─── PREAMBLE ───>
 //!     <── PREAMBLE, Greeting ───
 //!     ─── Verdict ───>                         only from a leader

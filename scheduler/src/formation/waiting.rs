@@ -116,7 +116,8 @@ async fn wait_for_invitation(config: &Config, listener: TcpListener, own: &Greet
 /// Checks that a listed name has a certificate from the invitation's CA. Otherwise, the secret alone could draw this
 /// server into another cluster from any address.
 async fn is_from_listed_cluster(config: &Config, invitation: &Invitation) -> bool {
-    let Some(secret) = &config.secret else { return invitation.keyring.is_empty() };
+    // An insecure cluster has keys once it has been restored, because they sign its epoch.
+    let Some(secret) = &config.secret else { return config.insecure || invitation.keyring.is_empty() };
 
     let Ok(keyring) = Keyring::decode(&invitation.keyring) else { return false };
     let Some(dialer) = secret.dialer_for_cluster(&keyring) else { return false };

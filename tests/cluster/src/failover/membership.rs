@@ -11,9 +11,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::MemberRole;
 
+use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
-use crate::harness::waiting::until;
-use crate::harness::{ports, specs};
+use crate::harness::waiting::{eventually, until};
+use crate::harness::{exit, ports, specs};
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -107,6 +108,83 @@ fn all_members_move_at_once_to_a_new_list() {
         .await?;
         register_jobs(cluster, "moved").await
     });
+}
+
+#[test]
+fn list_alone_refills_an_insecure_cluster_after_a_recovery_until_authentication_is_required() {
+    with_cluster(3, async |cluster| {
+        prepare_for_disaster(cluster).await?;
+        (0..3).try_for_each(|at| cluster.kill_server(at))?;
+        for at in [0, 2] {
+            fs::remove_dir_all(&cluster.servers[at].data_dir)?;
+        }
+        wait_for_success(cluster, "operator recover --data-dir server-2 --yes").await?;
+        restart_and_run_job(cluster).await?;
+
+        // The first server loses its disk again, but now the keys must not be sent in plaintext.
+        let address = cluster.servers[0].peers.to_string();
+        let members = cluster.client()?.members().await?;
+        let lost = members.iter().find(|member| member.address == address).context("no such member")?;
+        cluster.kill_server(0)?;
+        fs::remove_dir_all(&cluster.servers[0].data_dir)?;
+        wait_for_success(cluster, &format!("operator remove {}", lost.id)).await?;
+        wait_for_success(cluster, "operator require-auth --force").await?;
+
+        cluster.start_server(0)?;
+        eventually("the refusal", || {
+            let daemons = cluster.servers.iter().flat_map(|server| &server.daemon);
+            let logs = daemons.map(|daemon| daemon.log()).collect::<Result<Vec<_>>>()?;
+            Ok(logs.concat().contains("cannot admit a listed server: the cluster requires authentication"))
+        })
+        .await?;
+        ensure!(!cluster.servers[0].data_dir.join("keys").exists());
+        Ok(())
+    });
+}
+
+#[test]
+fn list_alone_refills_an_insecure_cluster_after_a_restore() {
+    with_cluster(3, async |cluster| {
+        prepare_for_disaster(cluster).await?;
+        wait_for_success(cluster, "operator snapshot save backup").await?;
+        for at in 0..3 {
+            cluster.kill_server(at)?;
+            fs::remove_dir_all(&cluster.servers[at].data_dir)?;
+        }
+
+        let flags = format!("--data-dir server-3 --peer-listen {} --yes", cluster.servers[2].peers);
+        wait_for_success(cluster, &format!("operator snapshot restore backup {flags}")).await?;
+        restart_and_run_job(cluster).await
+    });
+}
+
+/// Adds a node, and a job that all servers know.
+async fn prepare_for_disaster(cluster: &mut Cluster) -> Result<()> {
+    cluster.add_agent("a", "1")?;
+    cluster.wait_for_node("a").await?;
+    cluster.client()?.submit(specs::submit(specs::shell("hello", 1, "100m", "true")?)).await?;
+    cluster.wait_for_convergence().await
+}
+
+/// Starts all servers with their usual flags, waits until they vote, and runs the job without a token.
+async fn restart_and_run_job(cluster: &mut Cluster) -> Result<()> {
+    (0..3).try_for_each(|at| cluster.start_server(at))?;
+    let client = cluster.client()?;
+    until("three voters", PROMOTION_TIMEOUT, async || {
+        let members = client.members().await?;
+        let voters = members.iter().filter(|member| member.role() != MemberRole::Learner);
+        Ok((voters.count() == 3).then_some(()))
+    })
+    .await?;
+
+    wait_for_success(cluster, "operator resume --yes").await?;
+    check_output(&cluster.berth(&["job", "run", "hello", "--wait"])?, exit::OK, &[])?;
+    cluster.wait_for_convergence().await
+}
+
+async fn wait_for_success(cluster: &Cluster, line: &str) -> Result<()> {
+    let arguments = Vec::from_iter(line.split(' '));
+    eventually(line, || check_output(&cluster.berth(&arguments)?, exit::OK, &[]).map(|()| true)).await
 }
 
 fn copy_files(from: &Path, to: &Path) -> Result<()> {

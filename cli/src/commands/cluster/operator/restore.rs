@@ -195,8 +195,8 @@ impl Target {
         let text = format!(
             "cluster {cluster} will start at epoch {epoch}, with server {member} as its only server and \
             the state as of {}\n1. {start}\n2. once the agents have reconnected: berth operator \
-            resume\n3. start the other servers with empty data directories; without `server.secret_file`, each \
-            needs a token from `berth operator join-token server`\n",
+            resume\n3. start the other servers with empty data directories; without `server.secret_file` or \
+            --insecure, each needs a token from `berth operator join-token server`\n",
             as_of.rfc3339()
         );
         let json = || {
