@@ -18,6 +18,7 @@ use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Timestamp;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
@@ -59,6 +60,26 @@ impl Collector for ListenerCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let help = "Unauthenticated client and peer connections that were evicted or rejected";
         counter(&mut encoder, "dropped_connections", help, self.0.iter().map(Limiter::dropped).sum())
+    }
+}
+
+/// Exports `server.peers`, which `berth operator doctor` compares with the members.
+#[derive(Debug)]
+struct PeersCollector(Vec<String>);
+
+pub(crate) fn register_peers(registry: &Registry, peers: Vec<String>) {
+    registry.component("scheduler").collect(Box::new(PeersCollector(peers)));
+}
+
+impl Collector for PeersCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "1 for each name in this server's list of peers";
+        let mut family = encoder.encode_descriptor("listed_servers", help, None, MetricType::Gauge)?;
+        for name in &self.0 {
+            let labels = [("name", name.as_str())];
+            ConstGauge::new(1_i64).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
     }
 }
 

@@ -40,6 +40,7 @@ const MAX_NAMES: usize = 5;
 pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     members(survey, &mut findings);
+    servers::listed_names(survey, &mut findings);
     redundancy(survey, &mut findings);
     servers::alarms(survey, &mut findings);
     servers::metrics(survey, &mut findings);

@@ -81,6 +81,13 @@ impl Server {
         let mut lines = self.metrics.iter().flat_map(|text| text.lines());
         lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap_or(0)
     }
+
+    /// The names in the server's `server.peers`.
+    pub(crate) fn listed_names(&self) -> impl Iterator<Item = &str> {
+        let lines = self.metrics.iter().flat_map(|text| text.lines());
+        lines
+            .filter_map(|line| line.strip_prefix("berth_scheduler_listed_servers{name=\"")?.split('"').next())
+    }
 }
 
 impl Survey {

@@ -1,5 +1,7 @@
 //! Checks based on the servers' own alarms and metrics.
 
+use std::collections::BTreeSet;
+
 use berth_client::api::AlarmKind;
 
 use super::{format_names, group_by_key};
@@ -90,6 +92,19 @@ pub(super) fn connections(survey: &Survey, findings: &mut Vec<Finding>) {
         let text = format!("{servers}: cannot connect to another server");
         let remedy = "find the cause in the server's log, and follow docs/alerts/BerthPeerUnreachable.md";
         findings.push(Finding::problem("peer_unreachable", text, remedy));
+    }
+}
+
+/// Reports the names in `server.peers` at which the cluster has no member.
+pub(super) fn listed_names(survey: &Survey, findings: &mut Vec<Finding>) {
+    let mut names: BTreeSet<&str> = survey.servers.iter().flat_map(Server::listed_names).collect();
+    names.retain(|name| survey.members.iter().all(|member| member.address != *name));
+
+    if let Some(servers) = format_names("server", names) {
+        let text = format!("listed in `server.peers`, but not a member: {servers}");
+        let remedy = "start it with an empty data directory and the same `server.peers` and `server.secret_file`, and \
+                      see the leader's log if it is not admitted; or correct the list on all servers";
+        findings.push(Finding::problem("server_not_member", text, remedy));
     }
 }
 

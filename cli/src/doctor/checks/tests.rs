@@ -140,6 +140,19 @@ fn checks_metrics_of_each_server() {
 }
 
 #[test]
+fn reports_listed_names_that_are_not_members() {
+    let listed = |name: &str| format!("berth_scheduler_listed_servers{{name=\"{name}\"}} 1\n");
+    let found = findings_after(|survey| {
+        survey.members[0].address = "a:7071".into();
+        survey.servers[0].metrics = Some(listed("a:7071") + &listed("b:7071"));
+        survey.servers[1].metrics = Some(listed("b:7071") + &listed("[::1]:7071"));
+    });
+
+    let texts: Vec<&str> = found.iter().map(|finding| &*finding.text).collect();
+    assert_eq!(texts, ["listed in `server.peers`, but not a member: servers [::1]:7071, b:7071"]);
+}
+
+#[test]
 fn lost_node_is_a_problem_unless_drained() {
     let with = |other| checks(|survey| survey.nodes = Some(vec![node("a"), other]));
 

@@ -128,6 +128,8 @@ fn list_alone_refills_an_insecure_cluster_after_a_recovery_until_authentication_
         cluster.kill_server(0)?;
         fs::remove_dir_all(&cluster.servers[0].data_dir)?;
         wait_for_success(cluster, &format!("operator remove {}", lost.id)).await?;
+        let finding = format!("but not a member: server {address}");
+        check_output(&cluster.berth(&["operator", "doctor"])?, exit::UNHEALTHY, &[&finding])?;
         wait_for_success(cluster, "operator require-auth --force").await?;
 
         cluster.start_server(0)?;
