@@ -7,6 +7,7 @@ mod executors;
 mod membership;
 pub(crate) mod web_ui;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -25,6 +26,7 @@ use berth_daemon::metrics::{Endpoint, Health, Registry};
 use berth_daemon::open_files;
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_daemon::telemetry;
+use berth_egress::Proxies;
 use berth_executors::cgroups::Mounts;
 use berth_executors::networks::Firewall;
 use berth_executors::secrets::Secrets;
@@ -46,6 +48,7 @@ use crate::failure::exit::Exit;
 use crate::host::host_name;
 use crate::join::{self, AgentToken};
 use crate::session::local_socket;
+use crate::view::node::HTTP_PROXY_ERROR_ATTRIBUTE;
 
 /// In-memory mount for task secrets, under the agent's data directory.
 const SECRETS: &str = "secrets";
@@ -93,6 +96,7 @@ pub(crate) enum TaskLifetime {
 /// Starts a server. Returns once it is listening.
 pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Result<StartedServer, Failure> {
     open_files::raise()?;
+    check_proxies();
     let registry = Registry::new();
     let health = Health::new();
 
@@ -222,7 +226,7 @@ pub(crate) async fn start_agent(
     let settings = runtime::Config {
         network: Some(Arc::clone(&network)),
         capacity,
-        attributes: config.all_attributes().into_iter().chain(policy.attributes()).collect(),
+        attributes: node_attributes(config, policy),
         shared_dir: config
             .shared_dir
             .clone()
@@ -270,6 +274,22 @@ pub(crate) async fn start_agent(
     let handle = tokio::task::block_in_place(|| runtime::start(settings, parts, tasks))
         .map_err(|error| startup_error(AGENT, &error))?;
     Ok(StartedAgent { name, handle, metrics, missing, rootless_summary, firewall, _data_dir: data_dir })
+}
+
+/// Logs and returns what is wrong with the proxy variables. A daemon starts anyway, because it may never need them.
+fn check_proxies() -> Option<String> {
+    let error = Proxies::from_env().check().err()?;
+    tracing::warn!(%error, "cannot use the proxy variables");
+    Some(error.to_string())
+}
+
+fn node_attributes(config: &config::Agent, policy: &config::Policy) -> BTreeMap<String, String> {
+    let mut attributes = config.all_attributes();
+    attributes.extend(policy.attributes());
+    if let Some(error) = check_proxies() {
+        attributes.insert(HTTP_PROXY_ERROR_ATTRIBUTE.to_owned(), error);
+    }
+    attributes
 }
 
 /// Returns the configured name of the node, or else the hostname with which its data directory was first used. A

@@ -24,7 +24,7 @@ use super::Finding;
 use super::survey::{CollectError, Survey};
 use crate::output::{labels, units};
 use crate::view;
-use crate::view::node::{has_work, is_revoked};
+use crate::view::node::{HTTP_PROXY_ERROR_ATTRIBUTE, has_work, is_revoked};
 
 /// How long a notification is still reported after its delivery was abandoned, or reached only some recipients.
 const ABANDONED_WINDOW_MS: u64 = 24 * 3_600_000;
@@ -53,6 +53,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         disk_quotas(nodes, &mut findings);
         proxies(nodes, &mut findings);
         firewalls(nodes, &mut findings);
+        http_proxies(nodes, &mut findings);
         executors(nodes, &mut findings);
         findings.extend(work_without_executor(survey, nodes));
     }
@@ -419,6 +420,20 @@ fn firewalls(nodes: &[NodeView], findings: &mut Vec<Finding>) {
         let Some(names) = format_names("node", nodes) else { continue };
         let text = format!("the host blocks network traffic of the tasks on {names}");
         findings.push(Finding::problem("firewall_blocks_tasks", text, report.as_str()));
+    }
+}
+
+/// Reports the nodes whose proxy variables are unusable, with one finding for those that share an error.
+fn http_proxies(nodes: &[NodeView], findings: &mut Vec<Finding>) {
+    let broken = nodes.iter().filter(|node| is_ready(node)).filter_map(|node| {
+        Some((node.facts.as_ref()?.attributes.get(HTTP_PROXY_ERROR_ATTRIBUTE)?, &node.name))
+    });
+
+    for (error, nodes) in group_by_key(broken) {
+        let Some(names) = format_names("node", nodes) else { continue };
+        let text = format!("{names} cannot fetch images, files or packages through the configured proxy");
+        let remedy = "correct the agent's HTTPS_PROXY, HTTP_PROXY or ALL_PROXY, and restart it";
+        findings.push(Finding::problem("http_proxy_invalid", text, remedy).with_cause(error));
     }
 }
 

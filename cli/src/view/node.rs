@@ -11,6 +11,9 @@ use berth_types::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
 use crate::output::table::{Table, key_values};
 use crate::output::{labels, units};
 
+/// The attribute with which an agent reports why its proxy variables are unusable.
+pub(crate) const HTTP_PROXY_ERROR_ATTRIBUTE: &str = "berth.http_proxy_error";
+
 pub(crate) fn pool(node: &NodeView) -> &str {
     node.facts
         .as_ref()

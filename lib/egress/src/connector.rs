@@ -50,7 +50,7 @@ impl Connector for ProxyConnector {
     }
 }
 
-fn parse(url: &str) -> Option<Proxy> {
+pub(crate) fn parse(url: &str) -> Option<Proxy> {
     let proxy = Proxy::new(url).ok()?;
     let is_http = matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https);
 

@@ -7,6 +7,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use ureq::http::Uri;
 use ureq::http::uri::Scheme;
 
+use crate::{Error, connector};
+
 /// The variables with which a node passes its settings to the programs that fetch for a task. They have names of their
 /// own, so that they do not affect the task's commands. The builder of Python environments reads them too.
 const NODE_HTTP: &str = "BERTH_NODE_HTTP_PROXY";
@@ -80,6 +82,19 @@ impl Proxies {
             https: proxy("https_proxy", NODE_HTTPS).unwrap_or_default(),
             no_proxy: lists.join(","),
         }
+    }
+
+    /// Checks the URLs, without connecting to them.
+    ///
+    /// # Errors
+    /// Fails if every request through one of the proxies would.
+    pub fn check(&self) -> Result<(), Error> {
+        for (scheme, url) in [("https", &self.https), ("http", &self.http)] {
+            if !url.is_empty() && connector::parse(url.trim()).is_none() {
+                return Err(Error::InvalidProxy { scheme: scheme.to_owned() });
+            }
+        }
+        Ok(())
     }
 
     /// Returns the variables that pass these settings to a program in a task's sandbox.

@@ -82,6 +82,19 @@ fn credentials_are_removed_even_from_malformed_urls() {
     }
 }
 
+#[test]
+fn check_finds_the_urls_that_no_request_could_use() {
+    for name in ["http_proxy", "https_proxy"] {
+        for url in ["", "p:3128", " http://ann:a%40b@p:3128/ ", "https://p"] {
+            proxies(&[(name, url)]).check().unwrap();
+        }
+        for url in ["socks5://ann:hidden@p:1", "http://hidden:1/2@p:1", "http://a b"] {
+            let error = proxies(&[(name, url)]).check().unwrap_err().to_string();
+            assert!(error.contains("invalid proxy") && !error.contains("hidden"), "{error}");
+        }
+    }
+}
+
 /// Answers one request per response. Returns the address, and a thread that returns the heads of the requests.
 fn serve(responses: Vec<String>) -> (SocketAddr, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -152,6 +152,16 @@ fn doctor_reports_each_stage_of_cluster_failure() {
 }
 
 #[test]
+fn doctor_reports_an_agent_with_an_unusable_proxy() {
+    with_cluster(1, async |cluster| {
+        let agent = cluster.define_agent("a", "1");
+        agent.env.push(("https_proxy", "socks5://127.0.0.1:1".to_owned()));
+        cluster.start_agent(0)?;
+        wait_for_findings(cluster, 0, &["node a cannot fetch images", "invalid proxy for https URLs"]).await
+    });
+}
+
+#[test]
 fn debug_bundle_contains_no_user_supplied_values() {
     with_cluster(0, async |cluster| {
         let secure = SecureServer::start(cluster).await?;
