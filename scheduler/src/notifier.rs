@@ -41,7 +41,7 @@ use crate::leader::runner::{propose_once, run_while_leader};
 use crate::logs::hub::LogHub;
 use crate::raft_log::Log;
 use channels::{Channel, Channels, Webhook};
-use email::Email;
+use email::{Email, Receipts};
 use failure_excerpt::FailureExcerpt;
 use http_client::HttpRequest;
 pub use in_flight::InFlight;
@@ -76,6 +76,7 @@ pub struct Notifier {
     /// The web UI's base URL, for links.
     ui_url: Option<String>,
     http: HttpClient,
+    receipts: Receipts,
 }
 
 impl Notifier {
@@ -87,7 +88,16 @@ impl Notifier {
         ui_url: Option<String>,
     ) -> Notifier {
         let cluster = ClusterId(log.node().identity().cluster.0);
-        Notifier { log, hub, vault, cluster, channels, ui_url, http: HttpClient::default() }
+        Notifier {
+            log,
+            hub,
+            vault,
+            cluster,
+            channels,
+            ui_url,
+            http: HttpClient::default(),
+            receipts: Receipts::default(),
+        }
     }
 
     /// Runs until the server stops.
@@ -191,7 +201,7 @@ impl Notifier {
                     self.post(request).await?;
                 }
             }
-            Channel::Email(mail) => return send_email(&mail, &content).await,
+            Channel::Email(mail) => return send_email(&mail, &content, &self.receipts).await,
         }
         Ok(DeliveryResult::Delivered)
     }
@@ -256,8 +266,13 @@ impl Notifier {
     }
 }
 
-async fn send_email(mail: &Email, content: &Message<'_>) -> Result<DeliveryResult, DeliveryError> {
-    let rejected = mail.send(content).await.map_err(|error| DeliveryError::new(with_causes(&error)))?;
+async fn send_email(
+    mail: &Email,
+    content: &Message<'_>,
+    receipts: &Receipts,
+) -> Result<DeliveryResult, DeliveryError> {
+    let rejected =
+        mail.send(content, receipts).await.map_err(|error| DeliveryError::new(with_causes(&error)))?;
     if rejected.is_empty() {
         return Ok(DeliveryResult::Delivered);
     }

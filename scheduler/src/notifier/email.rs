@@ -8,12 +8,14 @@
 //! to = ["ops@example.org"]
 //! ```
 
+mod receipts;
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
+use berth_types::model::NotificationEvent;
 use http::uri::Authority;
 use lettre::Address;
 use lettre::address::Envelope;
@@ -32,6 +34,8 @@ use super::address::{self, resolve};
 use super::channels::{check_keys, private, required_str};
 use super::message::Message;
 
+pub(super) use receipts::Receipts;
+
 /// Connect timeout per address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The port for implicit TLS.
@@ -39,6 +43,8 @@ const SMTPS: u16 = 465;
 const SMTP: u16 = 25;
 /// The reply of a server that accepts mail only after `STARTTLS` (RFC 3207, section 4).
 const TLS_REQUIRED: u16 = 530;
+/// The reply with which old servers say "too many recipients", instead of 452 (RFC 5321, section 4.5.3.1.10).
+const STORAGE_EXCEEDED: u16 = 552;
 
 /// An email channel's settings.
 #[derive(Debug, Clone)]
@@ -63,9 +69,26 @@ enum Encryption {
     OnDemand,
 }
 
-/// The recipients that a mail server has rejected, each with its reply.
+/// The recipients that a mail server has rejected.
 #[derive(Debug, Default)]
-pub(super) struct Rejected(Vec<(Address, String)>);
+pub(super) struct Rejected(Vec<Rejection>);
+
+#[derive(Debug)]
+struct Rejection {
+    address: Address,
+    code: u16,
+    reply: String,
+}
+
+impl Rejection {
+    fn is_temporary(&self) -> bool {
+        (400..500).contains(&self.code)
+    }
+
+    fn may_fit_in_next_transaction(&self) -> bool {
+        self.is_temporary() || self.code == STORAGE_EXCEEDED
+    }
+}
 
 impl Rejected {
     pub(super) fn is_empty(&self) -> bool {
@@ -76,8 +99,8 @@ impl Rejected {
 /// Lists the addresses before the first reply, because a recorded error is truncated.
 impl fmt::Display for Rejected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses: Vec<String> = self.0.iter().map(|(address, _)| address.to_string()).collect();
-        let reply = self.0.first().map_or("", |(_, reply)| reply);
+        let addresses: Vec<String> = self.0.iter().map(|rejection| rejection.address.to_string()).collect();
+        let reply = self.0.first().map_or("", |rejection| rejection.reply.as_str());
         write!(f, "the mail server rejected {}: {reply}", addresses.join(", "))
     }
 }
@@ -97,6 +120,8 @@ pub(super) enum Error {
     Smtp(String),
     #[error("cannot send the email: {0}")]
     NoRecipient(Rejected),
+    #[error("cannot send the email to all recipients yet: {0}")]
+    Deferred(Rejected),
     #[error("cannot build the email: {0}")]
     Build(#[from] lettre::error::Error),
 }
@@ -147,41 +172,65 @@ impl Email {
         })
     }
 
-    /// Sends a message, and returns `Ok` once the server has accepted it for at least one recipient. The caller
-    /// must apply a timeout.
-    pub(super) async fn send(&self, message: &Message<'_>) -> Result<Rejected, Error> {
+    /// Sends a message to the recipients that do not have it yet. Returns `Ok` if at least one has it, and no other is
+    /// worth another attempt. The caller must apply a timeout.
+    pub(super) async fn send(&self, message: &Message<'_>, receipts: &Receipts) -> Result<Rejected, Error> {
         let (envelope, mail) = self.build(message)?;
+        let mut pending = receipts.missing(&message.id, envelope.to());
         let mut server = self.connect().await?;
 
-        let mut started = server.command(mail_command(&server, &envelope)).await;
-        let reply = started.as_ref().err().and_then(|error| error.status());
-        if reply.map(u16::from) == Some(TLS_REQUIRED) && server.can_starttls() {
-            server.starttls(self.tls_parameters().await?, &self.client_name()).await?;
-            started = server.command(mail_command(&server, &envelope)).await;
-        }
-        started?;
-
-        // The library's `send` would give up at the first recipient that is rejected.
-        let mut rejected = Rejected::default();
-        for address in envelope.to() {
-            match server.command(Rcpt::new(address.clone(), Vec::new())).await {
-                Ok(_) => {}
-                Err(reply) if reply.status().is_some() => {
-                    rejected.0.push((address.clone(), reply.to_string()))
-                }
-                Err(error) => return Err(error.into()),
+        // A server may limit the recipients of a transaction, so start another as long as the last has reached anyone.
+        let mut rejected = Vec::new();
+        while !pending.is_empty() {
+            self.begin_transaction(&mut server, &envelope).await?;
+            let (accepted, rejections) = add_recipients(&mut server, pending).await?;
+            if accepted.is_empty() {
+                rejected.extend(rejections);
+                break;
             }
+
+            server.command(Data).await?;
+            server.message(&mail).await?;
+            receipts.add(&message.id, accepted);
+
+            let (postponed, refused): (Vec<_>, Vec<_>) =
+                rejections.into_iter().partition(Rejection::may_fit_in_next_transaction);
+            rejected.extend(refused);
+            pending = postponed.into_iter().map(|rejection| rejection.address).collect();
         }
-        if rejected.0.len() == envelope.to().len() {
-            server.abort().await;
-            return Err(Error::NoRecipient(rejected));
+        // The server has given its answers, so errors no longer matter.
+        let _ = server.quit().await;
+
+        if rejected.len() == envelope.to().len() {
+            return Err(Error::NoRecipient(Rejected(rejected)));
         }
 
-        server.command(Data).await?;
-        server.message(&mail).await?;
-        // The server has already accepted the message, so errors no longer matter.
-        let _ = server.quit().await;
-        Ok(rejected)
+        // A test notification has only one attempt.
+        let is_test = matches!(message.notification.event, NotificationEvent::Test { .. });
+        if rejected.iter().any(Rejection::is_temporary) && !is_test && receipts.may_retry(&message.id) {
+            return Err(Error::Deferred(Rejected(rejected)));
+        }
+
+        receipts.forget(&message.id);
+        Ok(Rejected(rejected))
+    }
+
+    /// Sends `MAIL`, after `STARTTLS` if the server demands that.
+    async fn begin_transaction(
+        &self,
+        server: &mut AsyncSmtpConnection,
+        envelope: &Envelope,
+    ) -> Result<(), Error> {
+        let command = mail_command(server, envelope);
+        let Err(error) = server.command(command).await else { return Ok(()) };
+        if error.status().map(u16::from) != Some(TLS_REQUIRED) || !server.can_starttls() {
+            return Err(error.into());
+        }
+
+        server.starttls(self.tls_parameters().await?, &self.client_name()).await?;
+        let command = mail_command(server, envelope);
+        server.command(command).await?;
+        Ok(())
     }
 
     /// Opens a connection, and encrypts and authenticates it as configured.
@@ -249,6 +298,26 @@ impl Email {
         let read = tokio::task::spawn_blocking(move || builder.build()).await;
         Ok(read.map_err(|_| Error::Smtp("this server is shutting down".to_owned()))??)
     }
+}
+
+/// Sends `RCPT` for each address, and returns the accepted and the rejected ones. The library's `send` would give up at
+/// the first rejection.
+async fn add_recipients(
+    server: &mut AsyncSmtpConnection,
+    addresses: Vec<Address>,
+) -> Result<(Vec<Address>, Vec<Rejection>), Error> {
+    let mut accepted = Vec::new();
+    let mut rejections = Vec::new();
+    for address in addresses {
+        let Err(error) = server.command(Rcpt::new(address.clone(), Vec::new())).await else {
+            accepted.push(address);
+            continue;
+        };
+
+        let Some(code) = error.status() else { return Err(error.into()) };
+        rejections.push(Rejection { address, code: u16::from(code), reply: error.to_string() });
+    }
+    Ok((accepted, rejections))
 }
 
 /// Returns the `MAIL` command. The body is ASCII, so only addresses can need extensions (RFC 6531).

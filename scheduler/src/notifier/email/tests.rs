@@ -18,13 +18,14 @@ pub(super) fn ca_certificate() -> Certificate {
 }
 
 /// Acts as an SMTP server until the client quits or switches to TLS. Appends the client's input to
-/// `received`.
+/// `received`. The extensions `X-452` and `X-552` limit a transaction to two recipients, and `X-GREYLIST` defers `new@`.
 async fn serve_smtp<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     extensions: &str,
     received: &mut String,
 ) -> S {
     let mut stream = BufReader::new(stream);
+    let mut recipients = 0;
     loop {
         let begins = received.len();
         let ends = stream.read_line(received).await.unwrap() == 0;
@@ -35,7 +36,21 @@ async fn serve_smtp<S: AsyncRead + AsyncWrite + Unpin>(
             "MAIL" if extensions == "STARTTLS" => "530 use STARTTLS first".to_owned(),
             "RCPT" if received[begins..].contains("<gone@") => "550 no such user".to_owned(),
             "RCPT" if received[begins..].contains("<full@") => "452 mailbox full".to_owned(),
-            "MAIL" | "RCPT" => "250 ok".to_owned(),
+            "RCPT" if extensions == "X-GREYLIST" && received[begins..].contains("<new@") => {
+                "450 try again later".to_owned()
+            }
+            "RCPT" if recipients == 2 && matches!(extensions, "X-452" | "X-552") => {
+                format!("{} too many recipients", &extensions[2..])
+            }
+            "RCPT" => {
+                recipients += 1;
+                received.push_str("(accepted)\r\n");
+                "250 ok".to_owned()
+            }
+            "MAIL" => {
+                recipients = 0;
+                "250 ok".to_owned()
+            }
             "DATA" => {
                 stream.write_all(b"354 go on\r\n").await.unwrap();
                 while !received.ends_with("\r\n.\r\n") {
@@ -58,6 +73,16 @@ async fn serve_smtp<S: AsyncRead + AsyncWrite + Unpin>(
 /// Sends a message to a test server at `smtp`, in which `PORT` is replaced with its port. Also returns what
 /// the server received.
 async fn send(smtp: &str, to: &str, extensions: &str) -> (Result<Rejected, Error>, String) {
+    attempt(smtp, to, extensions, &Receipts::default()).await
+}
+
+/// Like [`send`], for one of several attempts.
+async fn attempt(
+    smtp: &str,
+    to: &str,
+    extensions: &str,
+    receipts: &Receipts,
+) -> (Result<Rejected, Error>, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let smtp = smtp.replace("PORT", &listener.local_addr().unwrap().port().to_string());
     let section = format!(
@@ -109,7 +134,7 @@ async fn send(smtp: &str, to: &str, extensions: &str) -> (Result<Rejected, Error
         ui_url: None,
     };
 
-    tokio::join!(mail.send(&message), serve)
+    tokio::join!(mail.send(&message, receipts), serve)
 }
 
 const OPS: &str = "[\"ops@example.org\", \"ann@example.org\"]";
@@ -149,15 +174,65 @@ async fn sends_password_only_over_verified_tls() {
     assert!(matches!(sent, Err(Error::NoStartTls)) && !received.contains("AUTH"), "{sent:?} {received}");
 }
 
+const RELAY: &str = "smtp://127.0.0.1:PORT";
+
+/// Returns the local parts of the recipients that the server has accepted, with a list for each message.
+fn deliveries(received: &str) -> Vec<Vec<&str>> {
+    let transactions = received.split("MAIL FROM:").filter(|text| text.contains("\r\nDATA\r\n"));
+    transactions
+        .map(|text| {
+            let accepted = text.split("RCPT TO:<").filter(|command| command.contains("(accepted)"));
+            accepted.filter_map(|command| command.split('@').next()).collect()
+        })
+        .collect()
+}
+
 #[tokio::test]
 async fn rejected_recipients_do_not_silence_the_others() {
     let to = r#"["gone@example.org", "a@example.org", "full@example.org"]"#;
-    let (sent, received) = send("smtp://127.0.0.1:PORT", to, "8BITMIME").await;
+    let receipts = Receipts::default();
+    let (sent, received) = attempt(RELAY, to, "8BITMIME", &receipts).await;
+    assert!(matches!(sent, Err(Error::Deferred(_))), "{sent:?}");
+    assert_eq!(deliveries(&received), [["a"]]);
+
+    // A mailbox that stays full does not hold up the channel for long.
+    receipts.age(receipts::RETRY_PERIOD);
+    let (sent, received) = attempt(RELAY, to, "8BITMIME", &receipts).await;
     assert_eq!(
         sent.unwrap().to_string(),
         "the mail server rejected gone@example.org, full@example.org: permanent error (550): no such user"
     );
-    assert_eq!(received.matches("\r\nDATA\r\n").count(), 1, "{received}");
+    assert!(deliveries(&received).is_empty(), "{received}");
+}
+
+#[tokio::test]
+async fn permanent_rejection_is_not_retried() {
+    let (sent, received) = send(RELAY, r#"["gone@example.org", "a@example.org"]"#, "8BITMIME").await;
+    assert!(!sent.unwrap().is_empty());
+    assert_eq!(deliveries(&received), [["a"]]);
+}
+
+#[tokio::test]
+async fn recipients_over_the_limit_get_further_transactions() {
+    let to = r#""a@example.org, b@example.org, c@example.org, d@example.org, e@example.org""#;
+    for limit in ["X-452", "X-552"] {
+        let (sent, received) = send(RELAY, to, limit).await;
+        assert!(sent.unwrap().is_empty());
+        assert_eq!(deliveries(&received), [vec!["a", "b"], vec!["c", "d"], vec!["e"]]);
+    }
+}
+
+#[tokio::test]
+async fn only_deferred_recipients_get_the_retry() {
+    let to = r#"["new@example.org", "a@example.org"]"#;
+    let receipts = Receipts::default();
+    let (sent, received) = attempt(RELAY, to, "X-GREYLIST", &receipts).await;
+    assert!(sent.unwrap_err().to_string().contains("rejected new@example.org"));
+    assert_eq!(deliveries(&received), [["a"]]);
+
+    let (sent, received) = attempt(RELAY, to, "8BITMIME", &receipts).await;
+    assert!(sent.unwrap().is_empty());
+    assert_eq!(deliveries(&received), [["new"]]);
 }
 
 #[tokio::test]
