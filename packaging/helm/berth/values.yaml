@@ -59,6 +59,10 @@ service:
 # Each host gets an Ingress that terminates TLS. The annotations are those of ingress-nginx.
 ingress:
   className: ""
+  # The servers see only the controller's address, so a second Ingress for each host limits every client's sign-ins.
+  signInAnnotations:
+    nginx.ingress.kubernetes.io/limit-rps: "2"
+    nginx.ingress.kubernetes.io/limit-burst-multiplier: "4"
   # The web UI and the REST API. They need sticky sessions and unbuffered responses.
   ui:
     host: ""
@@ -66,10 +70,12 @@ ingress:
     tlsSecret: ""
     annotations:
       nginx.ingress.kubernetes.io/affinity: cookie
+      nginx.ingress.kubernetes.io/session-cookie-path: /
       nginx.ingress.kubernetes.io/proxy-body-size: "0"
       nginx.ingress.kubernetes.io/proxy-buffering: "off"
       nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
   # gRPC for the CLI and the SDKs. The controller must connect to the servers with TLS.
+  # No annotation sets `grpc_buffer_size`, so add `grpc-buffer-size-kb: "16"` to the controller's ConfigMap.
   api:
     host: ""
     tlsSecret: ""
