@@ -102,14 +102,14 @@ fn download_all(agent: &Agent, files: &[FileSpec]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn agent(roots: &[CertificateDer<'_>], proxies: Proxies) -> Agent {
+fn agent(roots: &[CertificateDer<'static>], proxies: Proxies) -> Agent {
     let config = Agent::config_builder()
         .tls_config(berth_egress::tls_config(roots))
         .timeout_connect(Some(CONNECT_TIMEOUT))
         .timeout_recv_response(Some(READ_TIMEOUT))
         .timeout_per_read(Some(READ_TIMEOUT))
         .timeout_global(Some(FILE_TIMEOUT));
-    berth_egress::agent(config, proxies, None)
+    berth_egress::agent(config, proxies.with_roots(roots.to_vec()), None)
 }
 
 /// Downloads one file, verifies its SHA-256, and returns the path of the partial file.

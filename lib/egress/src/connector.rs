@@ -12,7 +12,7 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Proxy, ProxyProtocol};
 
-use crate::{Error, Proxies, host_roots, tls_config};
+use crate::{Error, Proxies, tls_config};
 
 /// The status with which a proxy asks for credentials (RFC 9110, section 15.5.8).
 const AUTHENTICATION_REQUIRED: &str = "407";
@@ -38,7 +38,11 @@ impl Connector for ProxyConnector {
 
         let scheme = target.uri.scheme_str().unwrap_or_default().to_owned();
         let proxy = self.proxies.select(target.uri).and_then(parse).ok_or(Error::InvalidProxy { scheme })?;
-        let connected = if target.needs_tls() { tunnel(&proxy, target) } else { forward(&proxy, target) };
+        let connected = if target.needs_tls() {
+            tunnel(&proxy, &self.proxies, target)
+        } else {
+            forward(&proxy, &self.proxies, target)
+        };
 
         connected.map(Some).map_err(|error| match error {
             // The library has the proxy's status only in this text.
@@ -71,10 +75,15 @@ fn authentication_error(proxy: &Proxy) -> Error {
 }
 
 /// Returns the settings of the connection to the proxy itself. The target's CAs and client certificate do not apply.
-fn config_for(proxy: &Proxy, via: Option<Proxy>, target: &ConnectionDetails<'_>) -> Config {
+fn config_for(
+    proxy: &Proxy,
+    proxies: &Proxies,
+    via: Option<Proxy>,
+    target: &ConnectionDetails<'_>,
+) -> Config {
     let config = Config::builder().proxy(via).user_agent(target.config.user_agent().clone());
     if proxy.protocol() == ProxyProtocol::Https {
-        return config.tls_config(tls_config(&host_roots())).build();
+        return config.tls_config(tls_config(&proxies.roots())).build();
     }
     config.build()
 }
@@ -103,8 +112,12 @@ fn connect_directly(details: &ConnectionDetails<'_>) -> Result<Box<dyn Transport
     DefaultConnector::default().connect(details, None)?.ok_or(ureq::Error::ConnectionFailed)
 }
 
-fn tunnel(proxy: &Proxy, target: &ConnectionDetails<'_>) -> Result<Box<dyn Transport>, ureq::Error> {
-    let config = config_for(proxy, Some(proxy.clone()), target);
+fn tunnel(
+    proxy: &Proxy,
+    proxies: &Proxies,
+    target: &ConnectionDetails<'_>,
+) -> Result<Box<dyn Transport>, ureq::Error> {
+    let config = config_for(proxy, proxies, Some(proxy.clone()), target);
     let resolver = DefaultResolver::default();
     let tunnel =
         ConnectProxyConnector::default().connect(&unrouted(target, &config, &resolver), None::<()>)?;
@@ -112,8 +125,12 @@ fn tunnel(proxy: &Proxy, target: &ConnectionDetails<'_>) -> Result<Box<dyn Trans
 }
 
 /// `ureq` would tunnel plain HTTP as well, but most proxies allow tunnels only to port 443.
-fn forward(proxy: &Proxy, target: &ConnectionDetails<'_>) -> Result<Box<dyn Transport>, ureq::Error> {
-    let config = config_for(proxy, None, target);
+fn forward(
+    proxy: &Proxy,
+    proxies: &Proxies,
+    target: &ConnectionDetails<'_>,
+) -> Result<Box<dyn Transport>, ureq::Error> {
+    let config = config_for(proxy, proxies, None, target);
     let resolver = DefaultResolver::default();
     let addrs = resolver.resolve(proxy.uri(), &config, target.timeout)?;
     let details = ConnectionDetails { uri: proxy.uri(), addrs, ..unrouted(target, &config, &resolver) };

@@ -34,7 +34,8 @@ pub const CA_DIR_VARIABLE: &str = "SSL_CERT_DIR";
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
-        "invalid proxy for {scheme} URLs; use a URL such as http://proxy.example.org:3128 (SOCKS is not supported)"
+        "invalid proxy for {scheme} URLs; use a URL such as http://proxy.example.org:3128, and percent-encode \
+         its password (SOCKS is not supported)"
     )]
     InvalidProxy { scheme: String },
     #[error(

@@ -4,10 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::{env, fmt};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use rustls::pki_types::CertificateDer;
 use ureq::http::Uri;
 use ureq::http::uri::Scheme;
 
-use crate::{Error, connector};
+use crate::{Error, connector, host_roots};
 
 /// The variables with which a node passes its settings to the programs that fetch for a task. They have names of their
 /// own, so that they do not affect the task's commands. The builder of Python environments reads them too.
@@ -49,6 +50,8 @@ pub struct Proxies {
     http: String,
     https: String,
     no_proxy: String,
+    /// The CAs for a proxy's own certificate, if they are not this process's.
+    roots: Option<Vec<CertificateDer<'static>>>,
 }
 
 /// Omits the URLs, which may contain a password.
@@ -81,7 +84,19 @@ impl Proxies {
             http: proxy("http_proxy", NODE_HTTP).unwrap_or_default(),
             https: proxy("https_proxy", NODE_HTTPS).unwrap_or_default(),
             no_proxy: lists.join(","),
+            roots: None,
         }
+    }
+
+    /// Verifies an `https://` proxy with these CAs. It is for a process that cannot read the host's when it connects.
+    #[must_use]
+    pub fn with_roots(self, roots: Vec<CertificateDer<'static>>) -> Proxies {
+        Proxies { roots: Some(roots), ..self }
+    }
+
+    /// Returns the CAs for a proxy's own certificate. May block.
+    pub(crate) fn roots(&self) -> Vec<CertificateDer<'static>> {
+        self.roots.clone().unwrap_or_else(host_roots)
     }
 
     /// Checks the URLs, without connecting to them.

@@ -93,6 +93,24 @@ async fn https_requires_trusted_certificate() {
 }
 
 #[tokio::test]
+async fn proxy_with_tls_is_verified_with_the_given_roots() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://localhost:{}", listener.local_addr().unwrap().port());
+    let proxies = Proxies::from_variables(|name| (name == "http_proxy").then(|| url.clone()));
+    let proxies = proxies.with_roots(vec![CertificateDer::from_pem_slice(CA_CERTIFICATE).unwrap()]);
+
+    let config = ureq::Agent::config_builder().tls_config(berth_egress::tls_config(&[]));
+    let agent = berth_egress::agent(config, proxies, None);
+    let sent =
+        tokio::task::spawn_blocking(move || agent.post("http://a.invalid/").send("the body").map(drop));
+
+    let (stream, _) = listener.accept().await.unwrap();
+    let request = receive(acceptor().accept(stream).await.unwrap(), OK).await;
+    assert!(request.starts_with("POST http://a.invalid/ "), "{request}");
+    sent.await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn giving_up_closes_the_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url: Uri = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
