@@ -8,8 +8,17 @@ pub(crate) struct JoinToken {
 }
 
 impl JoinToken {
+    /// Also accepts the whole command that `berth operator join-token` prints, so that its output can be saved as a file.
     pub(crate) fn parse(text: &str) -> Option<JoinToken> {
-        let (servers, token) = text.trim().split_once('/')?;
+        let text = text.trim();
+        let assigned =
+            text.strip_prefix("BERTH_AGENT_JOIN=").or_else(|| text.strip_prefix("BERTH_SERVER_JOIN="));
+        let text = match assigned {
+            Some(command) => command.split_whitespace().next()?,
+            None => text,
+        };
+
+        let (servers, token) = text.split_once('/')?;
         let servers: Vec<String> = servers.split(',').map(str::to_owned).collect();
         let is_valid = servers.iter().all(|server| server.contains(':')) && token.starts_with("berth_");
         is_valid.then(|| JoinToken { servers, token: token.to_owned() })
@@ -17,5 +26,22 @@ impl JoinToken {
 
     pub(crate) fn text(&self) -> String {
         format!("{}/{}", self.servers.join(","), self.token)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printed_command_is_a_join_token() {
+        let token = "a:7070,b:7070/berth_secret.pin";
+        for text in [
+            format!("{token}\n"),
+            format!("BERTH_AGENT_JOIN={token} berth agent --name a\n"),
+            format!("BERTH_SERVER_JOIN={token} berth server --address IP\n"),
+        ] {
+            assert_eq!(JoinToken::parse(&text).map(|parsed| parsed.text()).as_deref(), Some(token));
+        }
     }
 }
