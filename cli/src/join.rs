@@ -33,7 +33,9 @@ use berth_raft::node::INITIALIZED_MARKER;
 use berth_scheduler::config::{FIRST_MEMBER, KEYS};
 use berth_scheduler::formation::{self, Outcome};
 use berth_scheduler::recovery::restore;
-use berth_tls::{CredentialBundle, Credentials, Dialer, HostKey, Identity, Keyring, SignedEpoch};
+use berth_tls::{
+    CredentialBundle, Credentials, Dialer, Fingerprint, HostKey, Identity, Keyring, SignedEpoch,
+};
 use berth_types::id::TokenHash;
 
 use crate::failure::Failure;
@@ -59,8 +61,22 @@ impl JoinToken {
         }
 
         // The token may pin the servers' secret, or a CA from a rotation while the host was off. The servers'
-        // certificates then still lead back to this host's CA. Servers that are down prove nothing.
-        let Ok(dialer) = berth_tls::dialer(keys.fingerprint(), None) else { return false };
+        // certificates then still lead back to this host's CA.
+        self.servers_lack(keys.fingerprint()).await
+    }
+
+    /// Returns true if the token's servers are known not to have the CA that it pins.
+    async fn pins_unknown_ca(&self) -> bool {
+        let Some(Ok(ca)) = bearer::split_token(&self.token).1.map(str::parse::<Fingerprint>) else {
+            return false;
+        };
+        self.servers_lack(ca).await
+    }
+
+    /// Returns true if some server has a certificate from another CA than `ca`, and none from it. Servers that are down
+    /// prove nothing.
+    async fn servers_lack(&self, ca: Fingerprint) -> bool {
+        let Ok(dialer) = berth_tls::dialer(ca, None) else { return false };
         let mut has_other_issuer = false;
         for server in &self.servers {
             match tokio::time::timeout(CONNECT_RETRY_TIMEOUT, dialer.connect(server)).await {
@@ -117,6 +133,8 @@ impl JoinToken {
 const CONNECT_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between attempts to join a cluster that has not formed yet.
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause while the servers lack the token's CA. They may be about to get it, with a new secret.
+const UNKNOWN_CA_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 fn invalid_token(text: &str) -> Failure {
     let prefix = berth_spec::truncate(text, 20);
@@ -253,6 +271,15 @@ async fn join_as_node(
     }
 
     let waits = join.may_precede_cluster && current.is_none();
+    tracing::info!(servers = join_token.servers.join(", "), "joining the cluster");
+    while waits && join_token.pins_unknown_ca().await {
+        tracing::warn!(
+            "waiting for the cluster: the token is for another cluster, or the servers' secret was replaced; restart this \
+             agent with a token from `berth operator join-token agent`"
+        );
+        tokio::time::sleep(UNKNOWN_CA_RETRY_INTERVAL).await;
+    }
+
     let joined = loop {
         let request = async |client: Client| client.join_node(node, key.public_key()).await;
         match join_token.call_any(config.clone(), request).await {

@@ -280,7 +280,7 @@ async fn connect(address: &str, dialer: Dialer) -> Result<Channel, tonic::transp
     }
 }
 
-/// Describes a connection error by its innermost cause, and points to the clock if that may be the reason.
+/// Describes a connection error by its innermost cause, and adds the likely reason for a bad certificate.
 fn explain(error: &(dyn std::error::Error + 'static)) -> String {
     // The `source` of an `io::Error` skips the error that it wraps.
     if let Some(wrapped) = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
@@ -298,6 +298,13 @@ fn explain(error: &(dyn std::error::Error + 'static)) -> String {
     }
     if matches!(problem, CertificateError::Expired | CertificateError::ExpiredContext { .. }) {
         return format!("{error}; check that this host's clock is not ahead of the server's");
+    }
+    // The CAs of two clusters can have the same name, in which case only the signature is wrong.
+    if matches!(problem, CertificateError::UnknownIssuer | CertificateError::BadSignature) {
+        return format!(
+            "{error}; the server belongs to another cluster than this agent, so restore the cluster, or empty the \
+             agent's data directory"
+        );
     }
     error.to_string()
 }
@@ -331,5 +338,8 @@ mod tests {
         let explained = |problem| explain(&io::Error::other(rustls::Error::InvalidCertificate(problem)));
         assert!(explained(CertificateError::NotValidYet).ends_with("clock is probably behind the server's"));
         assert!(!explained(CertificateError::UnknownIssuer).contains("clock"));
+        for problem in [CertificateError::UnknownIssuer, CertificateError::BadSignature] {
+            assert!(explained(problem).contains("another cluster"));
+        }
     }
 }

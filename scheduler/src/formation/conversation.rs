@@ -78,7 +78,7 @@ impl fmt::Debug for Invitation {
 pub(super) enum Error {
     #[error("{0}")]
     Unreachable(io::Error),
-    #[error("it is starting, already has state, or has another secret")]
+    #[error("it is starting, already has state or has another secret, or this is not its peer port")]
     NotWaiting,
 }
 

@@ -231,6 +231,11 @@ fn secrets_are_rotated_and_an_agent_stays_out_of_a_new_cluster() {
 
         fs::rename(fixture.path("agent.token"), fixture.path("secrets/agent.token"))?;
 
+        // A new agent learns why the token, which pins the previous secret, no longer works.
+        let newcomer = fixture.hosts.agent("b", None)?;
+        eventually("the cause", || Ok(newcomer.log()?.contains("the servers' secret was replaced"))).await?;
+        drop(newcomer);
+
         // The previous secret admits nobody.
         fixture.lose(&[3])?;
         fixture.run_ok(1, "operator remove 3")?;
