@@ -82,6 +82,14 @@ impl Session {
         })
     }
 
+    /// Applies `--request-timeout` to settings that do not come from [`Session::config`].
+    pub(crate) fn with_request_timeout(&self, config: Config) -> Config {
+        match self.global.request_timeout.map(DurationArg::get) {
+            Some(timeout) => Config { refused_timeout: timeout, ..config.deadline(timeout) },
+            None => config,
+        }
+    }
+
     /// The absolute path from `--ca-file` or `BERTH_CA_FILE`.
     pub(crate) fn ca_file(&self) -> Result<Option<PathBuf>, Failure> {
         Ok(self.global.ca_file().map(path::absolute).transpose()?)

@@ -50,6 +50,7 @@ impl Login {
         };
         let ca_file = session.ca_file()?.or(saved_ca_file);
         let config = Config { ca_file: ca_file.clone(), ..Config::new(servers.clone()) };
+        let config = session.with_request_timeout(config);
 
         let token = if self.sso.enabled {
             self.sso.sign_in(session, config.clone(), previous).await?
