@@ -4,15 +4,17 @@
 //! job. So all attempts share a unique key, and the job is submitted only if the service does not know that
 //! key (ADR 71). This module makes those decisions for every kind of service; an `Api` only sends requests.
 //!
-//! Each attempt reports a [`RemoteJobState`], from which the servers prepare the next attempt
-//! (`scheduler/state/src/runs/assignment/transfer.rs`).
+//! Each attempt reports a [`RemoteJobState`], from which the servers derive the job's life cycle
+//! (`scheduler/state/src/runs/remote_job.rs`).
 
+mod cause;
 mod client;
 mod generic;
 mod livy;
 mod settings;
 mod yarn;
 
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -35,6 +37,10 @@ const LOOKUPS: u32 = 5;
 /// Maximum time between SIGTERM and SIGKILL when a task is stopped without a grace period. The job is
 /// cancelled only after this delay.
 const KILL_DELAY: Duration = Duration::from_secs(1);
+/// Number of times that a cancellation is tried while the service is unavailable. The default grace period allows for them.
+const CANCEL_TRIES: u32 = 5;
+/// Interval at which the log repeats a state that does not change, which may be a final one that the spec has missed.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The requests of one kind of service, for the job with one key. A failure that may be temporary has the
 /// kind [`Kind::Unavailable`], and the caller retries it.
@@ -51,6 +57,11 @@ trait Api {
     /// Asks the service to stop the job.
     fn cancel(&self, id: &str) -> Result<(), Error>;
 
+    /// Fetches the job's log, if the service has a request for it.
+    fn log(&self) -> Result<Option<String>, Error> {
+        Ok(None)
+    }
+
     /// Returns `false` if the only way to learn the job's ID is to repeat an idempotent submission.
     fn can_find(&self) -> bool {
         true
@@ -64,7 +75,7 @@ struct Status {
     /// The service's own name for the state.
     state: String,
     percent: Option<f64>,
-    /// The service's explanation of a failure, or what a running job is waiting for. May be empty.
+    /// The service's explanation of a failure, whose first line is the summary, or what a running job is waiting for. May be empty.
     detail: String,
 }
 
@@ -127,6 +138,7 @@ impl RemoteJob {
     pub fn run(&self) -> Result<Finished, Error> {
         let id = self.find_or_submit()?;
         progress::remote_job(RemoteJobState::Submitted, &format!("job {id} was submitted"));
+        write_to_log(&format!("job {id} has the key {}", self.key));
 
         match self.wait(&id) {
             Err(error) if error.kind == Kind::Stopped => self.cancel(&id),
@@ -239,13 +251,49 @@ impl RemoteJob {
     /// Polls the job until it finishes.
     fn wait(&self, id: &str) -> Result<Finished, Error> {
         let context = format!("job {id}: cannot get its status");
+        let mut logged_state = String::new();
+        let mut logged_at = Instant::now();
         loop {
             let status = self.look_up(|| self.retry(&context, || self.api.status(id)))?;
             let status = status.ok_or_else(|| forgotten(id))?;
-            if let Some(result) = status.report(id) {
-                return result;
+            if status.phase != Phase::Running {
+                return self.finish(id, status);
+            }
+
+            let summary = format!("job {id}: {}", status.summary());
+            progress::percent(status.whole_percent(), &summary);
+            if status.state != logged_state || logged_at.elapsed() >= REMINDER_INTERVAL {
+                write_to_log(&summary);
+                logged_state = status.state;
+                logged_at = Instant::now();
             }
             shutdown::sleep(self.poll_interval)?;
+        }
+    }
+
+    /// Copies what the service says about a finished job to the task's log, and returns the job's result.
+    fn finish(&self, id: &str, status: Status) -> Result<Finished, Error> {
+        let Status { phase, state, detail, .. } = status;
+        let log = self.copy_log(id);
+        if phase == Phase::Succeeded {
+            return Ok(Finished { id: id.to_owned(), state });
+        }
+
+        write_to_log(detail.trim());
+        let cause = cause::in_log(&log).unwrap_or_else(|| cause::in_explanation(&detail));
+        let separator = if cause.is_empty() { "" } else { ": " };
+        let cause = client::excerpt(cause);
+        Err(Error::new(Kind::Failed, format!("job {id} finished: {state}{separator}{cause}")))
+    }
+
+    /// Copies the job's log to the task's, and returns it. The job's result does not depend on this.
+    fn copy_log(&self, id: &str) -> String {
+        match self.api.log() {
+            Ok(log) => log.inspect(|log| write_to_log(log)).unwrap_or_default(),
+            Err(error) => {
+                write_to_log(&format!("cannot fetch the log of job {id}: {error}"));
+                String::new()
+            }
         }
     }
 
@@ -256,16 +304,24 @@ impl RemoteJob {
         // another node can reattach to it.
         thread::sleep(KILL_DELAY);
 
-        let left_running =
-            |error: Error| Error::new(Kind::Stopped, format!("job {id} may still be running: {error}"));
+        // This is the task's last status if it is killed before the service has answered.
+        progress::warn(&format!("cancelling job {id}, which may still be running"));
+        let left_running = |error: Error| {
+            let message = format!("job {id} may still be running: cannot cancel it: {error}");
+            Error::new(Kind::Stopped, message + "; stop it in the service")
+        };
+
         // Check the status first. The job may have finished, or the service may have reused its ID for
         // someone else's job, which must not be cancelled.
-        let status = self.api.status(id).map_err(left_running)?.ok_or_else(|| forgotten(id))?;
-        if let Some(result) = status.report(id) {
-            return result;
+        let status = retry_briefly(|| self.api.status(id)).map_err(left_running)?;
+        let status = status.ok_or_else(|| forgotten(id))?;
+        if status.phase != Phase::Running {
+            return self.finish(id, status);
         }
 
-        self.api.cancel(id).map_err(left_running)?;
+        // Livy deletes the log with the batch.
+        self.copy_log(id);
+        retry_briefly(|| self.api.cancel(id)).map_err(left_running)?;
 
         // The loop needs no timeout, because the task is killed when its grace period expires.
         loop {
@@ -286,27 +342,43 @@ impl RemoteJob {
 }
 
 impl Status {
-    /// Returns the result of a finished job, or reports the progress of a running one.
-    fn report(self, id: &str) -> Option<Result<Finished, Error>> {
-        let Status { phase, state, percent, detail } = self;
-        let detail = if detail.is_empty() { detail } else { format!(": {detail}") };
-        match phase {
-            Phase::Succeeded => Some(Ok(Finished { id: id.to_owned(), state })),
-            Phase::Failed => {
-                Some(Err(Error::new(Kind::Failed, format!("job {id} finished: {state}{detail}"))))
-            }
-            Phase::Running => {
-                #[expect(
-                    clippy::cast_possible_truncation,
-                    clippy::cast_sign_loss,
-                    reason = "the value is clamped to 0..=100"
-                )]
-                let percent = percent.map(|percent| percent.clamp(0.0, 100.0) as u64);
-                progress::percent(percent, &format!("job {id}: {state}{}", client::excerpt(&detail)));
-                None
-            }
+    /// Describes a running job in one line.
+    fn summary(&self) -> String {
+        let Status { state, detail, .. } = self;
+        client::excerpt(&if detail.is_empty() { state.clone() } else { format!("{state}: {detail}") })
+    }
+
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "the value is clamped to 0..=100"
+    )]
+    fn whole_percent(&self) -> Option<u64> {
+        self.percent.map(|percent| percent.clamp(0.0, 100.0) as u64)
+    }
+}
+
+/// Repeats a request a few times while the service is unavailable, although shutdown has been requested.
+fn retry_briefly<T>(request: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+    for _ in 1..CANCEL_TRIES {
+        match request() {
+            Err(error) if error.kind == Kind::Unavailable => thread::sleep(KILL_DELAY),
+            result => return result,
         }
     }
+    request()
+}
+
+/// Writes text that comes from the service to the task's log.
+fn write_to_log(text: &str) {
+    if text.is_empty() {
+        return;
+    }
+
+    // A marker line of the job must not pass for a progress report of this task.
+    let text = text.replace("::berth ", ": :berth ");
+    // There is nowhere to report a failure to write to stderr.
+    let _ = writeln!(io::stderr(), "{text}");
 }
 
 fn forgotten(job: &str) -> Error {

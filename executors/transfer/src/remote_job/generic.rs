@@ -16,7 +16,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use ureq::http::Method;
 
-use super::client::{Client, field, json, resolve_on_same_server};
+use super::client::{Client, excerpt, field, json, resolve_on_same_server};
 use super::settings::Settings;
 use super::{Api, Phase, Status};
 use crate::error::Error;
@@ -24,9 +24,13 @@ use crate::http::Response;
 
 /// Maximum number of pages that one lookup reads.
 const MAX_PAGES: usize = 1000;
+/// Maximum number of fields of a failed job's status that are copied to the log.
+const MAX_LOGGED_FIELDS: usize = 10_000;
 /// The characters that are percent-encoded in an ID or a page token. Some IDs are paths.
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/').remove(b':');
+/// Words in the names of the fields in which services explain a failure, the most specific one first.
+const EXPLAINING_WORDS: [&str; 5] = ["message", "exception", "error", "reason", "diagnostics"];
 
 pub(super) struct Generic {
     client: Client,
@@ -37,8 +41,8 @@ pub(super) struct Generic {
     cancel: Option<Request>,
     /// JSON path of the job ID in the service's responses.
     id: String,
-    /// JSON path of the job's state.
-    state: String,
+    /// JSON paths of the job's state. The first one that a response has counts.
+    state: Vec<String>,
     /// JSON path of the job's progress.
     progress: Option<String>,
     /// JSON path of the URL or token of a list's next page.
@@ -100,6 +104,7 @@ impl Generic {
         let cancel_body = settings.get(&options.cancel_body)?.unwrap_or_default();
         let find = settings.get(&options.find)?;
         let cancel = settings.get(&options.cancel)?;
+        let state = settings.lines(&options.state)?;
 
         Ok(Generic {
             client: Client::new(settings, &[])?,
@@ -109,7 +114,7 @@ impl Generic {
             find: find.map(|text| Request::parse(&text, Method::GET, &find_body)).transpose()?,
             cancel: cancel.map(|text| Request::parse(&text, Method::DELETE, &cancel_body)).transpose()?,
             id: settings.get(&options.id)?.unwrap_or_else(|| "id".to_owned()),
-            state: settings.get(&options.state)?.unwrap_or_else(|| "state".to_owned()),
+            state: if state.is_empty() { vec!["state".to_owned()] } else { state },
             progress: settings.get(&options.progress)?,
             next_page: settings.get(&options.next_page)?,
             succeeded: settings.lines(&options.succeeded)?,
@@ -143,7 +148,7 @@ impl Generic {
         let id = find_id(&document, &self.key, &self.id).or_else(|| field(&document, &self.id));
         // A response with a state shows that the job exists, so a missing ID must not be reported as "not
         // found".
-        if id.is_none() && field(&document, &self.state).is_some() {
+        if id.is_none() && self.state_of(&document).is_some() {
             return self.key_as_id().map(Some).ok_or_else(|| self.missing_id());
         }
         Ok(id)
@@ -192,6 +197,10 @@ impl Generic {
         )))
     }
 
+    fn state_of(&self, job: &Value) -> Option<String> {
+        self.state.iter().find_map(|path| field(job, path))
+    }
+
     fn missing_id(&self) -> Error {
         Error::invalid(format!("the `find` response has the job, but no ID in `{}`; check `id`", self.id))
     }
@@ -233,12 +242,12 @@ impl Api for Generic {
             return Ok(None);
         }
 
-        let state = field(&job, &self.state).unwrap_or_else(|| "no state yet".to_owned());
+        let state = self.state_of(&job).unwrap_or_else(|| "no state yet".to_owned());
         let is_in = |states: &[String]| states.iter().any(|one| one.eq_ignore_ascii_case(&state));
         let (phase, detail) = if is_in(&self.succeeded) {
             (Phase::Succeeded, String::new())
         } else if is_in(&self.failed) {
-            (Phase::Failed, String::new())
+            (Phase::Failed, explanation(&job))
         } else {
             let final_states = [&self.succeeded[..], &self.failed].concat().join(", ");
             (Phase::Running, format!("waiting for one of {final_states}"))
@@ -256,6 +265,51 @@ impl Api for Generic {
 
     fn can_find(&self) -> bool {
         self.find.is_some()
+    }
+}
+
+/// Describes a failed job: the field that is most likely to explain the failure, and then all fields of its status.
+fn explanation(job: &Value) -> String {
+    let mut fields = Vec::new();
+    flatten("", job, &mut fields);
+
+    let named = |word: &str| {
+        fields.iter().find_map(|(path, value)| {
+            let text = value.as_str().filter(|text| !text.trim().is_empty())?;
+            path.to_lowercase().contains(word).then_some(text)
+        })
+    };
+    let mut lines = vec![EXPLAINING_WORDS.into_iter().find_map(named).unwrap_or_default().trim().to_owned()];
+
+    // Strings are not escaped, so that a traceback stays readable and a secret can be masked.
+    for (path, value) in &fields {
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        lines.push(format!("{path}: {text}"));
+    }
+    lines.join("\n")
+}
+
+/// Appends the scalars in `value` to `fields`, each with its dotted path.
+fn flatten<'a>(path: &str, value: &'a Value, fields: &mut Vec<(String, &'a Value)>) {
+    let child =
+        |name: &str| excerpt(&if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") });
+    match value {
+        Value::Null => {}
+        Value::Object(members) => {
+            for (name, member) in members {
+                flatten(&child(name), member, fields);
+            }
+        }
+        Value::Array(items) => {
+            for (index, item) in items.iter().enumerate() {
+                flatten(&child(&index.to_string()), item, fields);
+            }
+        }
+        Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+            if fields.len() < MAX_LOGGED_FIELDS {
+                fields.push((path.to_owned(), value));
+            }
+        }
     }
 }
 

@@ -11,10 +11,14 @@ use super::settings::{BaseUrl, Settings};
 use super::{Api, Phase, Status};
 use crate::error::Error;
 
+/// Maximum number of lines that are fetched from the end of a batch's log. By default, Livy keeps only 200.
+const MAX_LOG_LINES: usize = 100_000;
+
 pub(super) struct Livy {
     client: Client,
     batches_url: String,
     batch_url: String,
+    log_url: String,
     key: String,
     body: String,
 }
@@ -34,6 +38,7 @@ impl Livy {
             client: Client::new(settings, &[("x-requested-by", "berth")])?,
             batches_url: url.join(""),
             batch_url: url.join(&format!("/{key}")),
+            log_url: url.join(&format!("/{key}/log?size={MAX_LOG_LINES}")),
             key: key.to_owned(),
             body: Value::Object(body).to_string(),
         })
@@ -58,22 +63,26 @@ impl Api for Livy {
     fn status(&self, _id: &str) -> Result<Option<Status>, Error> {
         let Some(batch) = self.batch()? else { return Ok(None) };
         let state = require_field(&batch, "state")?;
-        let (phase, detail) = match state.as_str() {
-            "success" => (Phase::Succeeded, String::new()),
-            "dead" | "killed" | "error" => (Phase::Failed, log_tail(&batch)),
-            _ => (Phase::Running, String::new()),
+        let phase = match state.as_str() {
+            "success" => Phase::Succeeded,
+            "dead" | "killed" | "error" => Phase::Failed,
+            _ => Phase::Running,
         };
-        Ok(Some(Status { phase, state, percent: None, detail }))
+        Ok(Some(Status { phase, state, percent: None, detail: String::new() }))
     }
 
     fn cancel(&self, _id: &str) -> Result<(), Error> {
         self.client.query(&Method::DELETE, &self.batch_url, "").map(drop)
     }
+
+    fn log(&self) -> Result<Option<String>, Error> {
+        Ok(self.client.get(&self.log_url)?.as_ref().map(log_text))
+    }
 }
 
-/// Returns the last lines of the batch's log, which Livy includes in its status, without empty sections.
-fn log_tail(batch: &Value) -> String {
-    let lines = batch["log"].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::trim);
-    let lines = lines.filter(|line| !matches!(*line, "" | "stdout:" | "stderr:" | "YARN Diagnostics:"));
+/// Returns the lines of a batch's log, without the headings of its sections.
+fn log_text(response: &Value) -> String {
+    let lines = response["log"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let lines = lines.filter(|line| !matches!(line.trim(), "stdout:" | "stderr:" | "YARN Diagnostics:"));
     lines.collect::<Vec<_>>().join("\n")
 }

@@ -34,7 +34,7 @@ pub(super) struct Options {
     pub(super) submit: Option<RemoteText>,
     pub(super) id: Option<RemoteText>,
     pub(super) status: Option<RemoteText>,
-    pub(super) state: Option<RemoteText>,
+    pub(super) state: Vec<RemoteText>,
     pub(super) succeeded: Vec<RemoteText>,
     pub(super) failed: Vec<RemoteText>,
     pub(super) progress: Option<RemoteText>,

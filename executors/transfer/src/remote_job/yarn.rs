@@ -118,6 +118,11 @@ fn status_of(application: &Value) -> Result<Status, Error> {
         _ => Phase::Running,
     };
 
-    let detail = field(application, "diagnostics").unwrap_or_default().trim().to_owned();
+    let mut detail = field(application, "diagnostics").unwrap_or_default().trim().to_owned();
+    if phase == Phase::Failed
+        && let Some(url) = field(application, "amContainerLogs")
+    {
+        detail = format!("{detail}\nthe logs of the application master are at {url}");
+    }
     Ok(Status { phase, state, percent: application["progress"].as_f64(), detail })
 }

@@ -59,7 +59,7 @@ impl Task {
         let mut remote = self.remote.borrow_mut();
         match name {
             "submitted" | "inherited" => remote["attempt"][name] = Value::Bool(value.parse()?),
-            "headers" | "succeeded" | "failed" => remote["options"][name] = json!([value]),
+            "headers" | "state" | "succeeded" | "failed" => remote["options"][name] = json!([value]),
             _ => remote["options"][name] = json!(value),
         }
         Ok(())

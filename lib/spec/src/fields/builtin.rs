@@ -77,8 +77,9 @@ object! {
         optional id: TemplateText, aka "id_field", aka "job_id";
         /// Request that returns the job's status. Required for `http`.
         optional status: TemplateText, aka "poll", aka "get";
-        /// Field of the status response that contains the state. Defaults to `state`.
-        optional state: TemplateText, aka "state_field";
+        /// Field of the status response that contains the state. Defaults to `state`. Of a list of fields, the first
+        /// one that the response has counts.
+        optional state: OneOrMore<TemplateText>, aka "state_field";
         /// States that mean the job succeeded. Required for `http`.
         optional succeeded: OneOrMore<TemplateText>, aka "success", aka "done", aka "ok";
         /// States that mean the job failed. Required for `http`.

@@ -243,7 +243,7 @@ fn remote(fields: &RemoteFields) -> Option<Remote> {
         ("ca", one(&fields.ca)),
         ("id", one(&fields.id)),
         ("status", one(&fields.status)),
-        ("state", one(&fields.state)),
+        ("state", list(&fields.state)),
         ("succeeded", list(&fields.succeeded)),
         ("failed", list(&fields.failed)),
         ("progress", one(&fields.progress)),

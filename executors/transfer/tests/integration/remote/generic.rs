@@ -7,7 +7,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -177,5 +177,86 @@ fn stop_cancels_job() -> Result<()> {
     drop(socket);
     attempt.expect(exit::STOPPED, "cancelled job 5")?;
     ensure!(jobs.lock()[5].state == "killed");
+    Ok(())
+}
+
+#[test]
+fn cancellation_outlasts_a_brief_outage_or_says_that_the_job_is_left_running() -> Result<()> {
+    for (refusal, expected, state) in
+        [(503, "cancelled job 5", "killed"), (403, "job 5 may still be running: cannot cancel it", "running")]
+    {
+        let (jobs, url) = Jobs::start()?;
+        let upstream = url.clone();
+        let mut has_refused = false;
+        let gateway = serve(move |request| {
+            if std::mem::replace(&mut has_refused, true) {
+                request.forward(&upstream)
+            } else {
+                respond(refusal, "")
+            }
+        })?;
+
+        let task = task(&url, &[("submit", "/submit/slow"), ("find", "/named/{key}")])?;
+        task.set("cancel", &format!("{gateway}/cancel/{{id}}"))?;
+        let attempt = task.start("job 5: running")?;
+        attempt.signal(Signal::SIGTERM)?;
+        attempt.expect(exit::STOPPED, expected)?;
+        ensure!(jobs.lock()[5].state == state);
+    }
+    Ok(())
+}
+
+#[test]
+fn state_that_the_spec_does_not_list_is_logged() -> Result<()> {
+    let url = serve(|_| respond(200, json!({ "id": 1, "state": "ABORTED" })))?;
+    let task = task(&url, &[])?;
+    let mut attempt = task.start("job 1: ABORTED")?;
+
+    // The log is written before the next poll.
+    let socket = task.listen()?;
+    wait_for("another poll", || has_received(&socket, "job 1: ABORTED").then_some(()))?;
+    attempt.signal(Signal::SIGKILL)?;
+    let (_, log) = attempt.result()?;
+    ensure!(log.contains("job 1: ABORTED: waiting for one of done, killed"), "{log}");
+    Ok(())
+}
+
+/// Returns the list that the guide's Databricks example gives for a setting, with one item per line.
+fn databricks_setting(name: &str) -> Result<String> {
+    let guide = include_str!("../../../../../docs/guides/remote-jobs.md");
+    let (_, example) = guide.split_once("### Databricks").context("the guide has no example")?;
+    let (_, rest) = example.split_once(&format!("\n  {name}: [")).context("the example has no such list")?;
+    let (items, _) = rest.split_once(']').context("the list does not end")?;
+    Ok(items.replace(',', "\n"))
+}
+
+#[test]
+fn databricks_example_ends_for_every_final_state_and_logs_the_error() -> Result<()> {
+    let results = [
+        "FAILED",
+        "TIMEDOUT",
+        "CANCELED",
+        "MAXIMUM_CONCURRENT_RUNS_REACHED",
+        "EXCLUDED",
+        "SUCCESS_WITH_FAILURES",
+        "UPSTREAM_FAILED",
+        "UPSTREAM_CANCELED",
+        "DISABLED",
+    ];
+    let with_result = results.map(|result| ("TERMINATED", Some(result)));
+    let without_result = ["TERMINATED", "SKIPPED", "INTERNAL_ERROR"].map(|state| (state, None));
+
+    for (life_cycle, result) in with_result.into_iter().chain(without_result) {
+        let state =
+            json!({ "life_cycle_state": life_cycle, "result_state": result, "state_message": "no cluster" });
+        let url = serve(move |_| respond(200, json!({ "id": 1, "state": state, "page": "https://h/1" })))?;
+        let task = task(&url, &[])?;
+        for name in ["state", "failed"] {
+            task.set(name, &databricks_setting(name)?)?;
+        }
+
+        let reason = format!("job 1 finished: {}: no cluster", result.unwrap_or(life_cycle));
+        task.run()?.expect(exit::FAILED, &reason)?.expect(exit::FAILED, "page: https://h/1")?;
+    }
     Ok(())
 }

@@ -34,6 +34,11 @@ with open(sys.argv[1], 'a') as out:
     print(SparkContext().parallelize(range(101), 1).sum(), file=out)
 ";
 
+const FAILING_SPARK_JOB: &str = "from pyspark import SparkContext
+context = SparkContext()
+raise ValueError('no orders today')
+";
+
 struct Livy {
     server: Option<Server>,
     port: u16,
@@ -122,7 +127,8 @@ fn batch_is_submitted_once_and_identified_by_its_name() -> Result<()> {
     stop_kills_batch(&livy)?;
     private_ca_is_required_and_sufficient(&livy)?;
     name_in_body_is_rejected(&livy)?;
-    spark_computes_result(&livy)
+    spark_computes_result(&livy)?;
+    exception_of_spark_job_is_the_reason(&livy)
 }
 
 fn forgotten_batch_is_not_confused_with_its_successor(livy: &mut Livy) -> Result<()> {
@@ -173,10 +179,15 @@ fn failure_shows_log_and_is_not_resubmitted(livy: &Livy) -> Result<()> {
 }
 
 fn stop_kills_batch(livy: &Livy) -> Result<()> {
-    let attempt = livy.task("berth-stopped", &until_exists("never"))?.start(": running")?;
+    let script = format!("echo first stage; {}", until_exists("never"));
+    let mut attempt = livy.task("berth-stopped", &script)?.start(": running")?;
+    let url = format!("{}/batches/berth-stopped/log", livy.url);
+    wait_for("the log", || get_json(&url).ok().filter(|log| log.to_string().contains("first stage")))?;
     let process = wait_for("the batch", || livy.processes("berth-stopped").pop())?;
     attempt.signal(Signal::SIGTERM)?;
-    attempt.expect(exit::STOPPED, "cancelled job")?;
+    let (code, log) = attempt.result()?;
+    ensure!(code == Some(exit::STOPPED) && log.contains("cancelled job"), "{code:?}: {log}");
+    ensure!(log.contains("first stage"), "the batch's log was not saved: {log}");
     wait_for("the batch to end", || fs::metadata(format!("/proc/{process}")).err()).map(drop)
 }
 
@@ -206,5 +217,20 @@ fn spark_computes_result(livy: &Livy) -> Result<()> {
 
     // The job adds up the numbers from 0 to 100.
     ensure!(livy.home.read("sum")? == b"5050\n");
+    Ok(())
+}
+
+fn exception_of_spark_job_is_the_reason(livy: &Livy) -> Result<()> {
+    let file = format!("file://{}", livy.home.write("raise.py", FAILING_SPARK_JOB)?.display());
+    let conf = json!({ "spark.ui.enabled": "false", "spark.local.dir": livy.home.dir() });
+    let task = livy.task("berth-raised", "")?;
+    task.set("body", &json!({ "file": file, "conf": conf }).to_string())?;
+    let run = task.run()?.expect(exit::FAILED, "finished: dead: ValueError: no orders today")?;
+
+    let log = get_json(&format!("{}/batches/berth-raised/log?size=1000", livy.url))?;
+    let lines = log["log"].as_array().context("no log")?.iter().filter_map(Value::as_str);
+    for line in lines.filter(|line| !line.trim().ends_with(':')) {
+        ensure!(run.stderr.contains(line), "`{line}` is missing from:\n{}", run.stderr);
+    }
     Ok(())
 }

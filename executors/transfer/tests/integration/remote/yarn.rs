@@ -134,6 +134,7 @@ fn application_is_submitted_once_and_watched_to_its_final_status() -> Result<()>
     next_attempt_reattaches(&yarn)?;
     lost_messages_do_not_start_second_application(&yarn)?;
     finished_is_not_success(&yarn)?;
+    exception_of_application_master_is_the_reason(&yarn)?;
     stop_kills_application(&yarn)?;
     forgotten_application_is_not_resubmitted(&yarn)
 }
@@ -176,6 +177,17 @@ fn finished_is_not_success(yarn: &Yarn) -> Result<()> {
     task.run()?.expect(exit::FAILED, "finished: FAILED: said the master")?;
     ensure!(yarn.only_application("berth-failed")?["state"] == "FINISHED");
     Ok(())
+}
+
+/// YARN's diagnostics quote the end of the container's file `stderr`.
+fn exception_of_application_master_is_the_reason(yarn: &Yarn) -> Result<()> {
+    yarn.home.write(
+        "traceback",
+        "Traceback (most recent call last):\n  File a.py\nValueError: no orders today\n",
+    )?;
+    let task = yarn.task("berth-raised", "cat traceback > <LOG_DIR>/stderr; exit 1")?;
+    let run = task.run()?.expect(exit::FAILED, "finished: FAILED: ValueError: no orders today")?;
+    run.expect(exit::FAILED, "  File a.py").map(drop)
 }
 
 fn stop_kills_application(yarn: &Yarn) -> Result<()> {
