@@ -143,9 +143,15 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
 
 /// Renders the warnings of steps, each as a paragraph.
 pub(crate) fn warnings<'a>(steps: impl IntoIterator<Item = &'a StepView>) -> String {
-    let steps = steps.into_iter().filter(|step| !step.warning.is_empty());
-    let texts = steps.map(|step| berth_spec::escape(&format!("`{}` {}", step.name, step.warning)));
-    texts.map(|text| format!("\nwarning: {text}\n")).collect()
+    steps.into_iter().filter_map(warning).map(|text| format!("\nwarning: {text}\n")).collect()
+}
+
+/// Returns a step's warning as a sentence that names the step.
+pub(crate) fn warning(step: &StepView) -> Option<String> {
+    if step.warning.is_empty() {
+        return None;
+    }
+    Some(berth_spec::escape(&format!("`{}` {}", step.name, step.warning)))
 }
 
 /// Counts the failures that `allow_failure` tolerated. Empty if there are none.

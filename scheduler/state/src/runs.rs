@@ -19,6 +19,7 @@ pub mod outputs;
 mod queries;
 mod queue;
 mod records;
+mod remote_job;
 mod results;
 mod retention;
 mod retry;

@@ -10,7 +10,7 @@ use berth_proto::convert::reason;
 use berth_proto::{time, v1};
 use berth_state::State;
 use berth_types::id::{AttemptHandle, JobHandle, RunHandle, RunId, StepHandle};
-use berth_types::job_spec::{Count, UpstreamResult, scopes_of};
+use berth_types::job_spec::{Count, OptionValue, ProgramSpec, UpstreamResult, scopes_of};
 use berth_types::model::{
     ItemMark, Mark, Outputs, RootCause, RunCause, RunState, RunSummary, Step, StepState, TaskState,
 };
@@ -30,6 +30,8 @@ const UNSTORED_KEY: &str = "berth-unstored";
 const TYPE_NAME_BYTES_MAX: usize = 100;
 /// Maximum length of the list of files in a step's warning, in bytes.
 const LEFT_BEHIND_BYTES_MAX: usize = 256;
+/// Maximum number of remote jobs that a step's warning names.
+const REMOTE_JOBS_NAMED_MAX: usize = 10;
 /// Maximum number of an array's tasks that are searched for the note of its failure. Lists do this for each run.
 const FAILURE_SCAN_MAX: u32 = 1_000;
 
@@ -254,6 +256,7 @@ fn index_mark(item: &ItemMark) -> v1::IndexMark {
 
 fn warning(state: &State, step: &Step) -> String {
     let warnings = [
+        abandoned_remote_jobs(state, step),
         restrictions(state, step),
         unstored_result(state, step),
         left_behind(state, step),
@@ -266,6 +269,34 @@ fn warning(state: &State, step: &Step) -> String {
 fn latest_attempts(state: &State, step: &Step) -> impl Iterator<Item = AttemptHandle> {
     let indexes = 0..step.opened.min(FAILURE_SCAN_MAX);
     indexes.filter_map(move |index| state.tables().tasks().get(step.task(index))?.latest_attempt())
+}
+
+/// Names the remote jobs that a step's finished tasks may have left running, and says how to stop them.
+fn abandoned_remote_jobs(state: &State, step: &Step) -> Option<String> {
+    let ProgramSpec::Remote(remote) = &state.task_spec(step).program else { return None };
+    let indexes = 0..step.opened.min(FAILURE_SCAN_MAX);
+    let keys = Vec::from_iter(indexes.filter_map(|index| state.abandoned_remote_job(step, index)));
+
+    let (jobs, key) = match keys.as_slice() {
+        [] => return None,
+        [key] => (format!("its remote job {key}"), key.as_str()),
+        keys => {
+            let named = keys[..keys.len().min(REMOTE_JOBS_NAMED_MAX)].join(", ");
+            let more = if keys.len() > REMOTE_JOBS_NAMED_MAX { ", ..." } else { "" };
+            (format!("{} remote jobs ({named}{more})", keys.len()), "KEY")
+        }
+    };
+
+    // The service's address is left out, because it may contain a secret.
+    let kind = remote.settings.get("kind").and_then(OptionValue::as_text).map(ToString::to_string);
+    let remedy = match kind.as_deref() {
+        Some("livy") => format!("send Livy `DELETE /batches/{key}`"),
+        Some("yarn") => {
+            format!("run `yarn application -list -appTags {key}`, then `yarn application -kill ID`")
+        }
+        _ => "search the service for that key, and cancel the job there".to_owned(),
+    };
+    Some(format!("has ended, but {jobs} may still be running; to stop a job, {remedy}"))
 }
 
 /// Describes the output that is missing from the logs of a step's latest attempts.

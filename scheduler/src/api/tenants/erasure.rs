@@ -26,6 +26,8 @@ use crate::api::{allowed_tenants, error_status, failed, invalid, pagination, par
 
 /// Maximum number of job templates that a warning names.
 const NAMED_TEMPLATES_MAX: usize = 10;
+/// Maximum number of remote jobs that a warning names.
+const NAMED_REMOTE_JOBS_MAX: usize = 10;
 
 pub(super) async fn delete(
     admitted: &Authorized<'_>,
@@ -130,6 +132,7 @@ fn preview(state: &State, tenants: &[TenantHandle], top: Option<TenantHandle>) -
     let mut warnings: Vec<String> = Vec::new();
     warnings.extend(template_warning(state, tenants, top));
     warnings.extend(lost_namesake_warning(state, tenants));
+    warnings.extend(remote_job_warning(state, tenants));
 
     v1::EraseTenantReply {
         index: 0,
@@ -174,6 +177,20 @@ fn template_warning(state: &State, tenants: &[TenantHandle], top: Option<TenantH
         "this does not erase the values under `for_each_tenant.params` in the current or earlier versions of {}; to \
          remove them, delete each template and apply it again without them",
         templates.join(", ")
+    ))
+}
+
+/// Warns of remote jobs, which keep running because an erasure kills their tasks without a grace period.
+fn remote_job_warning(state: &State, tenants: &[TenantHandle]) -> Option<String> {
+    let mut keys = tenants.iter().flat_map(|tenant| state.remote_jobs_of(*tenant));
+    let named = Vec::from_iter(keys.by_ref().take(NAMED_REMOTE_JOBS_MAX)).join(", ");
+    if named.is_empty() {
+        return None;
+    }
+
+    let more = if keys.next().is_some() { " and others" } else { "" };
+    Some(format!(
+        "this does not stop the remote jobs {named}{more}; cancel their runs first, or stop them in their services"
     ))
 }
 

@@ -6,7 +6,7 @@ mod description;
 mod inputs;
 mod syntax;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod transfer;
 
 use berth_types::assignment::{Assignment, Intent, LAUNCH_BYTES_MAX};

@@ -43,7 +43,7 @@ use super::run::step::task_ended;
 use super::run::stop::stop_reason;
 use super::semaphores::commands::offer_permits_later;
 use super::volumes::{drop_unused_volumes, use_volumes};
-use super::{metering, tables};
+use super::{metering, remote_job, tables};
 use crate::store::{Change, SharedResource};
 use crate::{cluster, hooks, store};
 
@@ -481,7 +481,8 @@ pub(super) fn apply_retry_policy(cx: &mut Change<'_>, handle: TaskHandle, reason
     }
 
     let retry = &spec.retry;
-    if counted >= retry.max_attempts || !retry.includes(&reason) {
+    let is_retryable = retry.includes(&reason) && remote_job::allows_retry(cx.state, spec, task, &reason);
+    if counted >= retry.max_attempts || !is_retryable {
         return TaskState::Ended(reason);
     }
 

@@ -10,6 +10,7 @@ mod jobs;
 mod kept_results;
 mod params;
 mod queue;
+mod remote_jobs;
 mod retries;
 mod semaphores;
 mod setup;

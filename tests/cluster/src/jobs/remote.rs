@@ -179,3 +179,54 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
         Ok(())
     });
 }
+
+#[test]
+fn timeout_cancels_the_job_once_and_a_job_that_is_left_running_is_named() {
+    with_cluster(0, async |cluster| {
+        let service = FakeLivy::default();
+        let address = service.start().await?;
+        let secure = SecureServer::start(cluster).await?;
+        let _node = secure.node("a").await?;
+
+        let write_job = |name: &str, setting: &str| {
+            let spec = format!(
+                r#"apiVersion: berth/v1
+kind: Job
+name: {name}
+tasks:
+  - name: orders
+    network: host
+    env: {{ SERVICE: "{address}" }}
+    {setting}
+    remote: {{ kind: livy, url: "http://{address}", body: "{{}}", headers: "X-Password: s3cret", every: 1s }}
+"#
+            );
+            fs::write(secure.dir.join(format!("{name}.yaml")), spec)
+        };
+
+        write_job("slow", "timeout: 6s")?;
+        check_output(&secure.local(&["job", "run", "slow.yaml", "--wait"])?, exit::RUN_FAILED, &["timed"])?;
+        let jobs = service.livy().jobs.clone();
+        ensure!(matches!(jobs[..], [(_, "killed")]), "{jobs:?}");
+
+        // No attempt is alive when the run is cancelled, so nothing can reach the service.
+        write_job("left", "retry: { max_attempts: 2, backoff: { initial: 1h } }")?;
+        let polled = service.livy().polled;
+        check_output(&secure.local(&["job", "run", "left.yaml"])?, exit::OK, &[])?;
+        until("the job to be polled", TIMEOUT, async || Ok((service.livy().polled > polled).then_some(())))
+            .await?;
+        until("the polling process to be killed", TIMEOUT, async || Ok(kill_watcher(address)?.then_some(())))
+            .await?;
+        until("the backoff", TIMEOUT, async || {
+            let shown = secure.local(&["run", "show", "left"])?;
+            Ok(String::from_utf8_lossy(&shown.stdout).contains("retrying").then_some(()))
+        })
+        .await?;
+
+        let remedy = format!("DELETE /batches/{}", service.livy().jobs[1].0);
+        let warning = ["may still be running", remedy.as_str()];
+        check_output(&secure.local(&["run", "cancel", "left"])?, exit::OK, &warning)?;
+        check_output(&secure.local(&["run", "show", "left"])?, exit::OK, &warning)?;
+        Ok(())
+    });
+}

@@ -15,6 +15,7 @@ use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::labels;
 use crate::session::Session;
+use crate::view;
 
 #[derive(Debug, Args)]
 #[command(mut_arg("runs", |runs| runs.required(false).required_unless_present("selector")))]
@@ -89,7 +90,15 @@ async fn cancel(
 
     let line = if is_one_of_several { format!("{short}: {message}") } else { message };
     session.output.info(&line);
+    print_warnings(session, updated.as_ref());
     Ok(json!({ "run": id, "result": end }))
+}
+
+/// Prints the warnings of a run's steps, such as that of a remote job that was left running.
+fn print_warnings(session: &Session, run: Option<&RunView>) {
+    for warning in run.iter().flat_map(|run| &run.steps).filter_map(view::run::warning) {
+        session.output.warn(&warning);
+    }
 }
 
 #[derive(Debug, Args)]
@@ -130,6 +139,9 @@ impl Mark {
             MarkResult::Failed => "to rerun it and its downstream tasks: berth run retry",
         };
         session.output.info(&format!("{next} {}", labels::short_id(&id)));
+
+        // Ignore a failure to fetch the run, because the mark has already been applied.
+        print_warnings(session, client.run(&id).await.ok().as_ref());
         session.output.data(|| format!("{id}\n"), || json!({ "run": id }))
     }
 }

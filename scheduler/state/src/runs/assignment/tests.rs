@@ -146,7 +146,7 @@ fn describes_a_mapped_task_after_its_records_and_node_are_gone() {
     assert_eq!(describe(&cluster.state, step, 1, attempt, date_in_utc).unwrap().command[2], "${node.name}");
 }
 
-fn launch_of(assignment: Assignment) -> Launch {
+pub(in crate::runs) fn launch_of(assignment: Assignment) -> Launch {
     match assignment.intent {
         Intent::Start(launch) => *launch,
         other @ Intent::Stop { .. } => panic!("{other:?}"),

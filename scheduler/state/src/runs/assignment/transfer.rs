@@ -17,7 +17,7 @@ use berth_types::job_spec::template::{Piece, Template};
 use berth_types::job_spec::{
     CONNECTION_PREFIX, Condition, ConditionKind, OptionTree, Remote, Sql, Transfer, Wait,
 };
-use berth_types::model::{Attempt, AttemptState, RemoteJobState};
+use berth_types::model::{Attempt, AttemptState};
 use berth_types::reason::EndReason;
 use berth_types::resources::MEMORY;
 use berth_types::time::Timestamp;
@@ -26,10 +26,9 @@ use super::Error;
 use super::context::LaunchContext;
 use super::syntax::Syntax;
 use crate::hooks;
+use crate::runs::remote_job::{self, OpenJob};
 use crate::runs::results::checked_step;
 
-/// The result of `berth-transfer` if the remote job failed.
-const JOB_FAILED: EndReason = EndReason::FailedExit(1);
 /// A lower bound on the JSON around each value of a condition, which is charged before the document is complete.
 const FIELD_BYTES_MIN: usize = 12;
 
@@ -207,9 +206,13 @@ impl LaunchContext<'_> {
         }
 
         // Attempts that share a remote job get the same key, so that a later one can find the job.
-        let (first, submitted) = self.remote_job_history();
-        let key = format!("berth-{}-{}-{first}", self.run.id, u64::from(self.step.task(self.index)));
-        let attempt = RemoteAttempt { key, inherited: first != self.number, submitted };
+        let current = self.attempt()?;
+        let open = OpenJob::before(self.state, current);
+        let attempt = RemoteAttempt {
+            key: remote_job::key(self.run.id, open.as_ref().map_or(current, |job| job.first)),
+            inherited: open.is_some(),
+            submitted: open.as_ref().is_some_and(OpenJob::is_submitted),
+        };
         let document = Document::Remote(document::Remote { options, attempt });
 
         let mut files = self.transfer_dir(&document, std::iter::empty())?;
@@ -238,29 +241,6 @@ impl LaunchContext<'_> {
             files.push(file(&format!("{name}.connection"), FileSource::SecretText(vec![secret])));
         }
         Ok(files)
-    }
-
-    /// Returns the number of the first attempt that shares this attempt's remote job, and whether one of them
-    /// has submitted it. Attempts share a job until it has failed or been cancelled (ADR 71).
-    fn remote_job_history(&self) -> (u32, bool) {
-        let mut first = self.number;
-        let mut is_submitted = false;
-        for (later, earlier) in self.attempts().zip(self.attempts().skip(1)) {
-            let AttemptState::Ended { reason, .. } = &earlier.state else { continue };
-            let progress =
-                later.previous.get().and_then(|handle| self.state.tables().progress().get(&handle));
-            let job = progress.and_then(|progress| progress.remote_job);
-            if *reason == JOB_FAILED || job == Some(RemoteJobState::Cancelled) {
-                break;
-            }
-
-            first = earlier.number;
-            // A lost node reports nothing, so assume that its attempt got as far as submitting the job.
-            let is_unreported =
-                progress.is_none() && *reason == EndReason::NodeLost && earlier.started.is_some();
-            is_submitted |= is_unreported || job == Some(RemoteJobState::Submitted);
-        }
-        (first, is_submitted)
     }
 
     /// Iterates over this attempt and its predecessors, back to the last manual rerun of the task.

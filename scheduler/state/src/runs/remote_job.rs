@@ -1,0 +1,189 @@
+//! The life cycle of a remote job, which a `remote` task runs in another system (ADR 250).
+//!
+//! The job can outlive the attempt that submitted it, and only an attempt can reach the service. The servers store
+//! nothing about it. They derive its [`Phase`] from how the task's attempts have ended, and decide three things:
+//!
+//! | Phase         | The next attempt                    | Retried without `retry` | If the task has ended |
+//! |---------------|-------------------------------------|-------------------------|-----------------------|
+//! | `Absent`      | looks for the key, or submits       | yes                     |                       |
+//! | `Unconfirmed` | looks for the key, or submits       | yes                     | the run warns         |
+//! | `Submitted`   | reattaches, and never submits       | yes                     | the run warns         |
+//! | `Interrupted` | submits with a new key              | yes                     |                       |
+//! | `Ended`       | submits with a new key              | no                      |                       |
+//! | `Forgotten`   | submits with a new key              | no                      |                       |
+//!
+//! A timeout is never retried without `retry`, whatever the phase. A forgotten job needs a `retry` that names it.
+
+use berth_types::id::{AttemptHandle, RunId, TenantHandle};
+use berth_types::job_spec::{FailureKind, ProgramSpec, TaskSpec};
+use berth_types::model::{Attempt, AttemptState, RemoteJobState, Step, Task, TaskState};
+use berth_types::reason::EndReason;
+
+use crate::State;
+
+// The exit codes of `berth-transfer` (`executors/transfer/src/error.rs`).
+const JOB_FAILED: i32 = 1;
+const INVALID_REQUEST: i32 = 64;
+const JOB_FORGOTTEN: i32 = 73;
+const STOPPED: i32 = 75;
+const ACCESS_DENIED: i32 = 77;
+
+/// What the servers know about a remote job. Among the attempts that share a job, the greatest value holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    /// Nothing was submitted.
+    Absent,
+    /// An attempt may have sent the submission, but has not reported a job.
+    Unconfirmed,
+    /// The service has accepted the job, and no attempt has reported its end.
+    Submitted,
+    /// The job was cancelled because its attempt had to leave the node.
+    Interrupted,
+    /// The job has finished, or was cancelled because of a timeout, a limit or a user.
+    Ended,
+    /// The service no longer knows the job, which may or may not have done its work.
+    Forgotten,
+}
+
+impl Phase {
+    /// Returns the phase in which one attempt has left the job.
+    fn after(state: &State, handle: AttemptHandle, attempt: &Attempt) -> Phase {
+        let AttemptState::Ended { reason, .. } = &attempt.state else { return Phase::Unconfirmed };
+        let progress = state.tables.progress().get(&handle);
+        let reported = progress.and_then(|progress| progress.remote_job);
+
+        match (reason, reported) {
+            (EndReason::Succeeded | EndReason::Skipped(_) | EndReason::FailedExit(JOB_FAILED), _) => {
+                Phase::Ended
+            }
+            (EndReason::FailedExit(JOB_FORGOTTEN), _) => Phase::Forgotten,
+            (
+                EndReason::Preempted | EndReason::NodeLost | EndReason::FailedExit(STOPPED),
+                Some(RemoteJobState::Cancelled),
+            ) => Phase::Interrupted,
+            (_, Some(RemoteJobState::Cancelled)) => Phase::Ended,
+            (_, Some(RemoteJobState::Submitted)) => Phase::Submitted,
+
+            // A lost node reports nothing, so assume that its attempt got as far as submitting the job.
+            (EndReason::NodeLost, None) if progress.is_none() && attempt.started.is_some() => {
+                Phase::Submitted
+            }
+            // The node may have been lost before it could report the start.
+            (EndReason::NodeLost, None) => Phase::Unconfirmed,
+            (EndReason::FailedExit(INVALID_REQUEST | ACCESS_DENIED), None) => Phase::Absent,
+            (_, None) if attempt.started.is_none() => Phase::Absent,
+            (_, None) => Phase::Unconfirmed,
+        }
+    }
+
+    /// Returns whether the next attempt has the same key.
+    fn is_open(self) -> bool {
+        match self {
+            Phase::Absent | Phase::Unconfirmed | Phase::Submitted => true,
+            Phase::Interrupted | Phase::Ended | Phase::Forgotten => false,
+        }
+    }
+}
+
+/// A remote job that a further attempt of its task would continue.
+pub(super) struct OpenJob<'a> {
+    /// The first attempt that had the job's key.
+    pub(super) first: &'a Attempt,
+    phase: Phase,
+}
+
+impl<'a> OpenJob<'a> {
+    /// Returns the job that `attempt` continues, or `None` if it begins a new one.
+    pub(super) fn before(state: &'a State, attempt: &Attempt) -> Option<OpenJob<'a>> {
+        let previous = attempt.previous.get()?;
+
+        // Rerunning a whole step gives it new task records, and is new work.
+        if state.tables.attempts().get(previous)?.task != attempt.task {
+            return None;
+        }
+        OpenJob::after(state, previous)
+    }
+
+    /// Returns the job that the attempt `last` and its predecessors have left open.
+    fn after(state: &'a State, last: AttemptHandle) -> Option<OpenJob<'a>> {
+        let task = state.tables.attempts().get(last)?.task;
+        let mut job: Option<OpenJob<'a>> = None;
+        let mut next = Some(last);
+
+        while let Some(handle) = next
+            && let Some(attempt) = state.tables.attempts().get(handle)
+        {
+            let phase = Phase::after(state, handle, attempt);
+            if attempt.task != task || !phase.is_open() {
+                break;
+            }
+
+            let later = job.map_or(Phase::Absent, |job| job.phase);
+            job = Some(OpenJob { first: attempt, phase: phase.max(later) });
+            next = attempt.previous.get();
+        }
+        job
+    }
+
+    /// Returns whether an attempt must fail if it cannot find the job, instead of submitting it.
+    pub(super) fn is_submitted(&self) -> bool {
+        self.phase == Phase::Submitted
+    }
+}
+
+/// Returns the key of the job whose first attempt is `first`.
+pub(super) fn key(run: RunId, first: &Attempt) -> String {
+    format!("berth-{run}-{}-{}", u64::from(first.task), first.number)
+}
+
+/// Returns false if a task's remote job forbids an automatic retry that its retry policy would allow.
+pub(super) fn allows_retry(state: &State, spec: &TaskSpec, task: &Task, reason: &EndReason) -> bool {
+    if !matches!(spec.program, ProgramSpec::Remote(_)) {
+        return true;
+    }
+    let Some(latest) = task.latest_attempt() else { return true };
+
+    let has_own_policy = spec.retry != spec.program.default_retry();
+    match Phase::after(state, latest, state.attempt(latest)) {
+        // The job may have succeeded, which a policy for failures does not expect.
+        Phase::Forgotten => spec.retry.on.contains(&FailureKind::Exit(JOB_FORGOTTEN)),
+        Phase::Ended => has_own_policy,
+        Phase::Absent | Phase::Unconfirmed | Phase::Submitted | Phase::Interrupted => {
+            has_own_policy || *reason != EndReason::TimedOut
+        }
+    }
+}
+
+impl State {
+    /// Returns the key of a remote job that may still be running although the task at `index` has ended.
+    pub fn abandoned_remote_job(&self, step: &Step, index: u32) -> Option<String> {
+        if index >= step.opened {
+            return None;
+        }
+
+        let task = self.tables.tasks().get(step.task(index))?;
+        if !matches!(task.state, TaskState::Ended(_)) {
+            return None;
+        }
+        self.running_remote_job(task)
+    }
+
+    /// Returns the keys of the remote jobs that a tenant's unfinished tasks may be running.
+    pub fn remote_jobs_of(&self, tenant: TenantHandle) -> impl Iterator<Item = String> {
+        let runs = self.index.job_records_of(tenant).flat_map(|job| self.index.active_runs_of(job));
+        let steps = runs.flat_map(|run| self.run(run).step_handles());
+        let tasks = steps.flat_map(|step| self.index.open_tasks_of(self.step(step)));
+        tasks.filter_map(|task| self.running_remote_job(self.tables.tasks().get(task)?))
+    }
+
+    /// Returns the key of a task's remote job, if it has one that may be running.
+    fn running_remote_job(&self, task: &Task) -> Option<String> {
+        let step = self.step(task.step);
+        if !matches!(self.task_spec(step).program, ProgramSpec::Remote(_)) {
+            return None;
+        }
+
+        let job = OpenJob::after(self, task.latest_attempt()?)?;
+        (job.phase != Phase::Absent).then(|| key(self.run(step.run).id, job.first))
+    }
+}

@@ -1,0 +1,185 @@
+//! Tests of the life cycle of a remote job: when it is submitted again, and when a run warns that it was left running.
+
+use berth_types::assignment::FileSource;
+use berth_types::assignment::document::{Document, RemoteAttempt};
+use berth_types::command::reply::Reply;
+use berth_types::command::{AttemptUpdate, Command, RetryRun};
+use berth_types::fixtures::{test_job, test_node, test_options, test_task};
+use berth_types::id::RunHandle;
+use berth_types::job_spec::{Count, ExecutorKind, FailureKind, ProgramSpec, Remote, Retry, TaskSpec};
+use berth_types::model::RemoteJobState::{Cancelled, Submitted};
+use berth_types::model::{Progress, RemoteJobState, TaskState};
+use berth_types::reason::EndReason::{
+    self, DiskExceeded, FailedExit, FailedSignal, NodeLost, OomKilled, Preempted, TimedOut,
+};
+use berth_types::time::Millis;
+
+use crate::runs::assignment::tests::launch_of;
+use crate::runs::assignment::{date_in_utc, resolve};
+use crate::testing::Cluster;
+
+/// What follows an attempt without a user's help.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Next {
+    /// An attempt that has the same key, and may submit the job.
+    LooksUp,
+    Reattaches,
+    SubmitsAgain,
+    Fails,
+    FailsAndWarns,
+}
+
+struct Scenario {
+    cluster: Cluster,
+    run: RunHandle,
+}
+
+impl Scenario {
+    fn new(retry: Retry, count: Count) -> Scenario {
+        let mut node = test_node("n1");
+        let executor = node.facts.executors[&ExecutorKind::Fake].clone();
+        node.facts.executors.insert(ExecutorKind::Transfer, executor);
+        node.facts.run_dirs = "/srv/berth/runs".into();
+        let mut cluster = Cluster::new();
+        cluster.execute(Command::RegisterNode(node));
+
+        let program =
+            ProgramSpec::Remote(Remote { settings: test_options(r#"{"submit": "https://h/{key}"}"#) });
+        let run =
+            cluster.run(test_job("spark", vec![TaskSpec { program, retry, count, ..test_task("a", &[]) }]));
+        Scenario { cluster, run }
+    }
+
+    /// Runs an attempt of the task at `index`, and returns what it was told about its job.
+    fn attempt(&mut self, index: u32, reason: EndReason, job: Option<RemoteJobState>) -> RemoteAttempt {
+        let cluster = &mut self.cluster;
+        let task = cluster.task(self.run, 0, index);
+        if let Some(TaskState::Backoff { until }) =
+            cluster.state.tables().tasks().get(task).map(|task| task.state.clone())
+        {
+            cluster.now = cluster.now.max(until);
+        }
+        cluster.advance_all();
+
+        let node = cluster.state.node_named("n1").unwrap();
+        let attempt = cluster.place(task, node).unwrap();
+        let launch = launch_of(resolve(&cluster.state, attempt, date_in_utc).unwrap());
+        let FileSource::Text(json) = &launch.files[0].source else { panic!("{:?}", launch.files) };
+        let Document::Remote(remote) = Document::from_json(json).unwrap() else { panic!("{json}") };
+
+        let mut end = cluster.ended(reason, "");
+        if let AttemptUpdate::Ended { progress, .. } = &mut end {
+            *progress = job.map(|job| Progress { remote_job: Some(job), ..Progress::default() });
+        }
+        cluster.report(attempt, end);
+        cluster.advance_all();
+        remote.attempt
+    }
+
+    fn abandoned(&self, index: u32) -> Option<String> {
+        let state = &self.cluster.state;
+        state.abandoned_remote_job(state.step(self.cluster.step(self.run, 0)), index)
+    }
+
+    fn cancel(&mut self) {
+        let run = self.cluster.state.run(self.run).id;
+        self.cluster.execute(Command::CancelRun { run, skip_finally: false });
+        self.cluster.advance_all();
+    }
+
+    fn retry(&mut self) {
+        let run = self.cluster.state.run(self.run).id;
+        let retry = RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
+        assert_eq!(self.cluster.execute(Command::RetryRun(retry)), Reply::Done);
+    }
+}
+
+fn next_after(retry: Retry, reason: EndReason, job: Option<RemoteJobState>) -> Next {
+    let mut scenario = Scenario::new(retry, Count::Single);
+    let first = scenario.attempt(0, reason, job);
+    if scenario.cluster.result_of(scenario.run).is_some() {
+        return if scenario.abandoned(0).is_some() { Next::FailsAndWarns } else { Next::Fails };
+    }
+
+    assert_eq!(scenario.abandoned(0), None, "a task that will be retried has not abandoned its job");
+    let second = scenario.attempt(0, EndReason::Succeeded, Some(Submitted));
+    assert_eq!(scenario.abandoned(0), None);
+    assert_eq!(second.inherited, second.key == first.key);
+    match (second.inherited, second.submitted) {
+        (true, true) => Next::Reattaches,
+        (true, false) => Next::LooksUp,
+        (false, false) => Next::SubmitsAgain,
+        (false, true) => panic!("a new job counts as submitted"),
+    }
+}
+
+fn own_policy() -> Retry {
+    Retry { max_attempts: 3, initial: Millis(1), ..Retry::default() }
+}
+
+#[test]
+fn only_retry_submits_a_job_again_after_a_failure_or_a_timeout() {
+    // How the attempt ends, what it has reported, and what follows without and with `retry`.
+    for (reason, job, by_default, with_retry) in [
+        (FailedExit(1), Some(Submitted), Next::Fails, Next::SubmitsAgain),
+        (TimedOut, Some(Cancelled), Next::Fails, Next::SubmitsAgain),
+        (DiskExceeded, Some(Cancelled), Next::Fails, Next::SubmitsAgain),
+        (TimedOut, Some(Submitted), Next::FailsAndWarns, Next::Reattaches),
+        (TimedOut, None, Next::FailsAndWarns, Next::LooksUp),
+        (FailedExit(77), Some(Submitted), Next::FailsAndWarns, Next::Reattaches),
+        (FailedExit(77), None, Next::Fails, Next::LooksUp),
+        (FailedExit(73), Some(Submitted), Next::Fails, Next::Fails),
+        (FailedExit(69), Some(Submitted), Next::Reattaches, Next::Reattaches),
+        (FailedSignal(9), Some(Submitted), Next::Reattaches, Next::Reattaches),
+        (FailedSignal(9), None, Next::LooksUp, Next::LooksUp),
+        (OomKilled, Some(Submitted), Next::Reattaches, Next::Reattaches),
+        (NodeLost, None, Next::Reattaches, Next::Reattaches),
+        (Preempted, Some(Submitted), Next::Reattaches, Next::Reattaches),
+        (Preempted, Some(Cancelled), Next::SubmitsAgain, Next::SubmitsAgain),
+        (FailedExit(75), Some(Cancelled), Next::SubmitsAgain, Next::SubmitsAgain),
+    ] {
+        assert_eq!(next_after(Remote::default_retry(), reason.clone(), job), by_default, "{reason}, {job:?}");
+        assert_eq!(next_after(own_policy(), reason.clone(), job), with_retry, "{reason}, {job:?}");
+    }
+}
+
+#[test]
+fn forgotten_job_is_submitted_again_only_on_request() {
+    let retry = Retry { on: vec![FailureKind::Exit(73)], ..own_policy() };
+    assert_eq!(next_after(retry, FailedExit(73), Some(Submitted)), Next::SubmitsAgain);
+
+    let mut scenario = Scenario::new(Remote::default_retry(), Count::Single);
+    let first = scenario.attempt(0, FailedExit(73), Some(Submitted));
+    scenario.retry();
+    let second = scenario.attempt(0, EndReason::Succeeded, Some(Submitted));
+    assert!(second.key != first.key && !second.submitted, "{second:?}");
+}
+
+#[test]
+fn cancelling_during_a_backoff_names_the_jobs_that_were_left_running() {
+    let mut scenario = Scenario::new(Remote::default_retry(), Count::Fixed(3));
+    scenario.attempt(0, EndReason::Succeeded, Some(Submitted));
+    let left = scenario.attempt(1, FailedSignal(9), Some(Submitted));
+    // An attempt that cannot reach the service learns nothing about the job.
+    scenario.attempt(1, FailedExit(69), None);
+
+    let state = &scenario.cluster.state;
+    let tenant = state.job(state.run(scenario.run).job).tenant;
+    assert_eq!(Vec::from_iter(state.remote_jobs_of(tenant)), [left.key.as_str()]);
+
+    scenario.cancel();
+    assert_eq!([0, 1, 2].map(|index| scenario.abandoned(index)), [None, Some(left.key), None]);
+}
+
+#[test]
+fn retrying_the_run_reattaches_to_a_job_that_was_left_running() {
+    let mut scenario = Scenario::new(Remote::default_retry(), Count::Single);
+    let first = scenario.attempt(0, FailedSignal(9), Some(Submitted));
+    scenario.cancel();
+    assert_eq!(scenario.abandoned(0), Some(first.key.clone()));
+
+    scenario.retry();
+    let second = scenario.attempt(0, EndReason::Succeeded, Some(Submitted));
+    assert!(second.key == first.key && second.submitted, "{second:?}");
+    assert_eq!(scenario.abandoned(0), None);
+}
