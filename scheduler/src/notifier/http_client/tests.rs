@@ -99,7 +99,7 @@ async fn proxy_with_tls_is_verified_with_the_given_roots() {
     let proxies = Proxies::from_variables(|name| (name == "http_proxy").then(|| url.clone()));
     let proxies = proxies.with_roots(vec![CertificateDer::from_pem_slice(CA_CERTIFICATE).unwrap()]);
 
-    let config = ureq::Agent::config_builder().tls_config(berth_egress::tls_config(&[]));
+    let config = Agent::config_builder().tls_config(berth_egress::tls_config(&[]));
     let agent = berth_egress::agent(config, proxies, None);
     let sent =
         tokio::task::spawn_blocking(move || agent.post("http://a.invalid/").send("the body").map(drop));
