@@ -4,6 +4,8 @@
 //! run that succeeds, the destination must equal that of a small model, unless a warning named the difference.
 //! `BERTH_TEST_SIZE=full` or `long` runs more seeds, and `BERTH_TEST_SEED` replays one.
 
+mod files;
+
 use std::collections::BTreeMap;
 use std::env;
 
