@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use self::listing::Listing;
 use self::messages::Messages;
 use berth_transfer_spec::document::{self, Subject};
+use berth_transfer_spec::selection::Selection;
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -342,7 +343,15 @@ fn each_file(
     mut visit: impl FnMut(&str, Entry) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let (from, include) = split_pattern(location);
-    let options = Options { concurrency: 1, retry_timeout: RETRY_TIMEOUT, include, ..Options::default() };
+
+    // As in a shell, `in/*` does not match the files in `in/old/`, which therefore need not be read.
+    let names_files = !include.is_empty() && !location.ends_with('/');
+    let is_bounded = names_files && !location.contains("**");
+    let exclude = include.iter().filter(|_| is_bounded).map(|pattern| format!("{pattern}/")).collect();
+    let selection = Selection::new(&include, &[])?;
+
+    let options =
+        Options { concurrency: 1, retry_timeout: RETRY_TIMEOUT, include, exclude, ..Options::default() };
     let spec = TransferSpec {
         from: from.to_owned(),
         to: String::new(),
@@ -352,9 +361,13 @@ fn each_file(
     };
 
     let source = location::source(&spec)?;
-    Filter::new(&spec.options)?
-        .list_finished(&*source, &spec.report)
-        .try_for_each(|entry| visit(from, entry?))
+    for entry in Filter::new(&spec.options)?.list_finished(&*source, &spec.report) {
+        let entry = entry?;
+        if !names_files || selection.names(&entry.path) {
+            visit(from, entry)?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -471,5 +484,24 @@ mod tests {
 
         fields["for"][0]["options"] = json!({ "colour": "red" });
         assert!(parse(&fields).unwrap_err().message.contains("colour"));
+    }
+
+    #[test]
+    fn glob_matches_the_files_of_a_directory_only_if_it_says_so() {
+        let home = tempfile::tempdir().unwrap();
+        fs::create_dir(home.path().join("b.csv")).unwrap();
+        for path in ["a.csv", "b.csv/_SUCCESS", "b.csv/c.csv"] {
+            fs::write(home.path().join(path), "").unwrap();
+        }
+
+        for (glob, expected) in [("*", 1), ("*.csv", 1), ("**/*.csv", 2), ("*.csv/", 2), ("**", 3)] {
+            let mut count = 0;
+            let visit = |_: &str, _| {
+                count += 1;
+                Ok(())
+            };
+            each_file(home.path(), &format!("{}/{glob}", home.path().display()), visit).unwrap();
+            assert_eq!(count, expected, "{glob}");
+        }
     }
 }

@@ -12,10 +12,10 @@ pub mod definition;
 pub mod document;
 pub mod options;
 pub mod parquet;
-pub mod patterns;
 mod remote_job;
 pub mod plan;
 pub mod rules;
+pub mod selection;
 mod store;
 pub mod tree;
 

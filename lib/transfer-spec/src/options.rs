@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Error;
 use crate::cast::{self, Cast};
 use crate::csv::Csv;
 use crate::definition::{self, Definition, Kind};
+use crate::selection::Pattern;
 use crate::tree::{Tree, Value};
-use crate::{Error, patterns};
 
 /// Memory limit if the spec sets none.
 const DEFAULT_MEMORY: u64 = 256 << 20;
@@ -366,9 +367,7 @@ impl Setting<'_> {
 
     fn pattern(self) -> Result<String, Error> {
         let text = self.text()?;
-        if let Err(error) = patterns::glob(&text) {
-            return Err(Error::new(self.option.name, format!("invalid pattern `{text}`: {}", error.kind())));
-        }
+        Pattern::parse(self.option.name, &text)?;
         Ok(text)
     }
 

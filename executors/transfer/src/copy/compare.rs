@@ -164,9 +164,10 @@ impl Transfer<'_> {
     /// Records an entry of the source's listing, whether or not it will be copied.
     fn record_listed(&self, found: &mut Findings, job: &FileJob) -> Result<(), Error> {
         let FileJob { source, existing } = job;
-        found.has_files |= !source.is_dir() && self.filter.matches_path(&source.path);
-        let has_existing_file = existing.as_ref().is_some_and(|entry| !entry.is_dir());
-        found.surplus.total += u64::from(self.is_in_shard(source) && has_existing_file);
+        if !source.is_dir() && self.filter.matches_path(&source.path) {
+            found.has_files = true;
+            found.surplus.total += u64::from(self.is_in_shard(source) && existing.is_some());
+        }
 
         if source.is_dir()
             && self.endpoints.sink.capabilities().directories

@@ -5,7 +5,7 @@
 //!
 //! Two checks guard against a wrong or unmounted source. Nothing is deleted if the source has no files
 //! (unless `allow_empty` is set), or if the surplus exceeds the percentage in the `mirror` option. With a
-//! limit of 10% and 200 files at the destination, 20 can be deleted, whereas 21 fail the transfer.
+//! limit of 10% and 200 selected files at the destination, 20 can be deleted, whereas 21 fail the transfer.
 
 use super::compare::{Findings, is_unreadable, obstruction};
 use super::failures::{Failures, Operation, concerns_one_entry};
@@ -21,7 +21,7 @@ pub(super) struct Surplus {
     pub(super) entries: Sorter,
     /// Number of entries other than directories.
     pub(super) files: u64,
-    /// Number of all files at the destination.
+    /// Number of selected files at the destination.
     pub(super) total: u64,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Removed {
 }
 
 impl Transfer<'_> {
-    /// Counts an entry that exists only at the destination, and marks it for deletion if the filter selects it.
+    /// Counts an entry that exists only at the destination and marks it for deletion, if the filter selects it.
     pub(super) fn record_surplus(
         &self,
         pass: &Pass<'_>,
@@ -47,19 +47,20 @@ impl Transfer<'_> {
             return Ok(());
         }
 
-        let surplus = &mut found.surplus;
-        let files = u64::from(!entry.is_dir());
-        surplus.total += files;
-
-        let read_error = if is_unreadable(entry) { obstruction(entry) } else { None };
-        match read_error {
-            Some(error) if self.filter.matches(entry)? => pass.work.reject(entry, &error),
-            None if self.filter.matches_path(&entry.path) => {
-                surplus.files += files;
-                surplus.entries.push(entry)
-            }
-            _ => Ok(()),
+        if is_unreadable(entry) {
+            return match obstruction(entry) {
+                Some(error) if self.filter.matches(entry)? => pass.work.reject(entry, &error),
+                _ => Ok(()),
+            };
         }
+        if !self.filter.matches_path(&entry.path) {
+            return Ok(());
+        }
+
+        let files = u64::from(!entry.is_dir());
+        found.surplus.total += files;
+        found.surplus.files += files;
+        found.surplus.entries.push(entry)
     }
 
     /// Returns the error for a deletion that the options do not allow.
@@ -73,7 +74,9 @@ impl Transfer<'_> {
             return None;
         }
 
-        let count = format!("{files} of the {total} files at the destination");
+        let has_patterns = !self.options.include.is_empty() || !self.options.exclude.is_empty();
+        let noun = if has_patterns { "selected files" } else { "files" };
+        let count = format!("{files} of the {total} {noun} at the destination");
         let message = format!("{count} are not in the source, which is more than {percent}%");
         Some(Error::new(Kind::Conflict, message))
     }

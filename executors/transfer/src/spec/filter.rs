@@ -1,13 +1,13 @@
 //! Selects the entries of a directory by path, size and age.
 //!
-//! `Filter` applies a spec's `include` and `exclude` patterns and its limits to each listed entry. `Prune`
-//! uses the same patterns to tell a store which directories it need not list at all. Paths are relative to
-//! the listed directory, and those of directories end with a slash.
+//! `Filter` applies a spec's [`Selection`] and its limits to each listed entry. `Prune` uses the same selection
+//! to tell a store which directories it need not list at all. Paths are relative to the listed directory, and
+//! those of directories end with a slash.
 
 use std::sync::Arc;
 
-use berth_transfer_spec::{Store, patterns};
-use globset::{Glob, GlobSet, GlobSetBuilder};
+use berth_transfer_spec::Store;
+use berth_transfer_spec::selection::Selection;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::error::{Error, Kind, Origin};
@@ -16,101 +16,24 @@ use crate::spec::options::{Limits, Options};
 use crate::spec::{TransferSpec, location};
 use crate::store::{self, Entries, Entry, EntryKind, Source, sort};
 
-/// Selects entries by glob patterns on their relative paths, and files also by size and age. An exclude
-/// pattern that matches a directory excludes everything below it.
+/// Selects entries by their relative paths, and files also by size and age.
 #[derive(Debug)]
 pub(crate) struct Filter {
-    patterns: Arc<Patterns>,
+    selection: Arc<Selection>,
     limits: Limits,
     /// The time against which file ages are measured. It is fixed so that ages do not change during a
     /// transfer.
     now: Timestamp,
 }
 
-#[derive(Debug)]
-struct Patterns {
-    include: Option<GlobSet>,
-    /// Where each include pattern can match.
-    reaches: Vec<Reach>,
-    exclude: GlobSet,
-    /// Matches the directories that are excluded with all their contents, without the trailing slash.
-    exclude_dirs: GlobSet,
-}
-
-/// The part of the tree in which a pattern can match.
-///
-/// For `logs/2026-*/*.gz`, the prefix is `logs/2026-` and the depth is 2. So `logs/` and `logs/2026-01/` must
-/// be listed, but neither `tmp/` nor `logs/2026-01/old/`.
-#[derive(Debug)]
-struct Reach {
-    /// The text before the first wildcard.
-    prefix: String,
-    /// The maximum number of slashes in a matching path, if there is one.
-    depth: Option<usize>,
-}
-
-impl Reach {
-    fn of(glob: &str) -> Reach {
-        let prefix = glob.split(['*', '?', '[', '{', '\\']).next().unwrap_or_default().to_owned();
-        // Both `**` and a character class can match a slash.
-        let is_bounded = !glob.contains("**") && !glob.contains('[');
-        Reach { prefix, depth: is_bounded.then(|| glob.matches('/').count()) }
-    }
-
-    /// Returns `true` if the pattern may match something below `dir`.
-    fn includes(&self, dir: &str) -> bool {
-        (self.prefix.starts_with(dir) || dir.starts_with(&self.prefix))
-            && self.depth.is_none_or(|depth| dir.matches('/').count() <= depth)
-    }
-}
-
-impl Patterns {
-    fn new(options: &Options) -> Result<Patterns, Error> {
-        let include = globs(&options.include)?;
-        let exclude = globs(&options.exclude)?;
-        // `tmp/**` also excludes the directory `tmp` itself. The patterns are compiled a second time, and the
-        // leading slash anchors them at the root so that their meaning stays the same.
-        let dirs = exclude.iter().map(|glob| format!("/{}", glob.glob().trim_end_matches("/**")));
-        Ok(Patterns {
-            reaches: include.iter().map(|glob| Reach::of(glob.glob())).collect(),
-            include: if include.is_empty() { None } else { Some(glob_set(include)?) },
-            exclude_dirs: glob_set(globs(&dirs.collect::<Vec<_>>())?)?,
-            exclude: glob_set(exclude)?,
-        })
-    }
-
-    /// Returns `true` if an exclude pattern matches the path or a directory above it.
-    fn excludes(&self, path: &str) -> bool {
-        if self.exclude.is_empty() {
-            return false;
-        }
-
-        let mut dirs = path.match_indices('/').map(|(slash, _)| &path[..slash]);
-        if dirs.any(|dir| self.exclude_dirs.is_match(dir)) {
-            return true;
-        }
-
-        !path.ends_with('/') && self.exclude.is_match(path)
-    }
-
-    /// Returns `true` if a directory is excluded, or no include pattern can match below it.
-    fn skips(&self, dir: &str) -> bool {
-        if self.excludes(dir) {
-            return true;
-        }
-
-        self.include.is_some() && !self.reaches.iter().any(|reach| reach.includes(dir))
-    }
-}
-
 /// Tells a listing which directories it need not read. The default skips none.
 #[derive(Debug, Clone, Default)]
-pub struct Prune(Option<Arc<Patterns>>);
+pub struct Prune(Arc<Selection>);
 
 impl Prune {
     /// Returns `true` if nothing below a directory is selected. `dir` ends with a slash.
     pub fn skips(&self, dir: &str) -> bool {
-        self.0.as_ref().is_some_and(|patterns| patterns.skips(dir))
+        self.0.skips(dir)
     }
 }
 
@@ -120,12 +43,12 @@ impl Filter {
     /// # Errors
     /// Returns an error if a pattern is invalid.
     pub(crate) fn new(options: &Options) -> Result<Filter, Error> {
-        let patterns = Arc::new(Patterns::new(options)?);
-        Ok(Filter { patterns, limits: options.limits.clone(), now: Timestamp::now() })
+        let selection = Arc::new(Selection::new(&options.include, &options.exclude)?);
+        Ok(Filter { selection, limits: options.limits.clone(), now: Timestamp::now() })
     }
 
     pub(crate) fn prune(&self) -> Prune {
-        Prune(Some(self.patterns.clone()))
+        Prune(self.selection.clone())
     }
 
     /// Lists a transfer's source in any order, including entries that are not selected. A source that is
@@ -201,7 +124,7 @@ impl Filter {
             // The contents of an unreadable directory are unknown, so it is selected if anything below it
             // could be.
             EntryKind::Unreadable { .. } if entry.path.ends_with('/') => {
-                Ok(!self.patterns.skips(&entry.path))
+                Ok(!self.selection.skips(&entry.path))
             }
             _ if !self.matches_path(&entry.path) => Ok(false),
             EntryKind::Unreadable { .. } => Ok(true),
@@ -213,10 +136,10 @@ impl Filter {
         }
     }
 
-    /// Returns `true` if the patterns select a path. The path of a directory ends with a slash.
+    /// Returns `true` if the patterns select a path. This alone decides which entries of a destination a transfer
+    /// may delete, count or verify, because the limits describe the files of the source.
     pub(crate) fn matches_path(&self, path: &str) -> bool {
-        let include = self.patterns.include.as_ref();
-        include.is_none_or(|include| include.is_match(path)) && !self.patterns.excludes(path)
+        self.selection.contains(path)
     }
 
     fn matches_limits(&self, entry: &Entry) -> Result<bool, Error> {
@@ -254,58 +177,11 @@ pub(crate) fn all_files(source: &dyn Source) -> Entries<'_> {
     }
 }
 
-fn globs(texts: &[String]) -> Result<Vec<Glob>, Error> {
-    texts.iter().map(|text| patterns::glob(text).map_err(|error| invalid_pattern(&error))).collect()
-}
-
-fn glob_set(globs: Vec<Glob>) -> Result<GlobSet, Error> {
-    let mut builder = GlobSetBuilder::new();
-    for glob in globs {
-        builder.add(glob);
-    }
-    builder.build().map_err(|error| invalid_pattern(&error))
-}
-
-fn invalid_pattern(error: &globset::Error) -> Error {
-    Error::invalid(format!("invalid pattern: {error}"))
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use super::*;
-
-    fn filter(include: &[&str], exclude: &[&str]) -> Filter {
-        let texts = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
-        Filter::new(&Options { include: texts(include), exclude: texts(exclude), ..Options::default() })
-            .unwrap()
-    }
-
-    #[test]
-    fn matches_names_and_paths() {
-        let some = filter(&["*.gz", "raw/*.csv"], &["_tmp/", "**/old/**", "cache"]);
-        for path in ["a.gz", "deep/b.gz", "raw/c.csv"] {
-            assert!(some.matches_path(path), "{path}");
-        }
-        for path in ["raw/more/c.csv", "c.csv", "_tmp/a.gz", "x/old/y/a.gz", "x/cache/a.gz"] {
-            assert!(!some.matches_path(path), "{path}");
-        }
-        assert!(filter(&[], &["_tmp/"]).matches_path("_tmp"), "the pattern matches only directories");
-        assert!(Filter::new(&Options { include: vec!["[".into()], ..Options::default() }).is_err());
-    }
-
-    #[test]
-    fn prunes_only_directories_without_selected_entries() {
-        for pattern in ["lost+found/", "lost+found", "/lost+found/**", "**/lost+found/**", "lost*/"] {
-            let prune = filter(&[], &[pattern]).prune();
-            assert!(prune.skips("lost+found/") && !prune.skips("data/"), "{pattern}");
-        }
-        let prune = filter(&["raw/2026-*/*.csv", "/*.txt"], &[]).prune();
-        assert!(!prune.skips("raw/") && !prune.skips("raw/2026-01/"));
-        assert!(prune.skips("other/") && prune.skips("raw/2025-01/") && prune.skips("raw/2026-01/deep/"));
-        assert!(!filter(&["*.csv"], &[]).prune().skips("a/b/"));
-    }
 
     #[test]
     fn matches_sizes_and_known_ages() {

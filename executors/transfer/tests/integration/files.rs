@@ -262,3 +262,43 @@ fn copies_directory_that_keeps_receiving_files() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn mirror_limit_refers_to_the_selected_files() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.sh("mkdir in out; touch in/new.csv; cd out; touch $(seq -f %g.log 200) $(seq -f %g.csv 20)")?;
+
+    let run = workspace.run("from in/\nto out/\ninclude *.csv\nmirror 10")?;
+    run.expect(exit::CONFLICT, "20 of the 21 selected files")?;
+    ensure!(workspace.sh("ls out | wc -l")?.trim() == "221");
+    Ok(())
+}
+
+#[test]
+fn directory_pattern_matches_at_any_depth_unless_it_is_anchored() -> Result<()> {
+    let workspace = Workspace::new()?;
+    for path in ["in/app/.ssh/id", "in/app/a", "out/app/cache/k"] {
+        workspace.write(path, "1")?;
+    }
+
+    for (pattern, expected) in [("cache/", "out/app/a\nout/app/cache/k\n"), ("/cache/", "out/app/a\n")] {
+        let spec = format!("from in/\nto out/\nexclude .ssh/\nexclude {pattern}\nmirror 50");
+        workspace.run(&spec)?.expect(exit::OK, "complete")?;
+        ensure!(workspace.sh("find out -type f | sort")? == expected, "{pattern}");
+    }
+    Ok(())
+}
+
+#[test]
+fn include_selects_a_directory_in_a_copy_and_a_restore() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.write("in/d/e/a", "1")?;
+    workspace.write("in/b", "2")?;
+    workspace.run("from in/\nto backup/\ngenerations 1")?.expect(exit::OK, "complete")?;
+
+    for source in ["from in/", "from backup/\nrestore latest"] {
+        workspace.run(&format!("{source}\nto out/\ninclude d"))?.expect(exit::OK, "1 file")?;
+        ensure!(workspace.sh("find out -type f; rm -r out")? == "out/d/e/a\n");
+    }
+    Ok(())
+}

@@ -6,7 +6,8 @@
 
 use std::collections::HashMap;
 
-use berth_transfer_spec::{parquet, patterns};
+use berth_transfer_spec::parquet;
+use berth_transfer_spec::selection::Selection;
 
 use crate::error::{Error, Kind};
 use crate::format::{Format, compression, hive};
@@ -96,18 +97,22 @@ fn without_other_extensions(
     let expects_known = !reads_pages && entries.iter().any(|entry| is_known(&entry.path));
 
     let explicit = include.iter().filter(|pattern| has_extension(pattern));
-    let named: Vec<_> =
-        explicit.filter_map(|pattern| Some(patterns::glob(pattern).ok()?.compile_matcher())).collect();
+    let named = selections(explicit.map(String::as_str));
     let is_other = |path: &str| {
         let uncompressed = compression::inner_name(path).unwrap_or(path);
         let is_unknown = expects_known && has_extension(uncompressed) && !is_known(path);
-        (is_unknown || is_leftover(path)) && !named.iter().any(|glob| glob.is_match(path))
+        (is_unknown || is_leftover(path)) && !named.iter().any(|pattern| pattern.names(path))
     };
 
     for entry in entries.extract_if(.., |entry| is_other(&entry.path)) {
         report.skipped(&entry.path, "a file with this extension is read only if `include` names it");
     }
     entries
+}
+
+/// Returns a selection for each pattern. A part of a pattern may be invalid by itself, and then names nothing.
+fn selections<'a>(patterns: impl Iterator<Item = &'a str>) -> Vec<Selection> {
+    patterns.filter_map(|pattern| Selection::new(&[pattern.to_owned()], &[]).ok()).collect()
 }
 
 fn is_leftover(path: &str) -> bool {
@@ -124,12 +129,12 @@ fn has_extension(path: &str) -> bool {
 fn without_hidden(spec: &TransferSpec, include: &[String], mut entries: Vec<Entry>) -> Vec<Entry> {
     let parts =
         include.iter().flat_map(|pattern| pattern.split('/')).filter(|part| part.starts_with(['_', '.']));
-    let named: Vec<_> = parts.filter_map(|part| Some(patterns::glob(part).ok()?.compile_matcher())).collect();
+    let named = selections(parts);
     let is_hidden = |part: &str| {
         // A directory such as `_day=1/` is a partition.
         let is_partition = part.starts_with('_') && part.contains('=') && part.ends_with('/');
         let name = part.trim_end_matches('/');
-        name.starts_with(['_', '.']) && !is_partition && !named.iter().any(|glob| glob.is_match(name))
+        name.starts_with(['_', '.']) && !is_partition && !named.iter().any(|pattern| pattern.names(name))
     };
 
     if let [only] = &entries[..]
