@@ -6,7 +6,7 @@ use std::path::Path;
 
 use berth_client::IdempotencyKey;
 use berth_spec::{Code, Report, Severity, escape};
-use berth_transfer_spec::azure;
+use berth_transfer_spec::secrets;
 use serde_json::{Value, json};
 
 use crate::failure::exit::Exit;
@@ -47,7 +47,7 @@ impl Failure {
         Failure {
             exit,
             code: code.into().map(|code: Code| code.to_string()).unwrap_or_default(),
-            message: azure::redact(&message),
+            message: secrets::redact(&message),
             notes: Vec::new(),
             help: None,
             key: None,
@@ -86,7 +86,7 @@ impl Failure {
     /// A command line parse error.
     pub(crate) fn from_clap(error: &clap::Error) -> Failure {
         let original = error.render().to_string();
-        let text = azure::redact(&original);
+        let text = secrets::redact(&original);
 
         let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         let first = lines.next().unwrap_or_default();

@@ -48,7 +48,7 @@ use std::process::ExitCode;
 
 use berth_client::IdempotencyKey;
 use berth_json as json;
-use berth_transfer_spec::azure;
+use berth_transfer_spec::secrets;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
@@ -138,7 +138,8 @@ fn empty_filter(matches: &ArgMatches) -> Option<String> {
 /// Leaves the output to clap, unless it must be JSON or would repeat a secret.
 fn print_usage_error(error: &clap::Error, args: &[OsString]) -> ExitCode {
     let wants_json = commands::wants_json(args);
-    let needs_own_form = wants_json || azure::has_secret(&error.render().to_string());
+    let text = error.render().to_string();
+    let needs_own_form = wants_json || secrets::redact(&text) != text;
     if !error.use_stderr() || !needs_own_form {
         error.exit();
     }

@@ -28,8 +28,8 @@ use berth_transfer::sql::{Applied, Script};
 use berth_transfer::store::{Entries, Entry};
 use berth_transfer::task::{self, progress, shutdown};
 use berth_transfer::wait::Wait;
-use berth_transfer_spec::azure;
 use berth_transfer_spec::document::{self, Document};
+use berth_transfer_spec::secrets;
 use serde_json::json;
 
 /// Environment variable that names the task's output file.
@@ -129,9 +129,8 @@ fn run_task(dir: &Path, is_interactive: bool) -> ExitCode {
         Ok(final_status) => (ExitCode::SUCCESS, final_status, ""),
         Err(error) => {
             let hint = task::sandbox_hint(dir, &error).unwrap_or_default();
-            let message = azure::redact(&error.message);
-            log(&format!("{message}{hint}"));
-            (ExitCode::from(error.kind as u8), message, hint)
+            log(&format!("{error}{hint}"));
+            (ExitCode::from(error.kind as u8), error.message, hint)
         }
     };
 
@@ -360,7 +359,7 @@ fn file_count(files: u64) -> String {
 
 fn log(text: &str) {
     // There is nowhere to report a failure to write to stderr.
-    let _ = writeln!(io::stderr(), "{text}");
+    let _ = writeln!(io::stderr(), "{}", secrets::redact(text));
 }
 
 /// Appends `key=value` lines to the task's outputs.

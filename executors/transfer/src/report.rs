@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use berth_transfer_spec::secrets;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Kind};
@@ -169,11 +170,11 @@ impl Totals {
     }
 }
 
-/// Escapes control characters and bounds the length. Messages quote untrusted names, and end up in the task's
-/// `key=value` outputs, where a line break would let a name inject another output.
+/// Masks secrets, escapes control characters and bounds the length. Messages quote untrusted names, and end up in
+/// the task's `key=value` outputs, where a line break would let a name inject another output.
 fn printable(message: &str) -> String {
     let mut text = String::new();
-    for (index, character) in message.chars().enumerate() {
+    for (index, character) in secrets::redact(message).chars().enumerate() {
         if index == MAX_MESSAGE_CHARS {
             return text + "...";
         }

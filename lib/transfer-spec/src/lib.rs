@@ -15,6 +15,7 @@ pub mod parquet;
 mod remote_job;
 pub mod plan;
 pub mod rules;
+pub mod secrets;
 pub mod selection;
 mod store;
 pub mod tree;

@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use berth_transfer_spec::azure;
+use berth_transfer_spec::secrets;
 use http::HeaderMap;
 use serde_json::Value;
 
@@ -154,7 +154,7 @@ impl ErrorBody {
 /// Returns the start of a service's text without the secrets that it may repeat from the request. Only the first
 /// line is kept, because Azure continues with the signed headers.
 fn quote(text: &str) -> String {
-    let line = azure::redact(text.trim().lines().next().unwrap_or_default());
+    let line = secrets::redact(text.trim().lines().next().unwrap_or_default());
     // Error codes can be as long as a signature, but have only letters.
     let is_secret = |run: &str| run.len() >= MIN_SECRET_CHARS && !run.chars().all(char::is_alphabetic);
     let is_delimiter = |c: char| !c.is_ascii_alphanumeric() && !"+/=%".contains(c);

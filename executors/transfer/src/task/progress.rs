@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use berth_transfer_spec::RemoteJobState;
+use berth_transfer_spec::secrets::redact;
 use serde_json::json;
 
 /// Environment variable with the path of the progress socket.
@@ -33,29 +34,30 @@ pub(crate) fn documents(done: u64) {
 
 /// Reports a percentage and a status message.
 pub(crate) fn percent(done: Option<u64>, text: &str) {
-    send(&json!({ "done": done, "total": done.map(|_| 100), "note": text }).to_string());
+    send(&json!({ "done": done, "total": done.map(|_| 100), "note": redact(text) }).to_string());
 }
 
 /// Reports a status message.
 pub fn note(text: &str) {
-    send(&json!({ "note": text }).to_string());
+    send(&json!({ "note": redact(text) }).to_string());
 }
 
 /// Reports the state of the task's remote job and a status message. Later messages leave the state as it is.
 pub(crate) fn remote_job(state: RemoteJobState, text: &str) {
-    send(&json!({ "remote_job": state.as_str(), "note": text }).to_string());
+    send(&json!({ "remote_job": state.as_str(), "note": redact(text) }).to_string());
 }
 
 /// Reports a status message that also belongs in the log.
 #[expect(clippy::print_stderr, reason = "stderr is the task's log")]
 pub(crate) fn warn(text: &str) {
-    eprintln!("{text}");
+    eprintln!("{}", redact(text));
     note(text);
 }
 
 /// Reports the final status as one short line followed by a hint. It is stored with the task's result.
 pub fn final_status(text: &str, hint: &str) {
-    note(&(one_line(text) + hint));
+    // A URL that is cut short would no longer show where its password ends.
+    note(&(one_line(&redact(text)) + hint));
 }
 
 /// Returns the first line of `text`, joined with the second if it ends with a colon.

@@ -302,3 +302,38 @@ fn include_selects_a_directory_in_a_copy_and_a_restore() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn no_message_shows_the_password_of_a_url() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.write("in/a.csv", "a\n1\n")?;
+    let options =
+        ["", "mirror 10", "archive unpack", "archive pack", "generations 1", "restore latest", "only list"];
+
+    // A server without files, because a refused connection would be retried.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let _ = std::io::Read::read(&mut client, &mut [0; 4096]);
+            let response = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+            let _ = std::io::Write::write_all(&mut client, response);
+        }
+    });
+
+    for scheme in ["http", "pg", "sftp", "ftp", "pipe:false pg"] {
+        let url = format!("{scheme}://ann:hunter2@{address}/a.csv");
+        for locations in [format!("from {url}\nto out/"), format!("from in/\nto {url}")] {
+            // A destination command is tried five times, with pauses.
+            if locations.contains("to pipe:") {
+                continue;
+            }
+            for option in options {
+                let run = workspace.run(&format!("{locations}\n{option}"))?;
+                let printed = format!("{}{}{:?}", run.stdout, run.stderr, run.outputs);
+                ensure!(run.code != exit::OK && !printed.contains("hunter2"), "{run:#?}");
+            }
+        }
+    }
+    Ok(())
+}
