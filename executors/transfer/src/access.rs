@@ -5,7 +5,7 @@
 //! A store builds unsigned requests and sends them through `http::Service::with_access`, which
 //! authorizes every attempt with a current credential.
 
-mod aws;
+pub(crate) mod aws;
 mod credential;
 mod providers;
 mod renewal;

@@ -111,10 +111,11 @@ const fn pem_file(name: &'static str, help: &'static str) -> Setting {
 }
 
 /// Every setting except `kind`.
-pub const SETTINGS: [Setting; 18] = [
+pub const SETTINGS: [Setting; 19] = [
     text("account", "NAME", "Azure storage account, S3 access key ID, or user name"),
     text("endpoint", "URL", "URL of the service; HOST:PORT/DATABASE for databases, HOST:PORT for SFTP"),
     text("region", "REGION", "S3 region [default: us-east-1]"),
+    text("addressing", "STYLE", "Where an S3 endpoint expects the bucket: path or virtual [default: path]"),
     text("host_key", "FINGERPRINT", "SFTP host key fingerprint, as printed by `ssh-keygen -lf` (SHA256:...)"),
     text("program", "NAME", "Name of a custom connector, whose executable is berth-connect-NAME"),
     text(
@@ -251,7 +252,7 @@ fn store_settings(store: Store) -> &'static [&'static str] {
         | Store::Mysql
         | Store::SqlServer
         | Store::Oracle => &["account", "endpoint", "tls", "ca", "client_cert"],
-        Store::S3 => &["endpoint", "region", "tls", "ca", "client_cert"],
+        Store::S3 => &["endpoint", "region", "addressing", "tls", "ca", "client_cert"],
         Store::Gcs | Store::Hdfs | Store::Search | Store::Solr => &["endpoint", "tls", "ca", "client_cert"],
         Store::Mongodb | Store::Cassandra => &["endpoint", "tls", "ca", "client_cert"],
         Store::Kafka => &["endpoint", "sasl", "tls", "ca", "client_cert"],
@@ -512,6 +513,9 @@ fn check_setting(store: Store, provider: &Provider, name: &str, value: &str) -> 
         let message =
             format!("`{name}` must not contain credentials; omit it, and enter its value as the secret");
         return Err(Error::new(name, message));
+    }
+    if name == "addressing" && !matches!(value, "path" | "virtual") {
+        return Err(Error::new(name, "`addressing` must be `path` or `virtual`"));
     }
     if provider.accepts(store, name) {
         return Ok(());

@@ -23,6 +23,12 @@ pub(super) fn region(connection: &Connection) -> &str {
     connection.get("region").unwrap_or("us-east-1")
 }
 
+/// Returns the URL of an AWS service in a region. The regions in China have a domain of their own.
+pub(crate) fn endpoint(service: &str, region: &str) -> String {
+    let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+    format!("https://{service}.{region}.{domain}")
+}
+
 /// Exchanges the connection's access key for the temporary credentials of its `role`.
 pub(super) fn assume_role(connection: &Connection, client: &TokenClient) -> Result<TokenSecret, Error> {
     let key = access_key(Auth::AssumeRole, connection)?;
@@ -34,7 +40,7 @@ pub(super) fn assume_role(connection: &Connection, client: &TokenClient) -> Resu
         }
     }
 
-    let default_url = format!("https://sts.{region}.amazonaws.com");
+    let default_url = endpoint("sts", region);
     let mut request = Request::post(connection.get("authority").unwrap_or(&default_url))
         .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
         .body(form.as_bytes())

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::{ANY_STORE, Case, Fixture, GZIP, LARGE, cases, ensure_headers};
-use crate::support::{ObjectStore as _, SeaweedFs, exit, random_bytes};
+use crate::support::{ObjectStore as _, SeaweedFs, Workspace, exit, random_bytes};
 
 /// The properties of an object, as the headers of an upload or a download.
 const PROPERTIES: [&str; 7] = [
@@ -44,6 +44,26 @@ fn copies_objects_whole() -> Result<()> {
         needs_only_read_or_write_permission,
     ];
     fixture.check(&[ANY_STORE, own].concat())
+}
+
+#[test]
+fn reaches_an_endpoint_with_virtual_hosted_requests() -> Result<()> {
+    // The bucket `127` in the domain `0.0.1` has a host name that needs no name server.
+    let Some(s3) = SeaweedFs::start_with(&[], &["-s3.domainName=0.0.1"])? else { return Ok(()) };
+    s3.request("PUT", "", &[], &[]).map(drop)?;
+    let workspace = Workspace::new()?;
+    let connection = s3.connection().replace("endpoint=http://127.", "addressing=virtual\nendpoint=http://");
+    workspace.connect("hosted", &connection)?;
+
+    workspace.write("in/small", "1")?;
+    workspace.write("in/large", random_bytes(LARGE))?;
+    workspace.run("from in/\nto s3://hosted/127/dir/")?.expect(exit::OK, "2 copied")?;
+    workspace.run("from s3://hosted/127/dir/\nto back/")?.expect(exit::OK, "2 copied")?;
+    workspace.sh("diff -r in back")?;
+
+    // The server takes the bucket from the host name, so the path is the key alone.
+    ensure!(s3.get("dir/small")?.body == b"1");
+    Ok(())
 }
 
 /// Uploads an object with [`PROPERTIES`] and a tag.

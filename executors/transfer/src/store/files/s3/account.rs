@@ -6,7 +6,7 @@ use berth_transfer_spec::Store;
 use percent_encoding::utf8_percent_encode;
 use ureq::http::Method;
 
-use crate::access::Access;
+use crate::access::{Access, aws};
 use crate::error::Error;
 use crate::http::{Headers, PreparedRequest, Response};
 use crate::spec::Connection;
@@ -25,26 +25,38 @@ pub(super) struct Account {
 impl Account {
     pub(super) fn new(connection: &Connection, bucket: &str) -> Result<Account, Error> {
         let region = connection.get("region").unwrap_or("us-east-1");
-        let (origin, path) = match connection.get("endpoint") {
-            Some(endpoint) => {
-                let (scheme, rest) = endpoint.trim_end_matches('/').split_once("://").ok_or_else(|| {
-                    Error::invalid("the connection's endpoint must start with https:// or http://")
-                })?;
-                let (host, base_path) = rest.split_once('/').unwrap_or((rest, ""));
-                let base_path = if base_path.is_empty() { String::new() } else { format!("/{base_path}") };
-                let bucket_path = if bucket.is_empty() { String::new() } else { format!("/{bucket}") };
-                (format!("{scheme}://{host}"), base_path + &bucket_path)
-            }
-            None if bucket.is_empty() => (format!("https://s3.{region}.amazonaws.com"), String::new()),
-            // Use path style, because the wildcard certificate does not cover bucket names with dots.
-            None if bucket.contains('.') => {
-                (format!("https://s3.{region}.amazonaws.com"), format!("/{bucket}"))
-            }
-            None => (format!("https://{bucket}.s3.{region}.amazonaws.com"), String::new()),
+        let aws_endpoint = aws::endpoint("s3", region);
+        let endpoint = connection.get("endpoint").unwrap_or(&aws_endpoint);
+        let (scheme, rest) = endpoint
+            .trim_end_matches('/')
+            .split_once("://")
+            .ok_or_else(|| Error::invalid("the connection's endpoint must start with https:// or http://"))?;
+        let (host, base_path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+
+        let is_virtual_hosted = match connection.get("addressing") {
+            Some(style) => style == "virtual",
+            // The wildcard certificate of AWS does not cover bucket names with dots.
+            None => connection.get("endpoint").is_none() && !bucket.contains('.'),
+        };
+        let (origin, path) = if bucket.is_empty() {
+            (format!("{scheme}://{host}"), base_path.to_owned())
+        } else if is_virtual_hosted {
+            ensure_host_label(bucket)?;
+            (format!("{scheme}://{bucket}.{host}"), base_path.to_owned())
+        } else {
+            (format!("{scheme}://{host}"), format!("{base_path}/{bucket}"))
         };
 
         Ok(Account { origin, path, access: Access::new(Store::S3, connection)? })
     }
+}
+
+/// Rejects a bucket name such as `example.org#`, which would send signed requests to another host.
+fn ensure_host_label(bucket: &str) -> Result<(), Error> {
+    if bucket.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_')) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("invalid bucket name `{bucket}`; use letters, digits, dots and dashes")))
 }
 
 impl Protocol for Account {
@@ -91,12 +103,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uses_virtual_hosted_style_only_for_aws() {
+    fn uses_virtual_hosted_style_for_aws_or_on_request() {
         let account = |text: &str, bucket: &str| Account::new(&Connection::parse(text), bucket).unwrap();
         let amazon = account("account=AK\nregion=eu-west-1\n\ns", "raw");
         let call = amazon.build_request(&Method::GET, "a b", &[("uploads", "")], Vec::new(), &[]);
         assert_eq!(call.url, "https://raw.s3.eu-west-1.amazonaws.com/a%20b?uploads=");
         let other = account("account=AK\nendpoint=http://h:1/s3/\n\ns", "raw");
         assert_eq!(other.build_request(&Method::GET, "", &[], Vec::new(), &[]).url, "http://h:1/s3/raw/");
+
+        for (settings, expected) in [
+            ("endpoint=https://h:1\naddressing=virtual", "https://raw.h:1/"),
+            ("region=cn-north-1", "https://raw.s3.cn-north-1.amazonaws.com.cn/"),
+            ("addressing=path", "https://s3.us-east-1.amazonaws.com/raw/"),
+        ] {
+            let account = account(&format!("account=AK\n{settings}\n\ns"), "raw");
+            assert_eq!(account.build_request(&Method::GET, "", &[], Vec::new(), &[]).url, expected);
+        }
+        assert!(Account::new(&Connection::parse("account=AK\n\ns"), "h#").is_err());
     }
 }
