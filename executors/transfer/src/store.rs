@@ -234,12 +234,6 @@ pub trait Sink: fmt::Debug + Send + Sync {
         Loss::all_properties(source)
     }
 
-    /// Returns `true` if a write may have to delete `existing` before the store has any of the new content. The
-    /// engine then checks first that the source can be read.
-    fn may_delete_first(&self, _existing: &Entry, _source: &Entry) -> bool {
-        false
-    }
-
     /// Writes a whole file.
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error>;
 

@@ -77,15 +77,6 @@ impl<'a> Transfer<'a> {
             return Ok(self.record_write(source.clone(), WriteOutcome::DONE));
         }
 
-        // Some writes begin by deleting the old copy. Read a part of the source first, so that the copy is
-        // not lost to a source that turns out to be unreadable.
-        if let Some(existing) = &job.existing
-            && self.endpoints.sink.may_delete_first(existing, source)
-            && self.read_first_part(source, buffer)?.is_none()
-        {
-            return Ok(JobOutcome::Changed);
-        }
-
         if let Some(outcome) = self.copy_server_side(job)? {
             return Ok(outcome);
         }
@@ -148,18 +139,6 @@ impl<'a> Transfer<'a> {
     pub(super) fn with_properties(&self, source: &Entry) -> Result<Option<Entry>, Error> {
         let properties = self.endpoints.source.properties(source)?;
         Ok(properties.map(|properties| Entry { properties, ..source.clone() }))
-    }
-
-    /// Checks that a file can be read. Returns `None` if it has changed.
-    fn read_first_part(&self, source: &Entry, buffer: &mut Vec<u8>) -> Result<Option<()>, Error> {
-        let length = source.size.min(self.part_size);
-        if length == 0 {
-            return Ok(Some(()));
-        }
-
-        resize(buffer, usize::try_from(length).expect("a part fits in memory"));
-        self.rate_limiter.acquire(length)?;
-        self.endpoints.source.read(source, 0, buffer)
     }
 
     /// Lets the destination fetch the file itself. Returns `None` if that is not possible.

@@ -191,6 +191,23 @@ fn works_with_binary_handles_and_unknown_status_codes() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn failed_rename_keeps_the_old_file() -> Result<()> {
+    // Like a server whose policy forbids renames, this one answers each with the general failure.
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/sftp/odd_server.py");
+    let Some(sshd) = Sshd::start_with(&format!("env FAIL_RENAMES=1 python3 {script} -P posix-rename"))?
+    else {
+        return Ok(());
+    };
+    let workspace = workspace_for(&sshd)?;
+    workspace.write("in/a", "newer")?;
+    write_at(&sshd.home().join("there/a"), "good", 0)?;
+
+    let run = workspace.run(UPLOAD)?;
+    ensure!(run.code != exit::OK && fs::read(sshd.home().join("there/a"))? == b"good", "{run:#?}");
+    Ok(())
+}
+
 /// A TCP proxy that counts the bytes sent to the server, and can stall or cut the connections.
 struct Proxy {
     port: u16,

@@ -40,6 +40,8 @@ const SCHEME: &str = "az";
 const MAX_MD5_RANGE: usize = 4 << 20;
 /// Maximum length of a blob name, in UTF-16 code units.
 const MAX_NAME_LENGTH: usize = 1024;
+/// Why an archived blob is not replaced.
+const ARCHIVED: &str = "it is archived; rehydrate it to an online tier, or delete it";
 
 static RULES: PropertyRules = PropertyRules {
     metadata_prefix: "x-ms-meta-",
@@ -216,16 +218,33 @@ impl Azure {
         }
     }
 
-    /// Deletes `existing` if the service cannot overwrite it with `source`. Returns the blob that the write
-    /// must then expect: `existing`, or `None` if it was deleted.
+    /// Checks that the service can replace `existing` with `source`, and returns the blob that the write must
+    /// expect. Only an unfinished blob is deleted to make room, because it is no copy of anything (ADR 243).
     fn make_room<'a>(&self, source: &Entry, existing: Option<&'a Entry>) -> Result<Option<&'a Entry>, Error> {
         let Some(old) = existing else { return Ok(None) };
-        if can_overwrite(old, source) {
-            return Ok(existing);
+        let path = self.blob(source);
+        let has_other_type = old.properties.blob_type != source.properties.blob_type;
+
+        if list::is_pending_copy(old) || (has_other_type && old.is_unfinished()) {
+            self.delete(&path, &old.version)?;
+            return Ok(None);
+        }
+        if has_other_type {
+            return Err(self.irreplaceable(&path, "it has another blob type than its source; delete it"));
         }
 
-        self.delete(&self.blob(source), &old.version)?;
-        Ok(None)
+        // An archived blob accepts Put Blob, but no blocks.
+        if old.properties.is_archived() && source.size > PART_SIZE {
+            return Err(self.irreplaceable(&path, ARCHIVED));
+        }
+        Ok(existing)
+    }
+
+    /// Returns the error for a blob that would have to be deleted before its replacement exists. `cause` includes
+    /// the remedy.
+    fn irreplaceable(&self, path: &str, cause: &str) -> Error {
+        let name = self.api.object_name(path);
+        Error::new(Kind::Rejected, format!("cannot replace {name} without destroying it first: {cause}"))
     }
 
     /// Deletes a blob, unless it has changed.
@@ -260,33 +279,20 @@ impl Azure {
         let mut response = self.create_blob(&request, source, existing)?;
 
         // Azurite overwrites no archived blob, and Azure may refuse one that is being rehydrated.
-        if let Some(old) = existing
-            && matches!(error_code(&response), "BlobArchived" | "BlobBeingRehydrated")
-        {
-            self.delete(&path, &old.version)?;
-            response = self.create_blob(&request, source, None)?;
+        if matches!(error_code(&response), "BlobArchived" | "BlobBeingRehydrated") {
+            return Err(self.irreplaceable(&path, ARCHIVED));
         }
 
         // In Azurite, uncommitted blocks make a blob exist for this request, although it is not listed.
         if error_code(&response) == "BlobAlreadyExists" && self.api.send(&Request::head(&path))?.status == 404
         {
             self.must_take_over(&path, &self.blocks(&path)?)?;
-            self.discard_blocks(&path, None)?;
+            self.discard_blocks(&path)?;
             response = self.create_blob(&request, source, existing)?;
         }
 
         self.write_outcome(&path, &response)
     }
-}
-
-/// Returns `true` if the service can write `source` while `existing` is still there.
-fn can_overwrite(existing: &Entry, source: &Entry) -> bool {
-    // An archived blob accepts Put Blob, but no blocks.
-    if existing.properties.is_archived() && source.size > PART_SIZE {
-        return false;
-    }
-
-    existing.properties.blob_type == source.properties.blob_type && !list::is_pending_copy(existing)
 }
 
 fn is_valid_container_name(name: &str) -> bool {
@@ -377,10 +383,6 @@ impl Sink for Azure {
 
     fn losses(&self, source: &Entry) -> Vec<Loss> {
         self.destination.losses(source)
-    }
-
-    fn may_delete_first(&self, existing: &Entry, source: &Entry) -> bool {
-        !can_overwrite(existing, source) || (self.take_over && source.size > PART_SIZE)
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {

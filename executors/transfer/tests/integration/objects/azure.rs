@@ -46,6 +46,7 @@ fn copies_blobs_whole() -> Result<()> {
     let fixture = Fixture::new("az", azurite.account(), &azurite.server)?;
     let own: &[(&str, Case)] = cases![
         skips_only_empty_directory_markers,
+        small_blob_takes_one_request_and_none_once_it_is_current,
         takes_over_unfinished_upload_only_on_request,
         rejects_only_the_invalid_name,
         signs_metadata_in_the_order_of_the_service,
@@ -184,6 +185,24 @@ fn skips_only_empty_directory_markers(fixture: &Fixture<'_>) -> Result<()> {
     // A local file cannot be named `dir/`. The others are copied nevertheless.
     fixture.run("$RAW/marked/", "marked/", "")?.expect(exit::REJECTED, "dir/")?;
     ensure!(fixture.workspace.read("marked/file")? == b"nine byte");
+    Ok(())
+}
+
+/// The time for small blobs depends on the version of Azurite, whereas the number of requests is Berth's alone.
+fn small_blob_takes_one_request_and_none_once_it_is_current(fixture: &Fixture<'_>) -> Result<()> {
+    const BLOBS: usize = 50;
+    for number in 0..BLOBS {
+        fixture.workspace.write(format!("many/{number}"), random_bytes(16 << 10))?;
+    }
+
+    // A transfer lists the container before it copies, and again afterwards if it has copied anything.
+    for (from, to) in [("many/", "$RAW/many/"), ("$RAW/many/", "many-again/")] {
+        for expected in [BLOBS + 2, 1] {
+            fixture.copy(from, to, "")?;
+            let requests = fixture.proxy.requests();
+            ensure!(requests.len() == expected, "from {from}: {requests:#?}");
+        }
+    }
     Ok(())
 }
 

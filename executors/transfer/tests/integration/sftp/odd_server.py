@@ -1,7 +1,7 @@
 """An SFTP subsystem that makes OpenSSH's behave like other servers.
 
 Its file handles are binary, its status code for a failure is from a later version of the protocol, and it
-omits the size of the file that is 13 bytes long.
+omits the size of the file that is 13 bytes long. With `FAIL_RENAMES`, every rename fails.
 """
 
 import os
@@ -14,6 +14,7 @@ SERVERS = ["/usr/lib/openssh/sftp-server", "/usr/libexec/openssh/sftp-server", "
 HANDLE_REQUESTS, STATUS, HANDLE, NAME, ATTRS, EXTENDED = (4, 5, 6, 8, 10, 12), 101, 102, 104, 105, 200
 FAILURE, FILE_ALREADY_EXISTS = struct.pack(">I", 4), struct.pack(">I", 11)
 FSYNC = b"fsync@openssh.com"
+RENAME, MKDIR = 18, 14
 
 
 def invert(packet, offset):
@@ -27,6 +28,9 @@ def request(packet):
         invert(packet, 5)
     elif packet[0] == EXTENDED and packet[9:].startswith(FSYNC):
         invert(packet, 9 + len(FSYNC))
+    elif packet[0] == RENAME and "FAIL_RENAMES" in os.environ:
+        # Creating the root directory fails with the general status. The last field is an empty set of attributes.
+        return bytes([MKDIR]) + packet[1:5] + struct.pack(">I1sI", 1, b"/", 0)
     return packet
 
 

@@ -92,13 +92,13 @@ impl Azure {
         Ok(is_foreign)
     }
 
-    /// Deletes a blob with its uncommitted blocks. Only a commit discards those, so this commits an empty
-    /// block list, and then deletes the resulting blob.
+    /// Discards the uncommitted blocks under a name that has no blob. Only a commit does that, so this commits an
+    /// empty block list, and then deletes the resulting blob.
     ///
-    /// If the blob is no longer `existing`, nothing happens, and the caller's conditional write fails.
-    pub(super) fn discard_blocks(&self, path: &str, existing: Option<&Entry>) -> Result<(), Error> {
+    /// If a blob has appeared, nothing happens, and the caller's conditional write fails.
+    pub(super) fn discard_blocks(&self, path: &str) -> Result<(), Error> {
         let commit = Request::put(path).query("comp", "blocklist").body(b"<BlockList></BlockList>");
-        let response = self.api.send(&commit.headers(self.destination.precondition(existing)))?;
+        let response = self.api.send(&commit.header("if-none-match", "*"))?;
         match self.write_outcome(path, &response)? {
             WriteOutcome::Done { version: Some(version) } => self.delete(path, &version),
             _ => Ok(()),
@@ -127,12 +127,18 @@ impl<'a> BlockUpload<'a> {
         existing: Option<&Entry>,
     ) -> Result<BlockUpload<'a>, Error> {
         let path = store.writable_blob(source)?;
-        let mut existing = store.make_room(source, existing)?;
+        let existing = store.make_room(source, existing)?;
 
         // A single block is not worth a request to find out whether it exists.
         let mut blocks = if source.size > part { store.blocks(&path)? } else { Vec::new() };
         if store.must_take_over(&path, &blocks)? {
-            store.discard_blocks(&path, existing.take())?;
+            // Discarding the blocks also discards the blob's content.
+            if existing.is_some() {
+                let cause =
+                    "another program has an unfinished upload to it; wait until that completes, or delete it";
+                return Err(store.irreplaceable(&path, cause));
+            }
+            store.discard_blocks(&path)?;
             blocks.clear();
         }
 

@@ -6,6 +6,9 @@
 //! Transfers recognize an up-to-date copy by its *origin*, a metadata value that identifies the source's
 //! version. The blob is created with the origin `UNFINISHED`, and gets the real one only after the last
 //! write, so that an interrupted upload is never taken for a complete copy.
+//!
+//! Creating such a blob empties the one that has its name. So before a complete blob is replaced, the new content
+//! is written to a *spare* blob next to it, which is deleted afterwards (ADR 243).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,9 +20,11 @@ use blake3::hazmat::ChainingValue;
 use super::account::Account;
 use super::{Azure, RULES, UNFINISHED};
 use crate::error::Error;
-use crate::store::files::objects::Request;
 use crate::store::files::objects::properties::{ORIGIN, Stored};
+use crate::store::files::objects::{HeaderList, Request};
+use crate::store::files::walk::{PARTIAL_SUFFIX, partial_name};
 use crate::store::{BlobType, Entry, Parts, WriteOutcome};
+use crate::task::progress;
 
 /// Maximum length in bytes of one write.
 const MAX_WRITE: usize = 4 << 20;
@@ -34,22 +39,54 @@ impl Azure {
     ) -> Result<WriteOutcome, Error> {
         let path = self.writable_blob(source)?;
         let existing = self.make_room(source, existing)?;
+        let precondition = self.destination.precondition(existing);
+        let Some(old) = existing else { return self.fill(&path, source, precondition, &read) };
 
+        // An unfinished blob is not worth protecting, and the attempt that left it may have left a spare.
+        let (dir, name) = path.rsplit_once('/').unwrap_or_default();
+        let spare = format!("{dir}/{}", partial_name(name.as_bytes(), PARTIAL_SUFFIX));
+        let outcome = if old.is_unfinished() {
+            self.fill(&path, source, precondition, &read)?
+        } else {
+            if self.fill(&spare, source, Vec::new(), &read)? == WriteOutcome::Changed {
+                return Ok(WriteOutcome::Changed);
+            }
+            self.fill(&path, source, precondition, &read).map_err(|error| {
+                let message =
+                    format!("{error}; the new content is complete in {}", self.api.object_name(&spare));
+                Error { message, ..error }
+            })?
+        };
+
+        if let Err(error) = self.delete(&spare, "") {
+            progress::warn(&format!("a temporary blob stays behind: {error}"));
+        }
+        Ok(outcome)
+    }
+
+    /// Creates the blob at `path`, and writes the content of `source` to it.
+    fn fill(
+        &self,
+        path: &str,
+        source: &Entry,
+        precondition: HeaderList,
+        read: impl Fn(u64, &mut [u8]) -> Result<(), Error>,
+    ) -> Result<WriteOutcome, Error> {
         let is_page = source.properties.blob_type == BlobType::Page;
-        let mut create = Request::put(&path).headers(source.properties.md5.as_ref().map(super::md5_header));
+        let mut create = Request::put(path).headers(source.properties.md5.as_ref().map(super::md5_header));
         create = if is_page {
             create.header("x-ms-blob-type", "PageBlob").header("x-ms-blob-content-length", source.size)
         } else {
             create.header("x-ms-blob-type", "AppendBlob")
         };
-        let create = create.headers(self.destination.precondition(existing));
+        let create = create.headers(precondition);
         let created = self.destination.write::<Account>(source, |stored| {
             let unfinished = Stored { origin: UNFINISHED.to_owned(), ..stored.clone() };
             self.upload(&create.clone().headers(RULES.headers(&unfinished)))
         })?;
 
         // Each write is conditional on the version that the previous one left, which reveals any other writer.
-        let mut outcome = self.write_outcome(&path, &created)?;
+        let mut outcome = self.write_outcome(path, &created)?;
         let mut buffer = Vec::new();
         for offset in (0..source.size).step_by(MAX_WRITE) {
             let WriteOutcome::Done { version: Some(version) } = &outcome else { break };
@@ -57,7 +94,7 @@ impl Azure {
             buffer.resize(remaining.min(MAX_WRITE), 0);
             read(offset, &mut buffer)?;
 
-            let write = Request::put(&path).header("if-match", version);
+            let write = Request::put(path).header("if-match", version);
             let write = if !is_page {
                 write.query("comp", "appendblock").header("x-ms-blob-condition-appendpos", offset)
             } else if is_zero(&buffer) {
@@ -68,17 +105,17 @@ impl Azure {
                 write.query("comp", "page").header("x-ms-page-write", "update").header("x-ms-range", range)
             };
             let response = self.upload(&write.checked_body(&buffer))?;
-            outcome = self.write_outcome(&path, &response)?;
+            outcome = self.write_outcome(path, &response)?;
         }
 
         let WriteOutcome::Done { version: Some(version) } = outcome else { return Ok(WriteOutcome::Changed) };
         let stored = self.destination.stored(source);
-        let finish = Request::put(&path)
+        let finish = Request::put(path)
             .query("comp", "metadata")
             .header("if-match", version)
             .headers(RULES.metadata_headers(&stored.properties))
             .headers([RULES.own_header(ORIGIN, &stored.origin)]);
-        self.write_outcome(&path, &self.api.send(&finish)?)
+        self.write_outcome(path, &self.api.send(&finish)?)
     }
 }
 

@@ -16,9 +16,12 @@ use rustix::fs::FileType;
 use tokio::time::timeout;
 
 use super::adapter::{MAX_PACKET_SIZE, adapt};
+use super::error::unless;
 use super::error::{SftpError, Status, invalid_response};
+use super::partial::hidden_sibling;
 use super::ssh::{Link, Ssh};
 use crate::error::{Error, Kind};
+use crate::store::files::walk::PARTIAL_SUFFIX;
 
 /// Timeout for the response to a request. It can be long, because SSH keepalives detect a dead server sooner.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -200,15 +203,26 @@ impl Session {
             return self.posix_rename(from, to);
         }
 
-        let rename = || self.request(self.client.rename(from, to)).map(drop);
-        match rename() {
+        let rename = |from: &str, to: &str| self.request(self.client.rename(from, to)).map(drop);
+        let refusal = match rename(from, to) {
             // Version 3 has no status for an existing destination.
-            Err(SftpError::Status(status)) if status.code == StatusCode::Failure => {
-                self.remove(to).map_err(|_| SftpError::Status(status))?;
-                rename()
-            }
-            renamed => renamed,
+            Err(SftpError::Status(status)) if status.code == StatusCode::Failure => status,
+            renamed => return renamed,
+        };
+        if !self.stat(to, Symlinks::NoFollow).is_ok_and(|found| !found.is_dir()) {
+            return Err(SftpError::Status(refusal));
         }
+
+        // The refusal may have had another reason, so the old file is only moved aside until the new one is in
+        // place. An interrupted attempt may have left that name in use.
+        let aside = hidden_sibling(to, "replaced", PARTIAL_SUFFIX);
+        unless(StatusCode::NoSuchFile, self.remove(&aside))?;
+        rename(to, &aside)?;
+        if let Err(error) = rename(from, to) {
+            rename(&aside, to)?;
+            return Err(error);
+        }
+        self.remove(&aside)
     }
 
     fn posix_rename(&self, from: &str, to: &str) -> Result<(), SftpError> {

@@ -27,8 +27,8 @@ pub(super) const WITH_FAULTS: &[(&str, Case)] = cases![
     only_forbidden_tags_are_tried_again,
     backup_keeps_object_that_it_cannot_read,
     listing_skips_unfinished_copy,
-    archived_copy_is_replaced,
-    unreadable_source_deletes_nothing,
+    blob_is_not_deleted_before_its_replacement_exists,
+    append_blob_is_emptied_only_once_the_account_has_its_new_content,
     passes_token_of_source,
     uses_api_version_with_cold_tier,
 ];
@@ -307,41 +307,48 @@ fn listing_skips_unfinished_copy(fixture: &Fixture<'_>) -> Result<()> {
     Ok(())
 }
 
-fn archived_copy_is_replaced(fixture: &Fixture<'_>) -> Result<()> {
-    for (size, mode) in [(1, "never"), (LARGE, "auto")] {
-        let content = random_bytes(size);
-        fixture.store.put("raw/thawed", &[], &content)?;
-        fixture.store.put("raw/frozen", &["x-ms-access-tier: Archive"], b"old")?;
-
-        // Unlike Azurite, Azure refuses blocks for as long as the archived blob exists.
-        let mut is_deleted = false;
-        let refuse = move |head: &str| {
-            is_deleted |= head.starts_with("DELETE ");
-            (!is_deleted && head.contains("blockid=")).then(|| failure(409, "BlobArchived"))
-        };
-        let spec = fixture.spec("$RAW/thawed", "$RAW/frozen", &format!("server_side {mode}"));
-        ensure_no_fallback(&run_with(fixture, &spec, refuse)?.expect(exit::OK, "1 copied")?)?;
-        ensure!(fixture.store.get("raw/frozen")?.body == content);
-    }
-    Ok(())
-}
-
-/// Each destination would have to be deleted before it is replaced. The source is archived and cannot be
-/// read, so each must keep its four bytes.
-fn unreadable_source_deletes_nothing(fixture: &Fixture<'_>) -> Result<()> {
-    const ARCHIVE: &str = "x-ms-access-tier: Archive";
-    fixture.store.put("raw/offline", &[ARCHIVE], &random_bytes(LARGE))?;
-    fixture.store.put("raw/old-archived", &[ARCHIVE], b"good")?;
+/// Azure replaces none of these blobs in one step, so each must keep its four bytes.
+fn blob_is_not_deleted_before_its_replacement_exists(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.store.put("raw/newer", &[], &random_bytes(LARGE))?;
+    fixture.store.put("raw/old-archived", &["x-ms-access-tier: Archive"], b"good")?;
     put_append_blob(fixture, "raw/old-append", b"good")?;
     fixture.store.put("raw/old-taken", &[], b"good")?;
     fixture.store.request("PUT", "raw/old-taken?comp=block&blockid=QUFB", &[], b"x")?.ensure_success()?;
 
-    for (name, options) in [("old-archived", ""), ("old-append", ""), ("old-taken", "take_over true")] {
-        fixture
-            .run("$RAW/offline", &format!("$RAW/{name}"), options)?
-            .expect(exit::REJECTED, "BlobArchived")?;
-        let copy = fixture.store.request("HEAD", &format!("raw/{name}"), &[], &[])?;
-        ensure_headers(&copy, &["Content-Length: 4"])?;
+    for mode in ["auto", "never"] {
+        for name in ["old-archived", "old-append", "old-taken"] {
+            let options = format!("take_over true\nserver_side {mode}");
+            let spec = fixture.spec("$RAW/newer", &format!("$RAW/{name}"), &options);
+            let expire = |head: &str| head.contains("blockid=").then(|| failure(403, "AuthenticationFailed"));
+            run_with(fixture, &spec, expire)?.expect(exit::REJECTED, "delete it")?;
+
+            let copy = fixture.store.request("HEAD", &format!("raw/{name}"), &[], &[])?;
+            ensure_headers(&copy, &["Content-Length: 4"])?;
+        }
     }
+
+    // The remedy works.
+    for name in ["old-archived", "old-append", "old-taken"] {
+        fixture.store.request("DELETE", &format!("raw/{name}"), &[], &[])?.ensure_success()?;
+        fixture.copy("$RAW/newer", &format!("$RAW/{name}"), "take_over true")?;
+    }
+    Ok(())
+}
+
+fn append_blob_is_emptied_only_once_the_account_has_its_new_content(fixture: &Fixture<'_>) -> Result<()> {
+    put_append_blob(fixture, "raw/diary", b"new!")?;
+    put_append_blob(fixture, "raw/diaries/diary", b"old")?;
+    let spec = fixture.spec("$RAW/diary", "$RAW/diaries/", "");
+    let contents = || fixture.store.rclone(&["cat", "store:raw/diaries/"]);
+
+    // The credentials expire at the first block of the spare blob, and then at that of the blob itself.
+    for (request, expected) in [("?comp=appendblock", "old"), ("/diary?comp=appendblock", "new!")] {
+        let expire = move |head: &str| head.contains(request).then(|| failure(403, "AuthenticationFailed"));
+        run_with(fixture, &spec, expire)?.expect(exit::ACCESS_DENIED, "")?;
+        ensure!(contents()? == expected, "{request}");
+    }
+
+    fixture.copy("$RAW/diary", "$RAW/diaries/", "")?;
+    ensure!(fixture.store.rclone(&["lsf", "store:raw/diaries/"])? == "diary\n" && contents()? == "new!");
     Ok(())
 }
