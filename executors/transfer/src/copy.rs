@@ -22,6 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
 use crate::error::{Error, Kind, Origin, Rejections};
+use crate::privacy;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
@@ -107,7 +108,9 @@ pub(crate) fn files_from(
     spec: &TransferSpec,
     counts: &Counts,
 ) -> Result<Summary, Error> {
-    with_transfer(Endpoints { source, ..location::open(spec)? }, spec, counts, |transfer| transfer.run())
+    let mut endpoints = Endpoints { source, ..location::open(spec)? };
+    endpoints.inherit_root()?;
+    with_transfer(endpoints, spec, counts, |transfer| transfer.run())
 }
 
 /// Reports what [`files`] would do.
@@ -130,7 +133,12 @@ fn with_transfer<T>(
     let transfer =
         Transfer { destination: destination.as_deref(), ..Transfer::new(&endpoints, spec, counts)? };
     location::ensure_separate(spec, &transfer.filter.prune())?;
-    operation(&transfer)
+    privacy::report_open_destination(spec, &endpoints)?;
+
+    let result = operation(&transfer)?;
+    // A server may have ignored the mode of a directory that the transfer has created.
+    privacy::report_open_destination(spec, &endpoints)?;
+    Ok(result)
 }
 
 /// One attempt to copy files from a source to a sink. Its workers share it.

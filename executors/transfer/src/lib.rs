@@ -20,6 +20,7 @@ pub mod error;
 mod format;
 mod http;
 pub mod modes;
+mod privacy;
 pub mod remote_job;
 pub mod report;
 pub mod spec;

@@ -24,6 +24,7 @@ use berth_transfer_spec::rules;
 
 use crate::copy::{self, Plan, Summary, Transfer, Verification};
 use crate::error::{Error, Kind};
+use crate::privacy;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
@@ -155,7 +156,10 @@ fn transfer(spec: &TransferSpec, work: Work) -> Result<Summary, Error> {
         Work::Archive(Archive::Unpack) => with_progress(counts, || archive::unpack(spec, counts)),
         Work::Backup(retain) => with_progress(counts, || backup::run(spec, retain, counts)),
         Work::Command => pipe::to(spec),
-        Work::Export => rows::export(spec, |exported| copy::files(exported, counts)),
+        Work::Export => rows::export(spec, |exported| {
+            privacy::protect_output(spec, exported.from.as_ref())?;
+            copy::files(exported, counts)
+        }),
         Work::Load => load::run(spec, &mut *rows::open_destination(spec)?),
         Work::Splits => split::run(spec),
         Work::Schema => schema::copy(spec),

@@ -15,6 +15,7 @@ use blake3::hazmat::ChainingValue;
 
 use crate::access::Access;
 use crate::error::{Error, Kind};
+use crate::privacy;
 pub use crate::spec::filter::Prune;
 use checksum::Checksum;
 pub use entry::{Entry, EntryKind, Owner};
@@ -125,7 +126,13 @@ pub trait Source: fmt::Debug + Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PrivateRoot {
     pub mode: u32,
-    pub owner: Owner,
+    /// `None` unless the directory is on the local disk.
+    pub owner: Option<Owner>,
+}
+
+impl PrivateRoot {
+    /// A directory that is closed to all but the user who creates its copy.
+    pub(crate) const OWNER_ONLY: PrivateRoot = PrivateRoot { mode: privacy::PRIVATE_DIR, owner: None };
 }
 
 /// The result of [`Source::read_current`].
@@ -216,6 +223,14 @@ pub trait Sink: fmt::Debug + Send + Sync {
 
     fn capabilities(&self) -> Capabilities {
         Capabilities::default()
+    }
+
+    /// Makes the destination directory as private as the source's, if a write creates it.
+    fn inherit_root(&mut self, _source: PrivateRoot) {}
+
+    /// Returns `true` if the destination directory exists, and its mode lets all users enter it.
+    fn is_open_to_all(&self) -> Result<bool, Error> {
+        Ok(false)
     }
 
     /// Compares two files of the same size without any I/O.

@@ -20,6 +20,7 @@ use super::mirror::Surplus;
 use super::queue::{FileJob, JobOutcome};
 use super::{Pass, Transfer};
 use crate::error::{Error, Kind};
+use crate::privacy;
 use crate::spec::options::Verify;
 use crate::store::sort::Sorter;
 use crate::store::{Comparison, Entry, EntryKind, Loss};
@@ -39,6 +40,8 @@ pub(super) struct Findings {
     pub(super) surplus: Surplus,
     /// The source's directories, whose attributes are set last.
     pub(super) directories: Sorter,
+    /// The private directories above the current entry that are not selected and do not exist yet, outermost first.
+    private_parents: Vec<FileJob>,
 }
 
 /// The copies that this attempt has written or inspected, so that later passes need no request for them. It
@@ -110,6 +113,7 @@ impl Transfer<'_> {
         let FileJob { source, existing } = &job;
         let is_own = self.is_in_shard(source);
         self.record_listed(found, &job)?;
+        found.private_parents.retain(|dir| source.path_bytes().starts_with(dir.source.path_bytes()));
 
         let belongs_at_destination = match self.admit(source, has_children) {
             Ok(belongs) => belongs,
@@ -120,6 +124,9 @@ impl Transfer<'_> {
         };
         if !belongs_at_destination {
             // Any existing copy is left in place.
+            if self.is_missing_private_dir(&job) {
+                found.private_parents.push(job);
+            }
             return Ok(());
         }
 
@@ -127,6 +134,11 @@ impl Transfer<'_> {
             && let Some(error) = obstruction(existing)
         {
             return pass.work.reject(existing, &error);
+        }
+
+        // A write would create these directories with the default mode.
+        for parent in found.private_parents.drain(..) {
+            self.create_directory(pass, &parent)?;
         }
 
         if source.is_dir() {
@@ -217,6 +229,13 @@ impl Transfer<'_> {
             self.report.skipped(&source.path, "it was deleted or renamed during the transfer");
         }
         Ok(())
+    }
+
+    fn is_missing_private_dir(&self, job: &FileJob) -> bool {
+        job.source.is_dir()
+            && job.source.mode.is_some_and(privacy::is_private_dir)
+            && job.existing.is_none()
+            && self.support(&job.source) == Ok(Support::Copy)
     }
 
     /// Creates a directory before any file in it is queued, so that it is never less private than its source.

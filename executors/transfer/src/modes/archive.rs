@@ -16,10 +16,12 @@ use tempfile::TempDir;
 use crate::copy::{self, Summary};
 use crate::error::{Error, Kind};
 use crate::format::compression;
+use crate::privacy;
 use crate::report::Report;
 use crate::spec::filter::Filter;
 use crate::spec::options::Options;
 use crate::spec::{TransferSpec, location};
+use crate::store::files::local::Files;
 use crate::task::progress::Counts;
 use contents::{Attributes, Contents};
 use write::ArchiveFormat;
@@ -102,6 +104,7 @@ pub fn pack(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
 
     let file = File::create(&path).map_err(|error| temp_error(&error))?;
     format.write(&files, BufWriter::new(file), &spec.report)?;
+    privacy::protect_output(spec, &path)?;
     spec.report.ensure_exact()?;
 
     let upload = TransferSpec { from: path.display().to_string(), is_staged: true, ..unfiltered(spec) };
@@ -110,7 +113,7 @@ pub fn pack(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
 }
 
 fn create_temp_dir() -> Result<TempDir, Error> {
-    tempfile::Builder::new().prefix("berth-archive-").tempdir().map_err(|error| temp_error(&error))
+    privacy::temp_dir("berth-archive-").map_err(|error| temp_error(&error))
 }
 
 fn temp_error(error: &io::Error) -> Error {
@@ -132,6 +135,7 @@ fn extract(spec: &TransferSpec, path: &Path, name: &str) -> Result<Contents, Err
     let open = || File::open(path).map(BufReader::new).map_err(unreadable);
     let metadata = fs::metadata(path).map_err(unreadable)?;
     let mut contents = Contents::new(spec, metadata.len())?;
+    contents.is_private = Files::is_private(path, &metadata);
 
     let peeked =
         compression::decompress(name, open()?).and_then(|from| compression::peek(from, tar::BLOCK_SIZE));

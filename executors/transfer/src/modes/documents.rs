@@ -16,6 +16,7 @@ use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::format::json::Object;
 use crate::format::{Format, ReadOptions, compression, html};
+use crate::privacy;
 use crate::spec::options::{Limits, Options};
 use crate::spec::{Connection, TransferSpec, location};
 use crate::store::rows::search::elastic::{self, Search};
@@ -37,7 +38,7 @@ pub(super) fn stage(
     let name = file_name(spec, work)?;
 
     // The directory is private to this user.
-    let dir = tempfile::Builder::new().prefix("berth-documents-").tempdir().map_err(failed)?;
+    let dir = privacy::temp_dir("berth-documents-").map_err(failed)?;
     let mut path = dir.path().join(&name);
     let plain = compression::inner_name(&name).map_or_else(|| path.clone(), |inner| dir.path().join(inner));
     let staged = Staging::create(spec, &plain)?.fill(work)?;

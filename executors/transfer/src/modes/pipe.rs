@@ -16,6 +16,7 @@ use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::format::{Chunks, ReadOptions};
 use crate::modes::rows;
+use crate::privacy;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::location;
@@ -55,7 +56,7 @@ pub(crate) fn from<T>(
 ) -> Result<T, Error> {
     let command = command(&spec.from).unwrap_or_default();
     let failed = |error| Error::from_disk("store the command's output", &error);
-    let dir = tempfile::Builder::new().prefix("berth-pipe-").tempdir().map_err(failed)?;
+    let dir = privacy::temp_dir("berth-pipe-").map_err(failed)?;
     let path = dir.path().join("output");
     let file = File::create(&path).map_err(failed)?;
 

@@ -278,6 +278,18 @@ pub struct Endpoints {
     pub renamed: Option<String>,
 }
 
+impl Endpoints {
+    /// Makes a destination directory that does not exist yet as private as the source's.
+    pub(crate) fn inherit_root(&mut self) -> Result<(), Error> {
+        if self.sink.capabilities().directories
+            && let Some(private) = self.source.private_root()?
+        {
+            self.sink.inherit_root(private);
+        }
+        Ok(())
+    }
+}
+
 /// Checks that a connection's store is reachable and accepts its credentials.
 pub(crate) fn check_connection(dir: &Path, name: &str) -> Result<(), Error> {
     let connection = Connection::read_any(dir, name)?;
@@ -323,12 +335,11 @@ pub fn open(spec: &TransferSpec) -> Result<Endpoints, Error> {
     let to = destination(&from, to)?;
     let renamed = (!is_dir && to.name() != from.name()).then(|| to.name().to_owned());
 
-    let source = source(spec)?;
-    let sink: Box<dyn Sink> = match &to {
-        Location::File(path) if is_dir => Box::new(Files::dir(path).with_root_of(&*source)?),
-        _ => to.sink(spec, is_dir)?,
-    };
-    Ok(Endpoints { source, sink, renamed })
+    let mut endpoints = Endpoints { source: source(spec)?, sink: to.sink(spec, is_dir)?, renamed };
+    if is_dir {
+        endpoints.inherit_root()?;
+    }
+    Ok(endpoints)
 }
 
 #[cfg(test)]

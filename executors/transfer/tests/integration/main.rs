@@ -16,6 +16,7 @@ mod http_sources;
 mod matrix;
 mod objects;
 mod pages;
+mod privacy;
 mod queues;
 mod remote;
 mod round_trip_files;

@@ -16,9 +16,10 @@ use jiff::Timestamp;
 
 use super::{corrupt, entry_error, rejected, temp_error};
 use crate::error::Error;
+use crate::privacy;
 use crate::report::Report;
 use crate::spec::TransferSpec;
-use crate::store::{Entries, Entry, EntryKind, Prune, Source};
+use crate::store::{Entries, Entry, EntryKind, PrivateRoot, Prune, Source};
 use crate::task::shutdown;
 
 /// Maximum ratio of unpacked size to archive size, to protect against decompression bombs.
@@ -74,6 +75,8 @@ pub(super) struct Contents {
     /// Number of bytes of memory that further entries of `members` may take.
     memory_left: u64,
     pub(super) report: Report,
+    /// The archive, or the directory from which it was made, is closed to other users.
+    pub(super) is_private: bool,
 }
 
 impl Contents {
@@ -86,6 +89,7 @@ impl Contents {
             bytes_left: archive_size.saturating_mul(MAX_EXPANSION_RATIO).max(MIN_SIZE_LIMIT),
             memory_left: spec.options.memory / 2,
             report: spec.report.clone(),
+            is_private: false,
         })
     }
 
@@ -151,7 +155,10 @@ impl Contents {
     ) -> Result<(), Error> {
         let path = normalize(name)?;
         match &content {
-            Content::Directory if path.is_empty() => return Ok(()),
+            Content::Directory if path.is_empty() => {
+                self.is_private |= attributes.mode.is_some_and(privacy::is_private_dir);
+                return Ok(());
+            }
             _ if path.is_empty() => return Err(entry_error(name, "is not a file name")),
             Content::Symlink(target) if !stays_inside(&path, target) => {
                 content = Content::Special("symlink that may point outside the destination");
@@ -237,6 +244,10 @@ impl Source for Contents {
             }
             Ok(entry)
         }))
+    }
+
+    fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
+        Ok(self.is_private.then_some(PrivateRoot::OWNER_ONLY))
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {

@@ -12,6 +12,7 @@ use crate::copy::Summary;
 use crate::error::Error;
 use crate::format::compression;
 use crate::format::{self, ExportedRows, Format};
+use crate::privacy;
 use crate::spec::options::{Limits, Options, Transforms, Verify};
 use crate::spec::{TransferSpec, location};
 use crate::table::{BUFFER_SIZE, Layout};
@@ -101,7 +102,7 @@ fn with_source(spec: &TransferSpec, path: &Path) -> TransferSpec {
 
 /// Creates a directory that is private to this user.
 pub(super) fn temp_dir() -> Result<TempDir, Error> {
-    tempfile::Builder::new().prefix("berth-export-").tempdir().map_err(temp_error)
+    privacy::temp_dir("berth-export-").map_err(temp_error)
 }
 
 pub(super) fn temp_error(error: io::Error) -> Error {

@@ -8,14 +8,17 @@ mod client;
 mod list;
 mod parts;
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use serde::Deserialize;
 
 use super::walk::{self, PARTIAL_SUFFIX};
 use crate::error::{Error, Kind};
+use crate::privacy;
 use crate::spec::Connection;
 use crate::spec::options::Options;
 use crate::store::{
-    Capabilities, Comparison, Entries, Entry, Loss, Parts, Prune, Sink, Source, WriteOutcome,
+    Capabilities, Comparison, Entries, Entry, Loss, Parts, PrivateRoot, Prune, Sink, Source, WriteOutcome,
 };
 use client::{Client, Operation, unless};
 use list::Status;
@@ -33,6 +36,8 @@ pub(crate) struct Hdfs {
     dir: String,
     /// Restricts the store to this one file in the directory.
     only: Option<String>,
+    /// The directory must be private if a write creates it, and no write has seen to that yet.
+    needs_private_root: AtomicBool,
 }
 
 impl Hdfs {
@@ -53,6 +58,7 @@ impl Hdfs {
             client: Client::new(name, connection, options)?,
             dir: format!("/{dir}"),
             only: if file.is_empty() { None } else { Some(file.to_owned()) },
+            needs_private_root: AtomicBool::new(false),
         })
     }
 
@@ -82,6 +88,26 @@ impl Hdfs {
             Kind::Conflict => Error { kind: Kind::Rejected, ..error },
             _ => error,
         })
+    }
+
+    /// Creates a private destination directory before a write would give it the default mode.
+    fn create_root(&self) -> Result<(), Error> {
+        if self.needs_private_root.load(Relaxed) {
+            // This leaves an existing directory as it is.
+            self.create_dir(&self.dir, Some(privacy::PRIVATE_DIR))?;
+            self.needs_private_root.store(false, Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Returns the mode of a directory, or `None` if there is none.
+    fn dir_mode(&self, path: &str) -> Result<Option<u32>, Error> {
+        Ok(unless(Kind::NotFound, self.status(path))?.filter(Status::is_dir).and_then(|found| found.mode()))
+    }
+
+    /// Returns the mode of the directory that the user named.
+    fn root_mode(&self) -> Result<Option<u32>, Error> {
+        if self.only.is_some() { Ok(None) } else { self.dir_mode(&self.dir) }
     }
 
     fn delete_partial(&self, path: &str) -> Result<(), Error> {
@@ -136,6 +162,10 @@ impl Source for Hdfs {
         self.entries(prune)
     }
 
+    fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
+        Ok(self.root_mode()?.is_some_and(privacy::is_private_dir).then_some(PrivateRoot::OWNER_ONLY))
+    }
+
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         let path = format!("{}{}", self.dir, entry.path);
         self.client.retry(|| {
@@ -171,6 +201,14 @@ impl Sink for Hdfs {
 
     fn capabilities(&self) -> Capabilities {
         Capabilities { directories: true, ..Capabilities::default() }
+    }
+
+    fn inherit_root(&mut self, _: PrivateRoot) {
+        self.needs_private_root = AtomicBool::new(true);
+    }
+
+    fn is_open_to_all(&self) -> Result<bool, Error> {
+        Ok(self.root_mode()?.is_some_and(privacy::can_be_entered))
     }
 
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
@@ -219,6 +257,8 @@ impl Sink for Hdfs {
 
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {
         let path = self.path(source)?;
+        self.create_root()?;
+
         let (dir, name) = path.rsplit_once('/').unwrap_or_default();
         // Include the fingerprint in the partial file's name, so that concurrent transfers from different
         // sources do not write to the same file.
@@ -241,11 +281,32 @@ impl Sink for Hdfs {
         part: u64,
         existing: Option<&Entry>,
     ) -> Result<Box<dyn Parts + '_>, Error> {
+        self.create_root()?;
         Ok(Box::new(parts::Upload::begin(self, source, part, existing.is_some())?))
     }
 
     fn create(&self, source: &Entry) -> Result<(), Error> {
+        self.create_root()?;
         self.create_dir(&self.path(source)?, source.remote_mode())
+    }
+
+    fn finish_directory(&self, source: &Entry) -> Result<(), Error> {
+        // The source may have become private since its copy was created.
+        let Some(mode) = source.remote_mode().filter(|mode| privacy::is_private_dir(*mode)) else {
+            return Ok(());
+        };
+        let path = self.path(source)?;
+        if self.dir_mode(&path)?.is_none_or(|found| found & 0o777 & !mode == 0) {
+            return Ok(());
+        }
+
+        self.client.run(&Operation::put("SETPERMISSION", &path).with_mode(Some(mode))).map_err(|error| {
+            match error.kind {
+                // The directory belongs to another user.
+                Kind::AccessDenied => Error { kind: Kind::Rejected, ..error },
+                _ => error,
+            }
+        })
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {

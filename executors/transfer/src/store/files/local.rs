@@ -21,6 +21,7 @@ use rustix::io::Errno;
 
 use super::walk::{self, walk};
 use crate::error::{Error, Kind};
+use crate::privacy;
 use crate::store::{
     Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Loss, Owner, Parts, PrivateRoot,
     Properties, Prune, Sink, Source, WriteOutcome,
@@ -83,9 +84,9 @@ impl Files {
         Files { is_staged: true, ..self }
     }
 
-    /// Makes a destination directory that does not exist yet as private as the source's.
-    pub(crate) fn with_root_of(self, source: &dyn Source) -> Result<Files, Error> {
-        Ok(Files { new_root: source.private_root()?, ..self })
+    /// Returns `true` if the user has closed a file to other users.
+    pub(crate) fn is_private(path: &Path, found: &Metadata) -> bool {
+        privacy::is_private_file(found.mode()) && !root::belongs_to_run(path)
     }
 
     /// Returns `true` if Berth chose the directory to hold intermediate files. Its mode and its host then say
@@ -195,7 +196,8 @@ impl Files {
     /// Puts a completed partial file in place, and notes whether it has the mode of its source.
     fn commit(&self, target: &Target, file: &File, source: &Entry) -> io::Result<WriteOutcome> {
         let found = target.commit(file, source)?;
-        if source.file_mode().is_some_and(|mode| mode & 0o777 != found.mode() & 0o777) {
+        let expected = source.file_mode().map(|mode| target::limit_group(mode, found.gid(), source));
+        if expected.is_some_and(|mode| mode & 0o777 != found.mode() & 0o777) {
             self.ignores_modes.store(true, Relaxed);
         }
         Ok(WriteOutcome::Done { version: Some(version::of(&found)) })
@@ -339,6 +341,18 @@ impl Sink for Files {
 
     fn capabilities(&self) -> Capabilities {
         Capabilities { raw_paths: true, symlinks: true, directories: true, ..Capabilities::default() }
+    }
+
+    fn inherit_root(&mut self, source: PrivateRoot) {
+        self.new_root = Some(source);
+    }
+
+    fn is_open_to_all(&self) -> Result<bool, Error> {
+        if self.is_temporary() {
+            return Ok(false);
+        }
+        root::is_open_to_all(&self.dir)
+            .map_err(|error| Error::from_disk(format!("read {}", self.dir.display()), &error))
     }
 
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {

@@ -14,10 +14,12 @@ use russh_sftp::protocol::StatusCode;
 
 use super::walk::{self, PARTIAL_SUFFIX};
 use crate::error::{Error, Kind};
+use crate::privacy;
 use crate::spec::Connection;
 use crate::spec::options::{Mode, Options};
 use crate::store::{
-    Capabilities, Comparison, CurrentRead, Entries, Entry, Loss, Parts, Prune, Sink, Source, WriteOutcome,
+    Capabilities, Comparison, CurrentRead, Entries, Entry, Loss, Parts, PrivateRoot, Prune, Sink, Source,
+    WriteOutcome,
 };
 use error::{SftpError, Status};
 use handle::{FileHandle, OpenMode};
@@ -60,6 +62,8 @@ pub struct Sftp {
     /// Delays the reading of recently modified files. Times have whole seconds, so a second write within the
     /// same second would go unnoticed.
     settling: Settling,
+    /// The mode that the directory gets if a write creates it.
+    new_root_mode: Option<u32>,
 }
 
 /// Returns the parent directory without a trailing slash.
@@ -85,6 +89,7 @@ impl Sftp {
             time_support: OnceLock::new(),
             may_write: options.mode == Mode::Copy,
             settling: Settling::default(),
+            new_root_mode: None,
         })
     }
 
@@ -169,6 +174,8 @@ impl Sftp {
                     self.create_dir_all(parent(dir), None)?;
                 }
 
+                let is_root = dir == self.dir.trim_end_matches('/');
+                let mode = if is_root { self.new_root_mode } else { mode };
                 let created = self.server.run(|session| session.create_dir(dir, mode))?;
                 // A refusal does not matter if another writer has created the directory concurrently.
                 match (created, stat()?) {
@@ -194,6 +201,20 @@ impl Sftp {
         }
         known_dirs.insert(dir.to_owned());
         Ok(())
+    }
+
+    /// Returns the mode of a directory, or `None` if there is none or the server does not tell.
+    fn dir_mode(&self, path: &str, symlinks: Symlinks) -> Result<Option<u32>, Error> {
+        let found = self.server.run(|session| session.stat(path, symlinks))?;
+        Ok(found.ok().filter(|found| found.is_dir()).and_then(|found| list::permissions(&found)))
+    }
+
+    /// Returns the mode of the directory that the user named.
+    fn root_mode(&self) -> Result<Option<u32>, Error> {
+        if self.only.is_some() {
+            return Ok(None);
+        }
+        self.dir_mode(if self.dir.is_empty() { "." } else { &self.dir }, Symlinks::Follow)
     }
 
     /// Finds out which times the server keeps, with an empty file next to `path`.
@@ -287,6 +308,10 @@ impl Source for Sftp {
         })
     }
 
+    fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
+        Ok(self.root_mode()?.is_some_and(privacy::is_private_dir).then_some(PrivateRoot::OWNER_ONLY))
+    }
+
     fn read_current(
         &self,
         entry: &Entry,
@@ -311,6 +336,15 @@ impl Sink for Sftp {
     fn capabilities(&self) -> Capabilities {
         // Servers disagree on the order of the arguments that create a symlink.
         Capabilities { directories: true, ..Capabilities::default() }
+    }
+
+    fn inherit_root(&mut self, _: PrivateRoot) {
+        // The server has other users and groups than the source.
+        self.new_root_mode = Some(privacy::PRIVATE_DIR);
+    }
+
+    fn is_open_to_all(&self) -> Result<bool, Error> {
+        Ok(self.root_mode()?.is_some_and(privacy::can_be_entered))
     }
 
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
@@ -374,6 +408,23 @@ impl Sink for Sftp {
             return Err(Error::new(Kind::Rejected, message));
         }
         self.create_dir_all(&self.remote_path(source)?, source.remote_mode())
+    }
+
+    fn finish_directory(&self, source: &Entry) -> Result<(), Error> {
+        // The source may have become private since its copy was created.
+        let Some(mode) = source.remote_mode().filter(|mode| privacy::is_private_dir(*mode)) else {
+            return Ok(());
+        };
+        let path = self.remote_path(source)?;
+        if self.dir_mode(&path, Symlinks::NoFollow)?.is_none_or(|found| found & 0o777 & !mode == 0) {
+            return Ok(());
+        }
+
+        let changed = self.server.run(|session| session.set_mode(&path, mode))?;
+        changed.map_err(|status| Error {
+            kind: Kind::Rejected,
+            ..self.server.status_error("restrict", &path, &status)
+        })
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {

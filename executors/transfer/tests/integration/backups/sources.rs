@@ -138,9 +138,14 @@ fn new_destination_is_as_private_as_the_source_directory() -> Result<()> {
 
     for (mode, expected) in [("700", "700\n"), ("770", "770\n"), ("755", usual.as_str())] {
         workspace.sh(&format!("rm -rf out new; chmod {mode} s"))?;
-        for spec in [BACKUP, RESTORE, "from s/\nto new/copy/", "from s/\nto usual/"] {
+        for spec in [BACKUP, RESTORE, "from s/\nto new/copy/"] {
             workspace.run(spec)?.expect(exit::OK, "")?.expect_output("warnings", "")?;
         }
+        let into_existing = workspace.run("from s/\nto usual/")?.expect(exit::OK, "")?;
+        ensure!(
+            into_existing.stderr.contains("all users can enter") == (mode != "755"),
+            "{into_existing:#?}"
+        );
 
         ensure!(workspace.sh("stat -c %a out new/copy")? == expected.repeat(2), "{mode}");
         ensure!(workspace.sh("stat -c %a new usual")? == usual.repeat(2), "{mode}");

@@ -116,10 +116,16 @@ fn files_are_copied_to_and_from_a_cluster() -> Result<()> {
     only_changes_are_copied(&cluster)?;
     archives_and_backups_work(&cluster)?;
     tables_are_exported_and_loaded(&cluster)?;
+    private_files_stay_private(&cluster)?;
     errors_name_a_remedy(&cluster)?;
     open_file_is_not_truncated(&cluster)?;
     completed_parts_are_kept(&cluster)?;
     killed_uploads_leave_nothing_missing(&cluster)
+}
+
+fn private_files_stay_private(cluster: &Cluster) -> Result<()> {
+    let mode_of = |path: &str| cluster.shell(&["-stat", "%a", &format!("/private/{path}")]);
+    crate::privacy::check_store(&cluster.workspace()?, "hdfs://lake/private/", mode_of)
 }
 
 fn tree_survives_a_round_trip(cluster: &Cluster) -> Result<()> {

@@ -57,6 +57,14 @@ impl Status {
         Ok(client.fetch_once::<FileStatus<Status>>(&Operation::get("GETFILESTATUS", path))?.file_status)
     }
 
+    pub(super) fn is_dir(&self) -> bool {
+        self.kind == "DIRECTORY"
+    }
+
+    pub(super) fn mode(&self) -> Option<u32> {
+        u32::from_str_radix(&self.permission, 8).ok()
+    }
+
     /// Returns the [version](Entry::version) of the file at `path`.
     pub(super) fn version(&self, path: &str) -> String {
         format!("{} {} {path}", self.file_id, self.modification_time)
@@ -143,7 +151,7 @@ impl Hdfs {
             size: if entry.is_file() { found.length } else { 0 },
             version: found.version(&format!("{}{}", self.dir, entry.path)),
             modified: Timestamp::from_millisecond(found.modification_time).ok(),
-            mode: u32::from_str_radix(&found.permission, 8).ok(),
+            mode: found.mode(),
             ..entry
         }
     }

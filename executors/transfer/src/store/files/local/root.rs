@@ -10,11 +10,10 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::error::if_visible;
+use crate::privacy;
 use crate::store::{Owner, PrivateRoot};
 
-/// The bits of a mode that let all users list and enter a directory.
-const PUBLIC_BITS: u32 = 0o005;
-const GROUP_BITS: u32 = 0o070;
+pub(super) const GROUP_BITS: u32 = 0o070;
 /// The types of ext4, XFS, Btrfs, ZFS, tmpfs and OverlayFS (see `statfs(2)`), which only one host mounts.
 const LOCAL_FILE_SYSTEMS: [i128; 6] =
     [0xEF53, 0x5846_5342, 0x9123_683E, 0x2FC1_2FC1, 0x0102_1994, 0x794C_7630];
@@ -27,11 +26,23 @@ pub(super) fn belongs_to_run(dir: &Path) -> bool {
 /// Returns the mode and owner of a directory, unless all users may read it.
 pub(super) fn find_private(dir: &Path) -> io::Result<Option<PrivateRoot>> {
     let Some(found) = berth_durable::if_exists(fs::metadata(dir))? else { return Ok(None) };
-    if found.mode() & PUBLIC_BITS == PUBLIC_BITS {
+    if !privacy::is_private_dir(found.mode()) {
         return Ok(None);
     }
 
-    Ok(Some(PrivateRoot { mode: found.mode() & 0o777, owner: Owner { uid: found.uid(), gid: found.gid() } }))
+    let owner = Owner { uid: found.uid(), gid: found.gid() };
+    Ok(Some(PrivateRoot { mode: found.mode() & 0o777, owner: Some(owner) }))
+}
+
+/// Returns `true` if a directory exists, and all users can enter it and every directory above it.
+pub(super) fn is_open_to_all(dir: &Path) -> io::Result<bool> {
+    let Some(dir) = if_visible(dir.canonicalize())? else { return Ok(false) };
+    for ancestor in dir.ancestors() {
+        if !privacy::can_be_entered(fs::metadata(ancestor)?.mode()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Creates a directory that is as private as `source`, but writable for its owner. An existing one is not changed.
@@ -55,13 +66,13 @@ pub(super) fn create_private(dir: &Path, source: PrivateRoot) -> io::Result<()> 
 
     // The rights of the source's group must not go to another group.
     let mut mode = created.metadata()?.mode() | (source.mode & 0o777);
-    if fchown(&created, None, Some(source.owner.gid)).is_err() {
+    if source.owner.is_none_or(|owner| fchown(&created, None, Some(owner.gid)).is_err()) {
         mode &= !GROUP_BITS;
     }
 
     // Some file systems have no modes, and only root can give a directory to another user.
     let _ = created.set_permissions(Permissions::from_mode(mode));
-    let _ = fchown(&created, Some(source.owner.uid), None);
+    let _ = fchown(&created, source.owner.map(|owner| owner.uid), None);
     Ok(())
 }
 

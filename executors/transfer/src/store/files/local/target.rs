@@ -22,8 +22,10 @@ use jiff::Timestamp;
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid};
 use rustix::io::Errno;
 
+use super::root::GROUP_BITS;
 use super::{SET_ID_BITS, version};
 use crate::error::{Error, Kind};
+use crate::privacy;
 use crate::store::Entry;
 use crate::store::files::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, check_path, partial_name};
 
@@ -323,8 +325,21 @@ fn set_owner(file: &File, found: &fs::Metadata, source: &Entry) -> Option<u32> {
         None => false,
     };
 
+    // A user who cannot give a file away may still be a member of its group.
+    let gid = match source.owner {
+        Some(owner) if has_owner || fchown(file, None, Some(owner.gid)).is_ok() => owner.gid,
+        _ => found.gid(),
+    };
+
     let dropped = if has_owner || source.is_dir() { 0 } else { SET_ID_BITS };
-    source.file_mode().map(|mode| mode & CHMOD_BITS & !dropped)
+    source.file_mode().map(|mode| limit_group(mode, gid, source) & CHMOD_BITS & !dropped)
+}
+
+/// Returns the mode for a copy that belongs to the group `gid`. If only its own group may read the source, those
+/// rights do not go to another group.
+pub(super) fn limit_group(mode: u32, gid: u32, source: &Entry) -> u32 {
+    let has_other_group = source.owner.is_some_and(|owner| owner.gid != gid);
+    if has_other_group && privacy::is_private_file(mode) { mode & !GROUP_BITS } else { mode }
 }
 
 fn timestamps(modified: Timestamp) -> Timestamps {

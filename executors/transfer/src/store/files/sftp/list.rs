@@ -130,11 +130,16 @@ impl Sftp {
             version: self.version(path, found),
             modified: Timestamp::from_second(found.modified.into()).ok(),
             copied_from: version::stamp(found),
-            // Servers without Unix permissions report none at all, even for readable files.
-            mode: found.mode.filter(|mode| mode & OWNER_READ != 0).map(|mode| mode & 0o7777),
+            mode: permissions(found),
             ..entry
         }
     }
+}
+
+/// Returns the permission bits of an entry. Servers without Unix permissions report none at all, even for readable
+/// files.
+pub(super) fn permissions(found: &Attributes) -> Option<u32> {
+    found.mode.filter(|mode| mode & OWNER_READ != 0).map(|mode| mode & 0o7777)
 }
 
 /// Returns the entry for a name that cannot be addressed. Its path is invalid UTF-8 too, so that it is never

@@ -189,6 +189,11 @@ impl Session {
         self.request(self.client.mkdir(path, attributes)).map(drop)
     }
 
+    pub(super) fn set_mode(&self, path: &str, mode: u32) -> Result<(), SftpError> {
+        let attributes = FileAttributes { permissions: Some(mode), ..FileAttributes::empty() };
+        self.request(self.client.setstat(path, attributes)).map(drop)
+    }
+
     pub(super) fn remove(&self, path: &str) -> Result<(), SftpError> {
         self.request(self.client.remove(path)).map(drop)
     }
