@@ -143,14 +143,14 @@ impl Failure {
 
     #[must_use]
     pub(crate) fn help(mut self, help: impl Into<String>) -> Failure {
-        self.help = Some(help.into());
+        self.help = Some(secrets::redact(&help.into()));
         self
     }
 
     /// Adds a line below the message.
     #[must_use]
     pub(crate) fn note(mut self, note: impl Into<String>) -> Failure {
-        self.notes.push(note.into());
+        self.notes.push(secrets::redact(&note.into()));
         self
     }
 

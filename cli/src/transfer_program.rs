@@ -8,6 +8,7 @@ use berth_durable::write_private_file;
 use berth_transfer_spec::Store;
 use berth_transfer_spec::azure::SasUrl;
 use berth_transfer_spec::document::{Document, Mode, Transfer};
+use berth_transfer_spec::secrets;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -106,6 +107,7 @@ fn link_connections(locations: &[&str], dir: &Path) -> Result<(), Failure> {
             let text = url.connection_text().map_err(|error| Failure::usage(error.message))?;
             write_private_file(&dir.join(format!("{}.connection", url.connection_name())), text.as_bytes())?;
         } else if let Some((scheme, name)) = connection_of(location) {
+            secrets::check_connection_name(name).map_err(|error| Failure::usage(error.message))?;
             link_connection(name, Some(scheme), dir)?;
         }
     }

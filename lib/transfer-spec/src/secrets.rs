@@ -1,7 +1,7 @@
 //! Removes credentials from messages. `berth-transfer` and the CLI pass what they print through [`redact`], so that
 //! a message may quote a location as the user gave it.
 
-use crate::azure;
+use crate::{Error, azure};
 
 const MASK: &str = "***";
 /// The names of the query parameters with which database URLs carry a password.
@@ -12,6 +12,23 @@ const PASSWORD_PARAMETERS: [&str; 3] = ["?password=", "&password=", ";password="
 pub fn redact(text: &str) -> String {
     let lines = text.split_inclusive('\n').map(|line| mask_parameters(&mask_user_info(line)));
     azure::redact(&lines.collect::<String>())
+}
+
+/// Rejects `USER:PASSWORD@HOST` in the place of a connection's name. Messages quote such a name without its URL, so
+/// [`redact`] would not recognize the password.
+///
+/// # Errors
+/// Returns an error that does not repeat the name.
+pub fn check_connection_name(name: &str) -> Result<(), Error> {
+    if !name.contains([':', '@']) {
+        return Ok(());
+    }
+
+    let remedy = "store those with `berth connection set NAME`, and put NAME after `://`";
+    Err(Error::new(
+        "connection",
+        format!("a location names a connection, not a host or credentials; {remedy}"),
+    ))
 }
 
 fn mask_user_info(line: &str) -> String {

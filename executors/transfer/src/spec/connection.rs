@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use berth_transfer_spec::connection::{self, Settings};
+use berth_transfer_spec::secrets;
 
 use crate::error::Error;
 
@@ -54,6 +55,7 @@ impl Connection {
 
     /// Like [`Connection::read`], but accepts any kind and does not check the settings.
     pub(crate) fn read_any(dir: &Path, name: &str) -> Result<Connection, Error> {
+        secrets::check_connection_name(name)?;
         let text = fs::read_to_string(dir.join(format!("{name}.connection"))).map_err(|_| {
             Error::invalid(format!(
                 "connection `{name}` not found; create it with `berth connection set {name}`"

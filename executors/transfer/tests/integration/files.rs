@@ -7,6 +7,8 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
@@ -311,17 +313,17 @@ fn no_message_shows_the_password_of_a_url() -> Result<()> {
         ["", "mirror 10", "archive unpack", "archive pack", "generations 1", "restore latest", "only list"];
 
     // A server without files, because a refused connection would be retried.
-    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
-    std::thread::spawn(move || {
+    thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
-            let _ = std::io::Read::read(&mut client, &mut [0; 4096]);
+            let _ = client.read(&mut [0; 4096]);
             let response = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-            let _ = std::io::Write::write_all(&mut client, response);
+            let _ = client.write_all(response);
         }
     });
 
-    for scheme in ["http", "pg", "sftp", "ftp", "pipe:false pg"] {
+    for scheme in ["http", "pg", "sftp", "az", "es", "kafka", "ftp", "pipe:false pg"] {
         let url = format!("{scheme}://ann:hunter2@{address}/a.csv");
         for locations in [format!("from {url}\nto out/"), format!("from in/\nto {url}")] {
             // A destination command is tried five times, with pauses.
