@@ -37,7 +37,6 @@ pub(super) fn stage(
 ) -> Result<Outcome, Error> {
     let name = file_name(spec, work)?;
 
-    // The directory is private to this user.
     let dir = privacy::temp_dir("berth-documents-").map_err(failed)?;
     let mut path = dir.path().join(&name);
     let plain = compression::inner_name(&name).map_or_else(|| path.clone(), |inner| dir.path().join(inner));
@@ -52,6 +51,7 @@ pub(super) fn stage(
         fs::write(&path, "[]").map_err(failed)?;
     }
 
+    privacy::protect_output(spec, &path)?;
     let from = path.display().to_string();
     let options = remaining_options(spec, staged.key.as_deref());
     let outcome = next(&TransferSpec {

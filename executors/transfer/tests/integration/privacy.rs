@@ -68,15 +68,15 @@ fn sftp_copy_stays_private() -> Result<()> {
 fn file_that_is_made_from_private_files_is_private() -> Result<()> {
     let workspace = Workspace::new()?;
     workspace.sh(
-        "umask 022; mkdir in; printf 'a\\n1\\n' | tee in/open.csv in/closed.csv; chmod 600 in/closed.csv",
+        "umask 022; mkdir in; echo '<html><p>Text' | tee in/open.html in/closed.html; chmod 600 in/closed.html",
     )?;
 
     for (spec, is_private) in [
         ("from in/\nto out.zip\narchive pack", true),
-        ("from in/\nto out.zip\narchive pack\nexclude closed.csv", false),
-        ("from in/closed.csv\nto out.gz\narchive pack", true),
-        ("from in/closed.csv\nto out.ndjson\nrename a=b", true),
-        ("from in/open.csv\nto out.ndjson\nrename a=b", false),
+        ("from in/\nto out.zip\narchive pack\nexclude closed.html", false),
+        ("from in/closed.html\nto out.gz\narchive pack", true),
+        ("from in/closed.html\nto out.ndjson\nextract html", true),
+        ("from in/open.html\nto out.ndjson\nextract html", false),
     ] {
         workspace.run(spec)?.expect(exit::OK, "complete")?;
         let mode = workspace.sh("stat -c %a out.*; rm out.*")?;
