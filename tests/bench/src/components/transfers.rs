@@ -59,7 +59,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
             theirs / CP_RATIO_MIN,
         );
 
-        stores::blobs(report, home.path(), &source, name, files == 1)?;
+        stores::blobs(report, home.path(), &source, name)?;
         fs::remove_dir_all(&source)?;
     }
 

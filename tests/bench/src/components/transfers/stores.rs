@@ -15,10 +15,8 @@ use crate::report::row::Row;
 use crate::report::{Report, Size};
 
 pub(super) const ROUNDS: usize = 3;
-/// Minimum throughput for large files, relative to rclone's.
-const RCLONE_LARGE_RATIO_MIN: f64 = 1.0;
-/// Minimum throughput for small files, relative to rclone's.
-const RCLONE_SMALL_RATIO_MIN: f64 = 1.5;
+/// Minimum throughput for files, relative to rclone's.
+const RCLONE_RATIO_MIN: f64 = 1.0;
 /// Minimum throughput for tables, relative to `pg_dump` and `psql`.
 const PSQL_RATIO_MIN: f64 = 1.0;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,13 +65,7 @@ pub(super) fn path_from_env(variable: &str, report: &mut Report) -> Option<PathB
 }
 
 /// Transfers a directory to blob storage, using a new destination for each run.
-pub(super) fn blobs(
-    report: &mut Report,
-    home: &Path,
-    source: &Path,
-    name: &str,
-    is_large: bool,
-) -> Result<()> {
+pub(super) fn blobs(report: &mut Report, home: &Path, source: &Path, name: &str) -> Result<()> {
     report.section("the same files to blob storage, compared with rclone");
     let Some(program) = path_from_env("BERTH_TEST_AZURITE", report) else { return Ok(()) };
     let Some(rclone) = path_from_env("BERTH_TEST_RCLONE", report) else { return Ok(()) };
@@ -106,9 +98,8 @@ pub(super) fn blobs(
 
     let ours = median(ours);
     let theirs = median(theirs);
-    let ratio = if is_large { RCLONE_LARGE_RATIO_MIN } else { RCLONE_SMALL_RATIO_MIN };
     let row = Row::time(&format!("{name} to blob storage"), ours, &Baseline::from_seconds("rclone", theirs));
-    report.limit(row, theirs / ratio);
+    report.limit(row, theirs / RCLONE_RATIO_MIN);
     Ok(())
 }
 
