@@ -32,7 +32,7 @@ pub struct Options {
     /// Overwrite existing files if the source has changed.
     pub replace: bool,
     pub verify: Verify,
-    /// Delete files that are not in the source, up to this percentage of the destination's files.
+    /// Delete files that are not in the source, up to this percentage of the selected files there.
     pub mirror: Option<u64>,
     /// Set if the source or the destination is an archive.
     pub archive: Option<Archive>,

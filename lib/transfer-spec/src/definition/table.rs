@@ -106,7 +106,7 @@ const FILES: &[Definition] = &[
     Definition::new("mirror", Kind::Integer { min: 0, max: 100 })
         .help(
             "Deletes files that exist only at the destination, provided they make up at most this \
-             percentage of the destination's files.",
+             percentage of the selected files there.",
         )
         .aka(&["delete", "max_delete"])
         .flags(&[Flag::value("mirror", "PERCENT")]),
