@@ -16,6 +16,8 @@ use crate::{Error, Proxies, tls_config};
 
 /// The status with which a proxy asks for credentials (RFC 9110, section 15.5.8).
 const AUTHENTICATION_REQUIRED: &str = "407";
+/// The status with which a proxy's policy refuses a tunnel (RFC 9110, section 15.5.4).
+const FORBIDDEN: &str = "403";
 
 /// The first link in a chain of connectors. It leaves direct connections to the next one.
 #[derive(Debug)]
@@ -48,6 +50,10 @@ impl Connector for ProxyConnector {
             // The library has the proxy's status only in this text.
             ureq::Error::ConnectProxyFailed(reason) if reason.contains(AUTHENTICATION_REQUIRED) => {
                 authentication_error(&proxy).into()
+            }
+            ureq::Error::ConnectProxyFailed(reason) if reason.contains(FORBIDDEN) => {
+                let host = target.uri.host().unwrap_or_default().to_owned();
+                Error::Forbidden { proxy: address(&proxy), host }.into()
             }
             error => Error::Connect { proxy: address(&proxy), cause: error.into_io().to_string() }.into(),
         })

@@ -45,6 +45,10 @@ pub enum Error {
     PasswordRequired { proxy: String },
     #[error("the proxy {proxy} rejected the user name or password in its URL")]
     PasswordRejected { proxy: String },
+    #[error(
+        "the proxy {proxy} forbids connections to {host}; have it allow that host, or list the host in NO_PROXY"
+    )]
+    Forbidden { proxy: String, host: String },
     #[error("cannot connect through the proxy {proxy}: {cause}; to bypass it, list the host in NO_PROXY")]
     Connect { proxy: String, cause: String },
 }

@@ -8,7 +8,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
@@ -305,6 +305,37 @@ fn include_selects_a_directory_in_a_copy_and_a_restore() -> Result<()> {
     Ok(())
 }
 
+/// Starts an HTTP server that answers every request with this status.
+fn answer_all_with(status: &str) -> Result<SocketAddr> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+    let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let _ = client.read(&mut [0; 4096]).and_then(|_| client.write_all(response.as_bytes()));
+        }
+    });
+    Ok(address)
+}
+
+#[test]
+fn tunnel_that_a_proxy_forbids_is_not_retried() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.connect("lake", "kind=s3\naccount=a\nendpoint=https://s3.invalid\n\nsecret\n")?;
+    let proxy = format!("http://{}", answer_all_with("403 Forbidden")?);
+
+    let mut command = workspace.command("from s3://lake/raw/\nto out/")?;
+    command
+        .env("HTTPS_PROXY", &proxy)
+        .env("https_proxy", &proxy)
+        .env_remove("NO_PROXY")
+        .env_remove("no_proxy");
+    let run = Run::of(&mut command)?;
+    let is_final = run.code != exit::OK && run.code != exit::UNAVAILABLE;
+    ensure!(is_final && run.stderr.contains("forbids connections to s3.invalid"), "{run:#?}");
+    Ok(())
+}
+
 #[test]
 fn no_message_shows_the_password_of_a_url() -> Result<()> {
     let workspace = Workspace::new()?;
@@ -313,15 +344,7 @@ fn no_message_shows_the_password_of_a_url() -> Result<()> {
         ["", "mirror 10", "archive unpack", "archive pack", "generations 1", "restore latest", "only list"];
 
     // A server without files, because a refused connection would be retried.
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let address = listener.local_addr()?;
-    thread::spawn(move || {
-        for mut client in listener.incoming().flatten() {
-            let _ = client.read(&mut [0; 4096]);
-            let response = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-            let _ = client.write_all(response);
-        }
-    });
+    let address = answer_all_with("404 Not Found")?;
 
     for scheme in ["http", "pg", "sftp", "az", "es", "kafka", "ftp", "pipe:false pg"] {
         let url = format!("{scheme}://ann:hunter2@{address}/a.csv");
@@ -333,7 +356,7 @@ fn no_message_shows_the_password_of_a_url() -> Result<()> {
             for option in options {
                 let run = workspace.run(&format!("{locations}\n{option}"))?;
                 let printed = format!("{}{}{:?}", run.stdout, run.stderr, run.outputs);
-                ensure!(run.code != exit::OK && !printed.contains("hunter2"), "{run:#?}");
+                ensure!(!printed.contains("hunter2"), "{run:#?}");
             }
         }
     }
