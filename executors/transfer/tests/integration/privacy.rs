@@ -93,3 +93,21 @@ fn temporary_directory_is_private() -> Result<()> {
     ensure!(workspace.read("mode")? == b"700\n");
     Ok(())
 }
+
+#[test]
+fn rights_of_a_group_do_not_pass_to_another() -> Result<()> {
+    // Only root can give a file to a group of which its owner is not a member.
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    let [source, workspace] = [Workspace::new()?, Workspace::new()?];
+    source.sh(
+        "mkdir -m 755 in; cd in; touch closed open; chmod 640 closed; chmod 664 open; chown 65534:1234 *",
+    )?;
+
+    workspace
+        .run_unprivileged(&format!("from {}/in/\nto out/", source.dir().display()))?
+        .expect(exit::OK, "")?;
+    ensure!(workspace.sh("stat -c %a out/closed out/open")? == "600\n664\n");
+    Ok(())
+}
