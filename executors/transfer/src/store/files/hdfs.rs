@@ -83,6 +83,14 @@ impl Hdfs {
     }
 
     fn create_dir(&self, path: &str, mode: Option<u32>) -> Result<(), Error> {
+        // HDFS would give missing parents the same mode, although they need not be private.
+        if mode.is_some_and(privacy::is_private_dir)
+            && let Some((parent, _)) = path.trim_end_matches('/').rsplit_once('/')
+            && !parent.is_empty()
+        {
+            self.create_dir(parent, None)?;
+        }
+
         self.client.run(&Operation::put("MKDIRS", path).with_mode(mode)).map_err(|error| match error.kind {
             // A file has that name.
             Kind::Conflict => Error { kind: Kind::Rejected, ..error },
