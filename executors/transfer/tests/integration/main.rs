@@ -11,6 +11,7 @@ mod databases;
 mod file_formats;
 mod files;
 mod final_status;
+mod histories;
 mod http_sources;
 mod matrix;
 mod objects;
