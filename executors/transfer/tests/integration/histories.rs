@@ -9,6 +9,9 @@ use std::env;
 
 use anyhow::{Context as _, Result, ensure};
 
+mod rows;
+mod search;
+
 /// Runs `history` for `short_seeds` seeds, or more for a larger `BERTH_TEST_SIZE`, and prints the outcomes.
 ///
 /// # Errors
