@@ -49,13 +49,16 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     }
 
     to.create_schema()?;
+    report_surplus_tables(spec, &names, to)?;
     let mut created = Vec::new();
+    let mut surplus = Vec::new();
     let copy = || -> Result<Summary, Error> {
-        let tables = prepare(spec, sql(&mut *source)?, to, definitions, &mut created)?;
+        let tables = prepare(spec, sql(&mut *source)?, to, definitions, &mut created, &mut surplus)?;
         let reload = Reload { tables: &tables, is_native: is_native(spec), report: &spec.report };
         to.begin_reload(&reload)?;
-        let summary = load_tables(spec, &names, source, started, to)?;
-        to.commit_reload(&reload)?;
+        let summary = load_tables(spec, &names, source, started, to)
+            .map_err(|error| explain_rejection(spec, error, &surplus, Some(to.table_name())))?;
+        to.commit_reload(&reload).map_err(|error| explain_rejection(spec, error, &surplus, None))?;
         Ok(summary)
     };
 
@@ -67,6 +70,55 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
         tracing::debug!(kind = ?error.kind, "cannot drop the tables that the failed copy created");
     }
     result
+}
+
+/// Reports the selected tables that only the destination has. Their rows are no longer kept up to date.
+fn report_surplus_tables(spec: &TransferSpec, names: &[String], to: &mut dyn SqlTable) -> Result<(), Error> {
+    let filter = Filter::new(&spec.options)?;
+    let mut objects = to.objects()?;
+    objects.sort();
+
+    for Object { name, kind } in objects {
+        let is_selected = kind == schema::TABLE && filter.matches_path(&name) && !table::is_internal(&name);
+        if is_selected && !names.contains(&name) {
+            spec.report.warn(format_args!(
+                "table `{name}` is kept at the destination, but the source does not have it; drop it, or `exclude` it"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// A unique index or foreign key that only the destination has, and that can therefore refuse the source's rows.
+struct Surplus {
+    table: String,
+    subject: String,
+}
+
+fn find_surplus(spec: &TransferSpec, source: &Definition, existing: &Definition) -> Vec<Surplus> {
+    let has_index = |index: &Index| source.indexes.iter().any(|own| is_same_index(spec, own, index));
+    let indexes = existing.indexes.iter().filter(|index| index.is_unique && !has_index(index));
+    let indexes = indexes.map(|index| schema::subject("unique index", &index.name, &existing.table));
+
+    let has_key = |key: &ForeignKey| source.foreign_keys.iter().any(|own| is_same_foreign_key(own, key));
+    let keys = existing.foreign_keys.iter().filter(|key| !has_key(key));
+    let keys = keys.map(|key| schema::subject("foreign key", &key.name, &existing.table));
+
+    indexes.chain(keys).map(|subject| Surplus { table: existing.table.clone(), subject }).collect()
+}
+
+/// If the destination has refused rows, adds the constraints that the source lacks, of one table or of all.
+fn explain_rejection(spec: &TransferSpec, error: Error, surplus: &[Surplus], table: Option<&str>) -> Error {
+    let suspects = surplus.iter().filter(|own| table.is_none_or(|table| own.table == table));
+    let suspects: Vec<&str> = suspects.map(|own| own.subject.as_str()).collect();
+    if error.kind != Kind::Rejected || suspects.is_empty() || spec.report.ensure_exact().is_err() {
+        return error;
+    }
+
+    let suspects = suspects.join(" and the ");
+    let hint =
+        format!("the source no longer has the {suspects}; drop at the destination what refuses its rows");
+    Error::new(error.kind, format!("{error}; {hint}"))
 }
 
 /// Rolls back a failed copy and drops its new tables, which would keep a corrected `types` from taking effect.
@@ -180,14 +232,15 @@ fn with_table<T>(
     result
 }
 
-/// Creates the missing tables and columns, and adds the names of new tables to `created`. Returns the
-/// definitions, reduced to the indexes and foreign keys that remain to be created.
+/// Creates the missing tables and columns. Adds the names of new tables to `created`, and the constraints that the
+/// source lacks to `surplus`. Returns the definitions, reduced to the indexes and foreign keys that remain to be created.
 fn prepare(
     spec: &TransferSpec,
     from: &mut dyn SqlTable,
     to: &mut dyn SqlTable,
     mut definitions: Vec<Definition>,
     created: &mut Vec<String>,
+    surplus: &mut Vec<Surplus>,
 ) -> Result<Vec<Definition>, Error> {
     let names: Vec<String> = definitions.iter().map(|definition| definition.table.clone()).collect();
     for definition in &mut definitions {
@@ -208,6 +261,7 @@ fn prepare(
         }
 
         let existing = to.definition()?;
+        surplus.extend(find_surplus(spec, definition, &existing));
         definition.indexes.retain(|index| needs_index(spec, index, &existing));
         definition.foreign_keys.retain(|key| needs_foreign_key(spec, key, &existing, &names));
         for extra in definition.extras.iter().filter(|extra| !existing.extras.contains(extra)) {
@@ -231,23 +285,31 @@ fn is_in_key(definition: &Definition, column: &Column) -> bool {
 
 /// Returns `true` if the destination lacks an index and can have it. Reports it if it cannot.
 fn needs_index(spec: &TransferSpec, index: &Index, existing: &Definition) -> bool {
-    let is_native = is_native(spec);
-    if index.sql.is_empty() || (!is_native && index.columns.is_empty()) {
+    if index.sql.is_empty() || (!is_native(spec) && index.columns.is_empty()) {
         let reason = "it has an expression, a condition or a method that cannot be translated";
         spec.report.skipped(schema::subject("index", &index.name, &existing.table), reason);
         return false;
     }
 
+    !existing.indexes.iter().any(|other| is_same_index(spec, index, other))
+}
+
+fn is_same_index(spec: &TransferSpec, index: &Index, other: &Index) -> bool {
     let columns = |index: &Index| index.columns.iter().map(|part| part.name.clone()).collect::<Vec<_>>();
-    let is_same = |other: &Index| {
-        // An index on an expression has no `columns`, and the database may print its SQL differently from how
-        // it was created. Two such indexes are therefore also equal if their names are.
-        let is_namesake = index.name == other.name && index.columns.is_empty() && other.columns.is_empty();
-        let is_equal =
-            if is_native { index.sql == other.sql || is_namesake } else { columns(index) == columns(other) };
-        is_equal && index.is_unique == other.is_unique
+    // An index on an expression has no `columns`, and the database may print its SQL differently from how
+    // it was created. Two such indexes are therefore also equal if their names are.
+    let is_namesake = index.name == other.name && index.columns.is_empty() && other.columns.is_empty();
+    let is_equal = if is_native(spec) {
+        index.sql == other.sql || is_namesake
+    } else {
+        columns(index) == columns(other)
     };
-    !existing.indexes.iter().any(is_same)
+    is_equal && index.is_unique == other.is_unique
+}
+
+fn is_same_foreign_key(key: &ForeignKey, other: &ForeignKey) -> bool {
+    (&key.columns, &key.parent_schema, &key.parent, &key.parent_columns)
+        == (&other.columns, &other.parent_schema, &other.parent, &other.parent_columns)
 }
 
 /// Returns `true` if the destination lacks a foreign key and can have it. Reports any difference that remains.
@@ -279,11 +341,9 @@ fn needs_foreign_key(
         }
     }
 
-    let is_same = |other: &&ForeignKey| {
-        (&key.columns, &key.parent_schema, &key.parent, &key.parent_columns)
-            == (&other.columns, &other.parent_schema, &other.parent, &other.parent_columns)
+    let Some(other) = existing.foreign_keys.iter().find(|other| is_same_foreign_key(key, other)) else {
+        return true;
     };
-    let Some(other) = existing.foreign_keys.iter().find(is_same) else { return true };
 
     // MySQL does not tell `NO ACTION` from `RESTRICT`.
     let actions =

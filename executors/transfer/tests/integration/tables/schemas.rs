@@ -14,6 +14,7 @@ pub(super) const CASES: &[Case] = &[
     postgres_keeps_its_own_definitions,
     schema_goes_to_mariadb_and_back,
     violation_changes_no_table,
+    what_the_source_has_dropped_is_named,
     all_tables_are_from_one_snapshot,
 ];
 
@@ -205,6 +206,41 @@ fn all_tables_are_from_one_snapshot(servers: &Servers) -> Result<()> {
             &format!("SELECT count(*) FROM {name}.a UNION ALL SELECT count(*) FROM {name}.b"),
             "5000;0",
         )?;
+    }
+    Ok(())
+}
+
+fn what_the_source_has_dropped_is_named(servers: &Servers) -> Result<()> {
+    for (connection, to, drop_index) in [
+        ("b", "pg://b/aged.*", "DROP INDEX aged.by_mail"),
+        ("shop", "mysql://shop/aged.*", "DROP INDEX mail ON aged.users"),
+    ] {
+        servers.sql(
+            "a",
+            "DROP SCHEMA IF EXISTS aged CASCADE; CREATE SCHEMA aged; SET search_path = aged; \
+             CREATE TABLE users (id int PRIMARY KEY, mail text, org int); CREATE UNIQUE INDEX by_mail ON users (mail); \
+             CREATE TABLE posts (author int REFERENCES users); CREATE TABLE gone (id int); \
+             INSERT INTO users VALUES (1, 'a@x', 1)",
+        )?;
+        let copy = |options, code, text| servers.copy(&format!("pg://a/aged.* -> {to}"), options, code, text);
+        copy("exact true", exit::OK, "")?;
+
+        servers.sql(
+            "a",
+            "SET search_path = aged; DROP TABLE gone; DROP INDEX by_mail; \
+             CREATE UNIQUE INDEX by_both ON users (mail, org); INSERT INTO users VALUES (2, 'a@x', 2)",
+        )?;
+        copy("", exit::REJECTED, "the source no longer has the unique index")?;
+
+        servers.sql(connection, drop_index)?;
+        copy("", exit::OK, "table `gone` is kept at the destination")?;
+        copy("exclude gone; exact true", exit::OK, "2 rows")?;
+
+        servers.sql(
+            "a",
+            "ALTER TABLE aged.posts DROP CONSTRAINT posts_author_fkey; INSERT INTO aged.posts VALUES (9)",
+        )?;
+        copy("", exit::REJECTED, "the source no longer has the foreign key")?;
     }
     Ok(())
 }
