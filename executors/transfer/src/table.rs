@@ -14,6 +14,7 @@ pub(crate) use sql::{CHECKPOINTS_TABLE, STAGING_TABLE, SqlTable, is_internal, ke
 pub(crate) mod checkpoint;
 pub(crate) mod column;
 mod destination;
+pub(crate) mod query;
 pub(crate) mod rejected;
 pub(crate) mod rows;
 pub(crate) mod schema;

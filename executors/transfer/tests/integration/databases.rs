@@ -192,9 +192,20 @@ fn imports_are_atomic() -> Result<()> {
     );
 
     for (from, to) in [("pg://crm", "mysql://shop"), ("mysql://shop", "pg://crm")] {
-        let commented = format!("from {from}\nto {to}/commented\nquery SELECT 1 AS n -- a final comment\n");
-        databases.copy(&commented, exit::OK, "complete: 1 row")?;
+        for end in [" -- a final comment", "; -- it's done", " ;; /* ; */ ;\t"] {
+            let commented =
+                format!("from {from}\nto {to}/commented\nquery SELECT '; -- ' AS n ORDER BY 1{end}\n");
+            databases.copy(&commented, exit::OK, "complete: 1 row")?;
+        }
     }
+
+    ensure!(databases.pg("TABLE commented")? == "; -- ");
+    databases.copy(
+        "from pg://crm\nto mysql://shop/commented\nquery SELECT $x$'; --$x$ AS n; -- $x$\n",
+        exit::OK,
+        "",
+    )?;
+    ensure!(databases.maria("SELECT n FROM commented")? == "'; --");
 
     // A replacement is refused if it would cascade to another table, or could not be rolled back.
     databases.maria("CREATE TABLE details (id int REFERENCES orders (id) ON DELETE CASCADE)")?;

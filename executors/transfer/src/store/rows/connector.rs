@@ -30,6 +30,7 @@ use crate::report::Report;
 use crate::spec::Connection;
 use crate::spec::options::{Options, RowsMode};
 use crate::table::column::{Column, Field};
+use crate::table::query::without_terminator;
 use crate::table::rows::{self, Row, Rows};
 use crate::table::split::Splittable;
 use crate::table::{Count, Destination, Export, Import, Layout, Omission, ReadBack, ReadSettings, Table};
@@ -104,7 +105,7 @@ impl Connector {
         let hello = Hello {
             connection: berth_connector::Connection { settings, secret, client_key },
             table: table.to_owned(),
-            query: query.map(str::to_owned),
+            query: query.map(|query| without_terminator(query, store).to_owned()),
             ..Hello::default()
         };
         Ok(Connector::new(program, hello, format!("{scheme}://{name}/{table}")))

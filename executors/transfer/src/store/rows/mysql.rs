@@ -10,6 +10,7 @@
 use std::io::Write;
 use std::os::fd::AsRawFd;
 
+use berth_transfer_spec::Store;
 use mysql::Conn;
 use mysql::prelude::Queryable;
 use nix::sys::socket::{Shutdown, shutdown};
@@ -18,6 +19,7 @@ use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::Connection;
 use crate::table::column::{self, Column, Generated, Restriction};
+use crate::table::query::without_terminator;
 use crate::table::rows::{Row, Rows};
 use crate::table::split::Splittable;
 use crate::table::{BUFFER_SIZE, Clock, Count, Export, Import, Omission, SqlTable, Table, rows, sql};
@@ -146,7 +148,8 @@ impl Mysql {
             "utf8mb4_bin"
         };
 
-        let query = query.map(|query| keep_order(&mut conn, query.trim().trim_end_matches(';')));
+        let query =
+            query.map(|query| keep_order(&mut conn, without_terminator(query.trim_start(), Store::Mysql)));
         Ok(Mysql {
             conn,
             schema: schema.map_or(database, str::to_owned),

@@ -8,11 +8,13 @@
 
 use std::io::{self, BufRead, Read, Write};
 
+use berth_transfer_spec::Store;
 use postgres::Client;
 
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::table::column::{self, Column};
+use crate::table::query::without_terminator;
 use crate::table::rows::Rows;
 use crate::table::schema::Schema;
 use crate::table::split::Splittable;
@@ -116,8 +118,7 @@ impl Postgres {
         let mut client = connect(connection, &display_name)?;
         client.batch_execute(SESSION_SETTINGS).map_err(|error| convert_error(&display_name, &error))?;
 
-        // The query becomes a subquery. The newline keeps a final `--` comment from hiding the closing parenthesis.
-        let query = query.map(|query| format!("{}\n", query.trim().trim_end_matches(';')));
+        let query = query.map(|query| without_terminator(query, Store::Postgres).to_owned());
         let mut opened = Postgres {
             client,
             schema: schema.to_owned(),

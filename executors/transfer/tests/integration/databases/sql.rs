@@ -75,6 +75,7 @@ fn runs_statements_once_and_atomically() -> Result<()> {
         database.query("CREATE TABLE orders (id int UNIQUE, note text, day date, price decimal(20, 2))")?;
 
         binds_values_and_returns_outputs(&database)?;
+        accepts_a_comment_after_the_semicolon(&database)?;
         rolls_back_on_error(&database)?;
         if !database.is_postgres() {
             reports_changes_that_outlive_the_rollback(&database)?;
@@ -86,6 +87,14 @@ fn runs_statements_once_and_atomically() -> Result<()> {
         detects_hidden_transaction_control(&database)?;
         commits_no_output_that_the_servers_would_reject(&database)?;
         reads_without_permission_to_write(&database)?;
+    }
+    Ok(())
+}
+
+fn accepts_a_comment_after_the_semicolon(database: &Database<'_>) -> Result<()> {
+    for (number, end) in ["; -- it's done", " ;; /* ; */ ;\n"].iter().enumerate() {
+        let run = database.run(&format!("commented-{number}"), &[&format!("SELECT '; --' AS n{end}")])?;
+        run.expect(exit::OK, "")?.expect_output("n", "; --")?;
     }
     Ok(())
 }

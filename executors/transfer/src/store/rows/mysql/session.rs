@@ -8,6 +8,7 @@
 //! an unfinished task. The session therefore uses an XA transaction, in which the server rejects such
 //! statements, and commits it in one phase.
 
+use berth_transfer_spec::Store;
 use mysql::consts::ColumnType;
 use mysql::prelude::{Protocol, Queryable as _};
 use mysql::{Column, Conn, QueryResult, Value};
@@ -16,6 +17,7 @@ use super::{SCHEME, connect, convert_error, quoted};
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::sql::{self, Executed, RECEIPTS_TABLE, Receipt, Rollback, Statement};
+use crate::table::query::without_terminator;
 
 const NO_SUCH_TABLE: u16 = 1146;
 const INCOMPLETE_ROLLBACK: u16 = 1196;
@@ -116,7 +118,9 @@ impl sql::Session for Session {
     }
 
     fn execute(&mut self, statement: &Statement) -> Result<Executed, Error> {
+        // The server takes whatever follows a semicolon for another statement, even if that is only a comment.
         let text = statement.text(|_| "?".to_owned());
+        let text = without_terminator(&text, Store::Mysql);
         let values: Vec<Value> = statement.values().map(Value::from).collect();
 
         // Some statements cannot be prepared.
