@@ -7,11 +7,14 @@ use jiff::Timestamp;
 
 use crate::error::Error;
 use column::Column;
-pub(crate) use destination::{Deletions, Destination, Difference, Import, Layout, Lookup, ReadBack};
+pub(crate) use destination::{
+    Deletions, Destination, Difference, Import, KeyLookup, Layout, Lookup, ReadBack,
+};
 use split::Splittable;
 pub(crate) use sql::{CHECKPOINTS_TABLE, STAGING_TABLE, SqlTable, is_internal, key_collision};
 
 pub(crate) mod checkpoint;
+pub(crate) mod checksum;
 pub(crate) mod column;
 mod destination;
 pub(crate) mod query;

@@ -40,6 +40,7 @@ mod parquet;
 pub(crate) mod schema;
 pub(crate) mod split;
 mod stream;
+mod tally;
 pub(crate) mod transform;
 mod verify;
 

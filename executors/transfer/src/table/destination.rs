@@ -53,6 +53,11 @@ pub(crate) trait Destination: Count {
 
     fn read_back(&mut self) -> ReadBack<'_>;
 
+    /// Returns `None` if the store cannot fetch single rows.
+    fn as_key_lookup(&mut self) -> Option<&mut dyn KeyLookup> {
+        None
+    }
+
     /// Returns the type in which a prepared column is read back, or `None` if the store does not keep its values.
     fn stored_as(&mut self, column: &Column) -> Result<Option<Column>, Error> {
         Ok(Some(column.clone()))
@@ -117,6 +122,13 @@ impl<'a> ReadBack<'a> {
 pub(crate) trait Lookup {
     /// Compares rows with their documents. Rows that cannot become documents are rejected, and not counted.
     fn compare(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<Difference, Error>;
+}
+
+/// A destination whose rows can be fetched by their keys.
+pub(crate) trait KeyLookup {
+    /// Returns the values of `key`, followed by that of `column`, for each row that has one of the `keys`. There is at
+    /// least one key, and none has a NULL.
+    fn find_by_key(&mut self, key: &[Column], keys: &[Row], column: &Column) -> Result<Vec<Row>, Error>;
 }
 
 /// How a destination differs from the source.

@@ -6,11 +6,12 @@
 use berth_connector::{CheckpointUpdate, Checkpoints};
 
 use super::checkpoint::{Entry as _, Fields, Position, Watermark};
+use super::checksum::Terms;
 use super::column::{self, Column};
 use super::rows::{Row, Rows};
 use super::schema::Schema;
 use super::split::{STAGING_PREFIX, Staging};
-use super::{Destination, Import, Layout, Omission, ReadBack, Table};
+use super::{Destination, Import, KeyLookup, Layout, Omission, ReadBack, Table};
 use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::options::Options;
@@ -26,7 +27,7 @@ pub(crate) fn is_internal(name: &str) -> bool {
 }
 
 /// A table with a schema and transactions. Closing its connection rolls back an open transaction.
-pub(crate) trait SqlTable: Table + Destination + Schema + Staging {
+pub(crate) trait SqlTable: Table + Destination + KeyLookup + Schema + Staging {
     /// Returns `true` if column names are case-insensitive.
     fn folds_names(&self) -> bool;
 
@@ -42,6 +43,9 @@ pub(crate) trait SqlTable: Table + Destination + Schema + Staging {
 
     /// Returns a text that changes when the table is created again, truncated or rewritten.
     fn incarnation(&mut self) -> Result<String, Error>;
+
+    /// Returns the checksum of the rows that an export since `bound` leaves out.
+    fn checksum_below(&mut self, terms: &Terms, bound: &str) -> Result<u64, Error>;
 
     /// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
     fn write(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error>;
@@ -118,6 +122,10 @@ impl<T: SqlTable> Destination for T {
 
     fn read_back(&mut self) -> ReadBack<'_> {
         ReadBack::Scan(self)
+    }
+
+    fn as_key_lookup(&mut self) -> Option<&mut dyn KeyLookup> {
+        Some(self)
     }
 
     fn normalize(&mut self, columns: &[Column], rows: Vec<Row>, report: &Report) -> Result<Vec<Row>, Error> {

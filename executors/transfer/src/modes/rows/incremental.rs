@@ -6,8 +6,13 @@
 //! of 10 minutes, it starts at 11:50. A load that rejects rows does not advance the watermark, so every later
 //! load tries them again.
 //!
-//! A row that arrives with an even older value would be missed. Two checks of row counts detect that, and the
-//! loader then merges all rows again:
+//! A row that arrives with an even older value would be missed. The load detects that, and then merges all rows again.
+//!
+//! It stores a checksum of the key and the value of all rows with the watermark (ADR 246). The next load asks the
+//! source for the checksum of the rows that it does not read, and adds that of the destination's versions of the rows
+//! that it does read. Inserts and updates within the range leave the total unchanged. Anything else changes it.
+//!
+//! Where that is not possible, the load says so, and only row counts remain. They show late inserts, but no updates:
 //!
 //! 1. The load has skipped more rows than expected. Say that the last load saw 1,000 rows, 990 of them before
 //!    11:50. If the source now has 1,021 rows and 30 are read, then 991 were skipped, so one arrived late.
@@ -16,18 +21,17 @@
 //! Both are needed. An update that moves an old row into the range hides a late row from the first check, and
 //! another writer to the destination hides it from the second.
 //!
-//! `Window` tracks the values during one read, and `Increment` handles the stored watermark and the counts.
+//! `Window` tracks the values during one read, and `Increment` handles the stored watermark and the checks.
 
 use std::collections::BTreeMap;
 
 use berth_transfer_spec::Store;
-use berth_transfer_spec::cast::Excess;
 
 use super::load::Load;
-use super::source::RowSource;
+use super::tally::{Tally, Versions};
 use super::transform::Mask;
 use crate::copy::Summary;
-use crate::error::Error;
+use crate::error::{self, Error};
 use crate::spec::options::{Lookback, Options, Verify};
 use crate::spec::{Connection, TransferSpec};
 use crate::table::checkpoint::{self, Checkpoint, Watermark};
@@ -36,6 +40,7 @@ use crate::table::rows::Row;
 use crate::table::value::number::Decimal;
 use crate::table::value::time::{self, Moment};
 use crate::table::{Clock, Destination, Since};
+use crate::task::progress;
 
 /// The default lookbacks, for transactions that commit some time after they chose their values.
 const TIMESTAMP_LOOKBACK: i128 = 600 * time::SECOND;
@@ -43,6 +48,10 @@ const DATE_LOOKBACK: i128 = time::DAY;
 const NUMBER_LOOKBACK: i128 = 10_000;
 /// Number of different positions within the lookback that are counted. The rows at lower ones count as old.
 const MAX_RECENT: usize = 100_000;
+/// After a full read, the watermark goes back to the newest change only if later loads then read at most this many
+/// more rows, or this share of all rows.
+const REREAD_ROWS: u64 = 10;
+const REREAD_PERCENT: u64 = 10;
 const NANOS_PER_MICRO: i128 = 1000;
 
 /// The range of the `newer_by` column that a load reads. A position is a number, or nanoseconds since 1970.
@@ -58,8 +67,11 @@ pub(super) struct Window {
     limit: i128,
     /// The highest position read so far that does not exceed `limit`.
     newest: Option<i128>,
-    /// The highest position below `newest`.
-    second: Option<i128>,
+    /// The highest number that is known to come from a change, and not merely to be in the table.
+    changed: Option<i128>,
+    /// Number of rows that were read, and of those among them that are above `changed`.
+    rows: u64,
+    rows_above: u64,
     /// Number of rows at each of the highest positions. Rows with NULL, which every load reads, are at `i128::MAX`.
     recent: BTreeMap<i128, u64>,
 }
@@ -101,7 +113,9 @@ impl Window {
             previous: None,
             limit: i128::MAX,
             newest: None,
-            second: None,
+            changed: None,
+            rows: 0,
+            rows_above: 0,
             recent: BTreeMap::new(),
         }))
     }
@@ -114,7 +128,8 @@ impl Window {
     /// Starts a read at this time on the source's clock, and returns the lowest value to read.
     pub(super) fn start(&mut self, now: Clock) -> Option<String> {
         self.newest = None;
-        self.second = None;
+        self.rows = 0;
+        self.rows_above = 0;
         self.recent.clear();
         self.limit = match self.kind {
             kind if kind.is_number() => i128::MAX,
@@ -126,7 +141,7 @@ impl Window {
     }
 
     /// Returns the lowest value to read, or `None` to read all rows.
-    fn bound(&self) -> Option<String> {
+    pub(super) fn bound(&self) -> Option<String> {
         // Positions are integers. Truncation raises a negative value, such as -2.5 to -2, so start one lower
         // for types with fractions.
         let rounding = i128::from(matches!(self.kind, Kind::Decimal(_) | Kind::Float(_)));
@@ -143,19 +158,16 @@ impl Window {
         let position = row[self.index].as_deref().and_then(|text| self.parse(text));
         let counted_at = if row[self.index].is_none() { Some(i128::MAX) } else { position };
         self.count_recent(counted_at);
+        self.rows += 1;
+        self.rows_above += u64::from(position > self.changed);
 
         // A value in the future must not become the watermark.
-        let position = position.filter(|position| *position <= self.limit);
-        if position != self.newest {
-            self.second = self.second.max(position.min(self.newest));
-            self.newest = self.newest.max(position);
-        }
+        self.newest = self.newest.max(position.filter(|position| *position <= self.limit));
     }
 
     /// Counts a row if the next load may read it again, and forgets the lowest position once that is too old.
     fn count_recent(&mut self, position: Option<i128>) {
-        // The floor follows the second highest position, because the highest may be passed over as an outlier.
-        let floor = self.second.map_or(i128::MIN, |second| second.saturating_sub(self.lookback));
+        let floor = self.newest.map_or(i128::MIN, |newest| newest.saturating_sub(self.lookback));
         if let Some(position) = position
             && position >= floor
         {
@@ -169,17 +181,8 @@ impl Window {
 
     /// Returns the watermark after a read. It is empty if no row had a usable value.
     pub(super) fn watermark(&self) -> String {
-        // A number cannot be checked against a clock, and one outlier such as 999999999 would make later
-        // loads skip all ordinary rows. So use the second highest value if the highest is more than twice as
-        // large, and more than `NUMBER_LOOKBACK` above it.
-        let is_far_below = |other: &i128| {
-            let threshold = other.saturating_add(NUMBER_LOOKBACK.max(*other));
-            self.kind.is_number() && *other > 0 && self.newest > Some(threshold)
-        };
-        let position = match self.second.or(self.previous) {
-            Some(runner_up) if is_far_below(&runner_up) => Some(runner_up),
-            _ => self.newest,
-        };
+        let is_cheap = self.rows_above <= REREAD_ROWS.max(self.rows * REREAD_PERCENT / 100);
+        let position = if self.is_partial() || is_cheap { self.changed.or(self.newest) } else { self.newest };
         position.and_then(|position| self.format(position)).unwrap_or_default()
     }
 
@@ -197,11 +200,7 @@ impl Window {
     }
 
     fn parse(&self, text: &str) -> Option<i128> {
-        if self.kind.is_number() {
-            Decimal::parse(text)?.reduce(0, Excess::Truncate).to_integer()
-        } else {
-            Moment::parse(text).map(Moment::utc)
-        }
+        if self.kind.is_number() { parse_number(text) } else { Moment::parse(text).map(Moment::utc) }
     }
 
     fn format(&self, position: i128) -> Option<String> {
@@ -212,6 +211,10 @@ impl Window {
             _ => Some(position.to_string()),
         }
     }
+}
+
+fn parse_number(text: &str) -> Option<i128> {
+    Decimal::parse(text)?.to_fixed_point(0)
 }
 
 /// Identifies a load by everything that decides which rows and values it writes. When any of
@@ -236,8 +239,20 @@ pub(super) fn load_id(spec: &TransferSpec) -> Result<String, Error> {
     Ok(checkpoint::id(&format!("{source:?} {values:?}")))
 }
 
-/// The watermark of one load, with the row counts that show whether it can be trusted. With `verify: none`, nothing
-/// is counted, and all counts are 0.
+/// How a load finds the updates that are older than its lookback.
+enum Audit {
+    /// It cannot, for this reason.
+    Impossible(&'static str),
+    Checksum {
+        versions: Box<Versions>,
+        /// The checksum of the rows that the load does not read.
+        unread: u64,
+        written: Tally,
+    },
+}
+
+/// The watermark of one load, with the checksum and row counts that show whether it can be trusted. With
+/// `verify: none`, nothing is counted, and all counts are 0.
 pub(super) struct Increment<'a> {
     options: &'a Options,
     id: String,
@@ -246,6 +261,10 @@ pub(super) struct Increment<'a> {
     next: Watermark,
     /// Number of rows in the destination before the load, if it is counted.
     rows_before: Option<u64>,
+    /// `None` until the source is open.
+    audit: Option<Audit>,
+    /// The watermark that has turned out to miss rows.
+    abandoned: Option<Watermark>,
 }
 
 impl<'a> Increment<'a> {
@@ -278,7 +297,7 @@ impl<'a> Increment<'a> {
         let id = load_id(spec)?;
         let previous = checkpoint.get::<Watermark>(&id)?.filter(|watermark| !watermark.value.is_empty());
         let next = Watermark { source: spec.from.clone(), ..Watermark::default() };
-        Ok(Increment { options, id, previous, next, rows_before })
+        Ok(Increment { options, id, previous, next, rows_before, audit: None, abandoned: None })
     }
 
     pub(super) fn is_partial(&self) -> bool {
@@ -287,7 +306,7 @@ impl<'a> Increment<'a> {
 
     /// Makes the load read all rows.
     pub(super) fn restart(&mut self) {
-        self.previous = None;
+        self.abandoned = self.previous.take();
     }
 
     /// Returns a lower bound on the `newer_by` values that will be read, or `None` if all rows are needed.
@@ -348,16 +367,134 @@ impl<'a> Increment<'a> {
         Ok(true)
     }
 
+    /// Compares checksums before the rows are written. Returns a reason if the load must read all rows.
+    pub(super) fn audit(
+        &mut self,
+        load: &mut Load<'_>,
+        destination: &mut dyn Destination,
+    ) -> Result<Option<&'static str>, Error> {
+        self.next.is_rewritten = self.previous.as_ref().is_some_and(|previous| previous.is_rewritten);
+        let versions = match self.plan_audit(load, destination) {
+            Ok(versions) => Box::new(versions),
+            Err(reason) => {
+                self.audit = Some(Audit::Impossible(reason));
+                return Ok(None);
+            }
+        };
+
+        let is_number = versions.terms.value.kind.is_number();
+        let needs_lookup = self.previous.is_some() || (is_number && self.abandoned.is_some());
+        let lookup = destination.as_key_lookup().filter(|_| needs_lookup);
+        let stored = match lookup.map(|lookup| versions.find_stored(load, lookup, parse_number)).transpose() {
+            // The destination refuses a key. Writing the rows will show which one.
+            Err(error) if error.kind == error::Kind::Rejected => None,
+            stored => stored?,
+        };
+
+        let unread = load.source.checksum_of_unread(&versions.terms)?;
+        if let Some(previous) = &self.previous {
+            let total = stored.as_ref().map(|stored| stored.checksum.wrapping_add(unread));
+            if total.is_none() || total != previous.checksum {
+                return Ok(Some("rows that are older than the lookback have changed or were deleted"));
+            }
+        }
+
+        // No clock shows that a number is too large. If such a number stayed the watermark, every later update would
+        // be below it and cause a full read. So the watermark follows the rows that change.
+        if is_number
+            && let Some(stored) = stored
+            && let Some(window) = &mut load.source.window
+        {
+            let abandoned = self.abandoned.as_ref().and_then(|watermark| parse_number(&watermark.value));
+            window.changed = stored.newest_change.max(window.previous).or(abandoned);
+        }
+
+        self.audit = Some(Audit::Checksum { versions, unread, written: Tally::default() });
+        Ok(None)
+    }
+
+    /// Returns the values that a checksum can cover, or why there are none.
+    fn plan_audit(
+        &self,
+        load: &mut Load<'_>,
+        destination: &mut dyn Destination,
+    ) -> Result<Versions, &'static str> {
+        if self.options.verify == Verify::None {
+            return Err("`verify` is `none`");
+        }
+        if !load.source.has_checksums() {
+            return Err("this kind of source computes no checksums");
+        }
+        if destination.as_key_lookup().is_none() {
+            return Err("rows cannot be looked up in this kind of destination");
+        }
+        if self.next.is_rewritten {
+            return Err("the destination changes the column's values");
+        }
+        Versions::new(load).ok_or("the column's exact values are not copied")
+    }
+
+    /// Records a converted row that is being written.
+    pub(super) fn observe(&mut self, row: &Row) {
+        if let Some(Audit::Checksum { versions, written, .. }) = &mut self.audit {
+            written.add(versions, row);
+        }
+    }
+
+    /// Computes the checksum for the next load, after the rows were written.
+    fn finish_audit(
+        &mut self,
+        load: &mut Load<'_>,
+        destination: &mut dyn Destination,
+        rejected: u64,
+    ) -> Result<(), Error> {
+        let Some(Audit::Checksum { versions, unread, written }) = &self.audit else { return Ok(()) };
+        let Some(lookup) = destination.as_key_lookup() else { return Ok(()) };
+
+        if rejected == 0 {
+            self.next.is_rewritten = !versions.are_kept(written, lookup)?;
+            self.next.checksum = Some(unread.wrapping_add(written.checksum));
+        } else if self.previous.is_some() {
+            // Of a rejected row, the destination has an earlier version or none.
+            let stored = versions.find_stored(load, lookup, parse_number)?;
+            self.next.checksum = Some(unread.wrapping_add(stored.checksum));
+        }
+        Ok(())
+    }
+
+    /// Says what a load that has not read all rows may have missed.
+    pub(super) fn report_limits(&self, spec: &TransferSpec) {
+        let Some(Audit::Impossible(reason)) = &self.audit else { return };
+        if !self.is_partial() || self.options.verify == Verify::ReadBack {
+            return;
+        }
+
+        let column = self.options.newer_by.as_deref().unwrap_or_default();
+        let warning = format!(
+            "this load cannot see a change whose `{column}` is older than the lookback, because {reason}; schedule \
+             a merge without `newer_by` too"
+        );
+        // Nothing is known to differ, and any entry in the report would fail an `exact` transfer.
+        if self.options.exact {
+            progress::warn(&warning);
+        } else {
+            spec.report.warn(warning);
+        }
+    }
+
     /// Computes the next watermark and its counts after the rows were written. Returns a reason if the load
     /// has missed rows and must be repeated in full.
     ///
     /// This also removes the source's window, so that a later verification reads all rows.
     pub(super) fn finish(
         &mut self,
-        source: &mut RowSource<'_>,
+        load: &mut Load<'_>,
         destination: &mut dyn Destination,
         summary: &Summary,
     ) -> Result<Option<&'static str>, Error> {
+        self.finish_audit(load, destination, summary.rejected_rows)?;
+
+        let source = &mut load.source;
         let Some(window) = source.window.take() else { return Ok(None) };
         let Increment { previous, next, .. } = self;
         let source_rows = next.source_rows;
@@ -397,6 +534,9 @@ impl<'a> Increment<'a> {
         }
 
         let Some(previous) = previous else { return Ok(None) };
+        if matches!(self.audit, Some(Audit::Checksum { .. })) {
+            return Ok(None);
+        }
         if window.has_regressed() {
             return Ok(Some("the source no longer has its newest rows"));
         }
@@ -433,7 +573,6 @@ mod tests {
             (Kind::Date, Some("1h"), ["2026-01-02", "0000-00-00"], Some("2026-01-01")),
             (Kind::Date, None, ["2026-02-01", "9999-12-31"], None),
             (Kind::Int(8), Some("5"), ["9", "10"], Some("5")),
-            (Kind::Int(8), Some("5"), ["999999", "10"], Some("5")),
             (Kind::Float(8), Some("0"), ["-1.5", "NaN"], Some("-2")),
         ] {
             let mut tree = serde_json::json!({ "rows": { "newer_by": "at" } });

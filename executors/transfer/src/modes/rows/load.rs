@@ -195,15 +195,18 @@ fn load_increment(
     if !increment.resume(&mut load, destination)? {
         return Ok(Pass::Incomplete("the columns have changed"));
     }
+    if let Some(cause) = increment.audit(&mut load, destination)? {
+        return Ok(Pass::Incomplete(cause));
+    }
 
     // If watermarks were found invalid because the destination has lost rows, store that before writing.
     // After a crash, the new rows could hide the loss, and the old watermarks would be trusted again.
     if let Some(checkpoint) = &mut checkpoint {
         checkpoint.commit_ended_watermarks(destination)?;
     }
-    let mut summary = load.write(destination)?;
+    let mut summary = load.write_observed(destination, &mut |row| increment.observe(row))?;
     load.report()?;
-    if let Some(cause) = increment.finish(&mut load.source, destination, &summary)? {
+    if let Some(cause) = increment.finish(&mut load, destination, &summary)? {
         return Ok(Pass::Incomplete(cause));
     }
 
@@ -219,6 +222,7 @@ fn load_increment(
     }
     debug!("committing");
     destination.commit(checkpoint.map(Checkpoint::into_update))?;
+    increment.report_limits(spec);
     Ok(Pass::Committed(summary))
 }
 
@@ -325,8 +329,17 @@ impl<'a> Load<'a> {
 
     /// Imports the rows, and compares their number with the source's own count.
     pub(super) fn write(&mut self, destination: &mut dyn Destination) -> Result<Summary, Error> {
+        self.write_observed(destination, &mut |_| {})
+    }
+
+    /// Like [`Load::write`], and passes each converted row of an incremental load to `observe`.
+    fn write_observed(
+        &mut self,
+        destination: &mut dyn Destination,
+        observe: &mut dyn FnMut(&Row),
+    ) -> Result<Summary, Error> {
         let expected = self.source.expected_rows()?;
-        let summary = self.write_with(destination, self.import(), Extent::Whole)?;
+        let summary = self.write_with(destination, self.import(), Extent::Whole, observe)?;
         let written = summary.rows.unwrap_or_default();
         self.spec.refuse_empty(written)?;
         self.source.check_rows(expected, written + summary.rejected_rows)?;
@@ -335,7 +348,12 @@ impl<'a> Load<'a> {
 
     /// Replaces the rows of a staging table with those of the selected split, which may be empty.
     pub(super) fn write_split(&mut self, staging: &mut dyn SqlTable) -> Result<Summary, Error> {
-        self.write_with(staging, Import { rows: RowsMode::Replace, ..self.import() }, Extent::Split)
+        self.write_with(
+            staging,
+            Import { rows: RowsMode::Replace, ..self.import() },
+            Extent::Split,
+            &mut |_| {},
+        )
     }
 
     /// Like [`Load::write`], for `rows` rows that are already in staging tables.
@@ -388,6 +406,7 @@ impl<'a> Load<'a> {
         destination: &mut dyn Destination,
         mut import: Import,
         extent: Extent,
+        observe: &mut dyn FnMut(&Row),
     ) -> Result<Summary, Error> {
         let spec = self.spec;
         let is_part = extent == Extent::Split;
@@ -410,7 +429,10 @@ impl<'a> Load<'a> {
             written = self.with_rows(Purpose::Write, import.rejected.clone(), |next| {
                 let mut counted = || -> Result<Option<Row>, Error> {
                     let row = next()?;
-                    sent += u64::from(row.is_some());
+                    if let Some(row) = &row {
+                        sent += 1;
+                        observe(row);
+                    }
                     // If the source ends without a row, fail from within the import. Afterwards would be too
                     // late for a store without transactions, which would already have deleted its old rows.
                     if !is_part {

@@ -242,6 +242,11 @@ impl Mapping {
         self.written().map(|pair| Column { name: pair.to.name.clone(), ..pair.from.clone() }).collect()
     }
 
+    /// Returns the source's and the destination's column for each value that is written.
+    pub(super) fn written_pairs(&self) -> impl Iterator<Item = (&Column, &Column)> {
+        self.written().map(|pair| (&pair.from, &pair.to))
+    }
+
     /// Returns the source's names of the columns in the destination's primary key.
     pub(super) fn key_sources(&self) -> Vec<String> {
         let key = self.pairs.iter().filter(|pair| pair.to.key_position.is_some());

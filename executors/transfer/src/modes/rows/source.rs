@@ -22,6 +22,7 @@ use crate::format::compression;
 use crate::spec::options::{NewColumns, Options, Verify};
 use crate::spec::{TransferSpec, location};
 use crate::store::Source;
+use crate::table::checksum::Terms;
 use crate::table::column::{self, Column, Field};
 use crate::table::rejected::RejectedRows;
 use crate::table::rows::{self, Origin, Reader, Rows};
@@ -334,6 +335,18 @@ impl<'a> RowSource<'a> {
         // Only an SQL table has a snapshot, in which the count stays valid.
         input.rows = input.table.as_sql().is_some().then_some(rows);
         Ok(rows)
+    }
+
+    /// Returns `true` if the store can compute checksums.
+    pub(super) fn has_checksums(&mut self) -> bool {
+        let Input::Table(input) = &mut self.input else { return false };
+        input.table.as_sql().is_some()
+    }
+
+    /// Returns the checksum of the rows that the window leaves out.
+    pub(super) fn checksum_of_unread(&mut self, terms: &Terms) -> Result<u64, Error> {
+        let Some(bound) = self.window.as_ref().and_then(Window::bound) else { return Ok(0) };
+        super::sql(self.table()?)?.checksum_below(terms, &bound)
     }
 
     /// Asks the store how many rows the next read should return. Returns `None` unless a whole table is read

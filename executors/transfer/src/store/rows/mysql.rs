@@ -18,6 +18,7 @@ use nix::sys::socket::{Shutdown, shutdown};
 use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::Connection;
+use crate::table::checksum::Terms;
 use crate::table::column::{self, Column, Generated, Restriction};
 use crate::table::query::without_terminator;
 use crate::table::rows::{Row, Rows};
@@ -27,6 +28,7 @@ pub(crate) use connect::connect;
 pub(crate) use session::Session;
 use values::{Timestamps, convert_row};
 
+mod checksum;
 mod connect;
 mod import;
 mod json;
@@ -103,6 +105,28 @@ pub(crate) fn is_column_name(name: &str) -> bool {
 
 fn quoted(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
+}
+
+/// Returns the condition for the rows of an incremental export.
+fn since_condition(name: &str, value: &str, timestamps: Timestamps) -> String {
+    let mut bound = String::new();
+    match value.parse::<i128>() {
+        // A quoted number would be compared as a double.
+        Ok(_) => bound.push_str(value),
+        Err(_) => values::quote(value.strip_suffix("+00").unwrap_or(value), &mut bound),
+    }
+
+    let name = quoted(name);
+    let condition = if timestamps != Timestamps::Utc && value.ends_with("+00") {
+        let instant = values::latest_instant(&name, timestamps);
+        // The bound is in UTC, but the session compares the column in local time. The second comparison
+        // is in UTC, but cannot use an index. The first one can, and its margin of a day covers any
+        // offset.
+        format!("{name} >= {bound} - INTERVAL 1 DAY AND {instant} >= {bound}")
+    } else {
+        format!("{name} >= {bound}")
+    };
+    format!("{condition} OR {name} IS NULL")
 }
 
 impl Mysql {
@@ -191,24 +215,7 @@ impl Mysql {
     /// Returns the relation, followed by the `WHERE` clause of an export.
     fn selection(&self, options: &Export<'_>, timestamps: Timestamps) -> String {
         let Some((name, value)) = options.since else { return self.rows() };
-        let mut bound = String::new();
-        match value.parse::<i128>() {
-            // A quoted number would be compared as a double.
-            Ok(_) => bound.push_str(value),
-            Err(_) => values::quote(value.strip_suffix("+00").unwrap_or(value), &mut bound),
-        }
-
-        let name = quoted(name);
-        let condition = if timestamps != Timestamps::Utc && value.ends_with("+00") {
-            let instant = values::latest_instant(&name, timestamps);
-            // The bound is in UTC, but the session compares the column in local time. The second comparison
-            // is in UTC, but cannot use an index. The first one can, and its margin of a day covers any
-            // offset.
-            format!("{name} >= {bound} - INTERVAL 1 DAY AND {instant} >= {bound}")
-        } else {
-            format!("{name} >= {bound}")
-        };
-        format!("{} WHERE {condition} OR {name} IS NULL", self.relation())
+        format!("{} WHERE {}", self.relation(), since_condition(name, value, timestamps))
     }
 
     /// Returns how the session sees the `timestamp` columns of the relation.
@@ -457,6 +464,10 @@ impl SqlTable for Mysql {
                      WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
         let created = self.conn.exec_first(query, (&self.schema, &self.table));
         created.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
+    }
+
+    fn checksum_below(&mut self, terms: &Terms, bound: &str) -> Result<u64, Error> {
+        checksum::below(self, terms, bound)
     }
 
     fn write(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {

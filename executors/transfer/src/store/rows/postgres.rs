@@ -13,9 +13,10 @@ use postgres::Client;
 
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
+use crate::table::checksum::Terms;
 use crate::table::column::{self, Column};
 use crate::table::query::without_terminator;
-use crate::table::rows::Rows;
+use crate::table::rows::{Row, Rows};
 use crate::table::schema::Schema;
 use crate::table::split::Splittable;
 use crate::table::{
@@ -25,6 +26,7 @@ pub(crate) use connect::connect;
 pub(crate) use session::Session;
 
 mod catalog;
+mod checksum;
 mod connect;
 mod import;
 mod merge;
@@ -96,6 +98,21 @@ fn literal(text: &str) -> String {
     format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
+/// Returns the condition for the rows of an incremental export.
+fn since_condition(name: &str, value: &str) -> String {
+    // A quoted number would have to be in the range of the column's type.
+    let bound = if value.parse::<i128>().is_ok() { value.to_owned() } else { literal(value) };
+    format!("{0} >= {bound} OR {0} IS NULL", quoted(name))
+}
+
+/// Returns the condition for the rows that have one of these keys.
+fn key_condition(columns: &[Column], keys: &[Row]) -> String {
+    let tuple = |key: &Row| {
+        format!("({})", Vec::from_iter(key.iter().flatten().map(|value| literal(value))).join(", "))
+    };
+    format!("({}) IN ({})", name_list(columns), Vec::from_iter(keys.iter().map(tuple)).join(", "))
+}
+
 impl Postgres {
     /// Connects to the database and selects the table or query to use.
     ///
@@ -163,9 +180,7 @@ impl Postgres {
     /// Returns the relation, followed by the `WHERE` clause of an export.
     fn selection(&self, options: &Export<'_>) -> String {
         let Some((name, value)) = options.since else { return self.rows() };
-        // A quoted number would have to be in the range of the column's type.
-        let bound = if value.parse::<i128>().is_ok() { value.to_owned() } else { literal(value) };
-        format!("{} WHERE {1} >= {bound} OR {1} IS NULL", self.relation(), quoted(name))
+        format!("{} WHERE {}", self.relation(), since_condition(name, value))
     }
 
     /// Returns the expressions that read all columns, with timestamps in UTC.
@@ -406,6 +421,10 @@ impl SqlTable for Postgres {
     fn incarnation(&mut self) -> Result<String, Error> {
         let query = "SELECT concat(oid, '/', relfilenode) FROM pg_class WHERE oid = to_regclass($1)";
         self.client.query_one(query, &[&self.name]).map(|row| row.get(0)).map_err(|error| self.failed(&error))
+    }
+
+    fn checksum_below(&mut self, terms: &Terms, bound: &str) -> Result<u64, Error> {
+        checksum::below(self, terms, bound)
     }
 
     fn write(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {

@@ -118,6 +118,11 @@ impl Decimal {
         Some(if self.is_negative { -magnitude } else { magnitude })
     }
 
+    /// Returns the number in whole units of 10^-`scale`, if that is in range. Further digits are cut off.
+    pub(crate) fn to_fixed_point(&self, scale: i64) -> Option<i128> {
+        Decimal { exponent: self.exponent + scale, ..self.clone() }.reduce(0, Excess::Truncate).to_integer()
+    }
+
     /// Formats the number with an exponent, so that the text is about as long as the one it was parsed from.
     pub(super) fn to_scientific(&self) -> String {
         let sign = if self.is_negative { "-" } else { "" };

@@ -82,6 +82,7 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
     let newer = "from aztable://lake/again\nto pg://crm/newer\nrows merge\nnewer_by Timestamp\ncast Timestamp=round\n";
     databases.copy(newer, exit::OK, "complete: 104 rows")?;
     databases.copy(newer, exit::OK, "complete: 104 rows")?;
+    databases.copy(newer, exit::OK, "cannot see a change whose `Timestamp` is older than the lookback")?;
     ensure!(databases.pg("SELECT string_agg(\"RowKey\", ',') FROM few")? == "c");
     Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! With `newer_by COLUMN`, a load stores the highest value that it has read, the watermark. The next load
 //! starts at the watermark minus the `lookback`, inclusive, so it reads the newest row again. Rows with NULL
-//! or a future time are read every time. If the row counts of the two sides show that a row was missed, the
+//! or a future time are read every time. If a checksum shows that a row was missed, the
 //! load reads all rows. The expected numbers of rows tell these cases apart.
 //!
 //! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
@@ -10,7 +10,7 @@
 //! MySQL. `servers.expect(connection, query, rows)` checks a result, with `;` between rows and `|` between
 //! values.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::{Case, Servers, run_cases, settings};
 use crate::support::exit;
@@ -24,7 +24,11 @@ pub(super) const CASES: &[Case] = &[
     changes_on_either_side_cause_a_full_load,
     rejected_rows_are_reported_until_they_are_stored,
     wider_column_causes_a_full_load,
-    outlier_does_not_stop_the_load,
+    bad_numbers_cost_one_full_load,
+    update_that_commits_late_arrives,
+    checksum_covers_every_type_and_key,
+    changes_that_cancel_out_are_found,
+    load_says_what_it_cannot_see,
     // These change the servers, so they come last.
     settings::local_time_zone_is_kept,
     settings::local_clock_bounds_the_watermark,
@@ -47,7 +51,7 @@ fn future_row_does_not_stop_the_load(servers: &Servers) -> Result<()> {
             source,
             "INSERT INTO f VALUES (1, '2020-01-01'), (2, '2021-01-01'), (3, '2037-01-01'), (4, NULL)",
         )?;
-        // Without the counts, only the watermark can find the new row.
+        // Without the checks, only the watermark can find the new row.
         let options = format!("{INCREMENTAL}; verify none");
         servers.copy(route, &options, exit::OK, "complete: 4 rows")?;
 
@@ -60,15 +64,164 @@ fn future_row_does_not_stop_the_load(servers: &Servers) -> Result<()> {
     Ok(())
 }
 
-/// If 1e15 became the watermark, the second load would miss the update of row 1 from 6 to 7.
-fn outlier_does_not_stop_the_load(servers: &Servers) -> Result<()> {
-    servers
-        .sql("a", "CREATE TABLE o (id int PRIMARY KEY, at bigint); INSERT INTO o VALUES (1, 5), (2, 1e15)")?;
-    for _load in 0..2 {
-        servers.sql("a", "UPDATE o SET at = at + 1 WHERE id = 1")?;
-        servers.copy("pg://a/o -> pg://b/o", INCREMENTAL, exit::OK, "complete")?;
+/// `at` holds seconds, but rows 101 and 102 have milliseconds.
+fn bad_numbers_cost_one_full_load(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE o (id int PRIMARY KEY, at bigint); \
+         INSERT INTO o SELECT n, 1700000000 + n * 20000 FROM generate_series(1, 100) n; \
+         INSERT INTO o VALUES (101, 1700000000000), (102, 1700000900000)",
+    )?;
+    let load = |rows: u32| {
+        servers.copy("pg://a/o -> pg://b/o", INCREMENTAL, exit::OK, &format!("complete: {rows} rows"))?;
+        servers.expect("b", "TABLE o ORDER BY id", &servers.sql("a", "TABLE o ORDER BY id")?)
+    };
+    load(102)?;
+    servers.sql("a", "UPDATE o SET at = 1710000000 WHERE id = 1")?;
+    load(102)?;
+
+    // From then on, a load reads the changed row, the one that changed before, and the two bad ones.
+    for id in 2..5 {
+        servers.sql("a", &format!("UPDATE o SET at = 1710000000 + id * 20000 WHERE id = {id}"))?;
+        load(4)?;
     }
-    servers.expect("b", "SELECT min(at) FROM o", "7")
+
+    // A row with an old value does not take the watermark back with it.
+    servers.sql("a", "DELETE FROM o WHERE id > 100; INSERT INTO o VALUES (101, 5)")?;
+    servers.sql("b", "DELETE FROM o WHERE id = 102; INSERT INTO o VALUES (0, 0)")?;
+    servers.copy("pg://a/o -> pg://b/o", INCREMENTAL, exit::OK, "complete: 101 rows")?;
+    servers.copy("pg://a/o -> pg://b/o", INCREMENTAL, exit::OK, "complete: 1 rows").map(drop)
+}
+
+fn update_that_commits_late_arrives(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE slow (id int PRIMARY KEY, at timestamptz, note text); \
+         INSERT INTO slow SELECT n, now() - n * interval '1 day', 'old' FROM generate_series(1, 5) n",
+    )?;
+    let load = |rows: u32| {
+        servers.copy("pg://a/slow -> pg://b/slow", INCREMENTAL, exit::OK, &format!("complete: {rows} rows"))
+    };
+    load(5)?;
+
+    let config = format!("host=127.0.0.1 port={} user=postgres dbname=a", servers.0.postgres.port);
+    let mut client = postgres::Client::connect(&config, postgres::NoTls)?;
+    client.batch_execute(
+        "BEGIN; UPDATE slow SET at = now() - interval '15 minutes', note = 'late' WHERE id = 3",
+    )?;
+    servers.sql("a", "UPDATE slow SET at = now(), note = 'new' WHERE id = 4")?;
+    load(2)?;
+
+    client.batch_execute("COMMIT")?;
+    load(5)?;
+    load(1)?;
+    servers.expect("b", "SELECT note FROM slow ORDER BY id", "old;old;late;new;old")
+}
+
+/// If the source's SQL and the transfer disagreed about a value, every load would read all rows.
+fn checksum_covers_every_type_and_key(servers: &Servers) -> Result<()> {
+    let times =
+        ["'1999-01-01 00:00:00.000001'", "'1999-01-01 00:00:00.000002'", "'2021-01-01'", "'2022-01-01'"];
+    let dates = ["'1901-01-01'", "'1901-01-02'", "'2021-01-01'", "'2022-01-01'"];
+    let milliseconds = ["1700000000000", "1700000005000", "1700000020000", "1700000040000"];
+    let fractions = ["-1700000000.1234567", "-1700000000.12", "0.1", "20000.7"];
+
+    for (source, destination, route, instant) in [
+        ("a", "shop", "pg://a/k -> mysql://shop/k_copy", "timestamptz"),
+        ("shop", "b", "mysql://shop/k -> pg://b/k_copy", "timestamp(6) NULL"),
+    ] {
+        for (sql_type, [old, late, newest, next]) in [
+            (instant, times),
+            ("date", dates),
+            ("bigint", milliseconds),
+            ("decimal(30, 10)", fractions),
+            ("double precision", fractions),
+        ] {
+            servers.sql(destination, "DROP TABLE IF EXISTS k_copy")?;
+            servers.sql(
+                source,
+                &format!(
+                    "DROP TABLE IF EXISTS k; \
+                     CREATE TABLE k (shop varchar(9), day date, id int, at {sql_type}, PRIMARY KEY (shop, day, id)); \
+                     INSERT INTO k VALUES ('é''s', '2020-01-01', -1, {old}), ('', '2020-01-01', 2, {old}), \
+                         ('a', '2020-01-01', 3, {old}), ('a', '2020-01-01', 4, {newest}), ('a', '2020-01-01', 5, NULL)"
+                ),
+            )?;
+            let load = |rows: u32| {
+                let options = format!("{INCREMENTAL}; rename at=changed; rename id=number");
+                let run = servers.copy(route, &options, exit::OK, &format!("complete: {rows} rows"));
+                let run = run.map_err(|error| error.context(sql_type))?;
+                ensure!(!run.stderr.contains("cannot see"), "{sql_type}: {run:?}");
+                Ok(())
+            };
+            load(5)?;
+
+            servers.sql(source, &format!("UPDATE k SET at = {next} WHERE id = -1"))?;
+            load(3)?;
+            servers.sql(source, &format!("UPDATE k SET at = {late} WHERE id = 2"))?;
+            load(5)?;
+            servers.expect(destination, &format!("SELECT number FROM k_copy WHERE changed = {late}"), "2")?;
+        }
+    }
+    Ok(())
+}
+
+fn changes_that_cancel_out_are_found(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE even (id int PRIMARY KEY, at date); \
+         INSERT INTO even VALUES (1, '2020-01-10'), (2, '2020-01-20'), (3, '2020-01-30'), (4, '2021-01-01')",
+    )?;
+    let load = |rows: u32| {
+        servers.copy("pg://a/even -> pg://b/even", INCREMENTAL, exit::OK, &format!("complete: {rows} rows"))
+    };
+    load(4)?;
+
+    // Neither change affects the number of rows or the sum of their dates.
+    servers.sql("a", "UPDATE even SET at = at + 1 WHERE id = 1; UPDATE even SET at = at - 1 WHERE id = 2")?;
+    load(4)?;
+    servers.sql("a", "DELETE FROM even WHERE id = 3; INSERT INTO even VALUES (5, '2020-01-30')")?;
+    load(4)?;
+
+    // The deleted row stays, and causes no further full load.
+    load(1)?;
+    servers.expect("b", "SELECT id, extract(day FROM at) FROM even ORDER BY id", "1|11;2|19;3|30;4|1;5|30")
+}
+
+fn load_says_what_it_cannot_see(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE blind (id int PRIMARY KEY, at date); INSERT INTO blind VALUES (1, '2020-01-01'), (2, '2021-01-01')",
+    )?;
+    servers.sql(
+        "b",
+        "CREATE TABLE stamped (id int PRIMARY KEY, at date); \
+         CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.at = now(); RETURN NEW; END'; \
+         CREATE TRIGGER stamp BEFORE INSERT OR UPDATE ON stamped FOR EACH ROW EXECUTE FUNCTION stamp()",
+    )?;
+
+    for (table, option, reason) in [
+        ("dropped", "drop at", "exact values are not copied"),
+        ("unverified", "verify none", "`verify` is `none`"),
+        ("stamped", "exact true", "the destination changes"),
+    ] {
+        let route = format!("pg://a/blind -> pg://b/{table}");
+        let options = format!("{INCREMENTAL}; {option}");
+        servers.copy(&route, &options, exit::OK, "complete: 2 rows")?;
+        for _ in 0..2 {
+            servers.copy(&route, &options, exit::OK, reason)?.expect_output("rows", 1)?;
+        }
+    }
+
+    // The counts still reveal a late row.
+    servers.sql("a", "INSERT INTO blind VALUES (3, '2020-06-01')")?;
+    servers.copy(
+        "pg://a/blind -> pg://b/dropped",
+        &format!("{INCREMENTAL}; drop at"),
+        exit::OK,
+        "complete: 3 rows",
+    )?;
+    Ok(())
 }
 
 fn late_rows_are_found(servers: &Servers) -> Result<()> {
@@ -90,10 +243,10 @@ fn late_rows_are_found(servers: &Servers) -> Result<()> {
         servers.copy(route, INCREMENTAL, exit::OK, "complete: 1 rows")?;
         servers.sql("a", &format!("INSERT INTO late VALUES (3, {late})"))?;
         servers.copy(route, &format!("{INCREMENTAL}; lookback {lookback}"), exit::OK, "complete: 2 rows")?;
-        // Beyond the lookback, the counts reveal the row.
+        // Beyond the lookback, the checksum reveals the row.
         servers.sql("a", &format!("INSERT INTO late VALUES (4, {late})"))?;
         servers.copy(route, INCREMENTAL, exit::OK, "complete: 4 rows")?;
-        // A late update is revealed only by reading back.
+        // Reading back reveals a late update too.
         servers.sql("a", &format!("UPDATE late SET at = {late} WHERE id = 1"))?;
         servers.copy(route, &format!("{INCREMENTAL}; only verify"), exit::REJECTED, "1 rows are missing")?;
         servers.copy(route, &format!("{INCREMENTAL}; verify read_back"), exit::OK, "complete: 4 rows")?;
@@ -166,7 +319,7 @@ fn rejected_rows_are_reported_until_they_are_stored(servers: &Servers) -> Result
         servers.sql("a", "INSERT INTO r VALUES (3, 30, 9), (4, 40, 0)")?;
         load(2)?.expect_output("skipped", 1)?;
         load(2)?.expect_output("skipped", 1)?;
-        // The rejected row does not hide a late one from the counts.
+        // The rejected row does not hide a late one from the checksum.
         servers.sql("a", "INSERT INTO r VALUES (5, 5, 0)")?;
         load(4)?.expect_output("skipped", 1)?;
         servers.sql(connection, "ALTER TABLE r DROP CONSTRAINT small")?;

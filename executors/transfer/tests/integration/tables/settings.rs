@@ -134,7 +134,9 @@ pub(super) fn repeated_hour_hides_no_update(servers: &Servers) -> Result<()> {
     )?;
     servers.sql("b", "CREATE TABLE fall (id int PRIMARY KEY, at timestamptz)")?;
     let load = |code: i32, text: &str| {
-        servers.copy("mysql://shop/fall_view -> pg://b/fall", "rows merge; newer_by at", code, text).map(drop)
+        // Without the checksum, only the range decides which rows are read.
+        let options = "rows merge; newer_by at; verify none";
+        servers.copy("mysql://shop/fall_view -> pg://b/fall", options, code, text).map(drop)
     };
     load(exit::OK, "complete: 2 rows")?;
 

@@ -181,16 +181,22 @@ fn delete_all(table: &mut Mysql) -> Result<(), Error> {
 
 fn delete(table: &mut Mysql, Deletions { columns, keys }: &Deletions) -> Result<(), Error> {
     for keys in keys.chunks(Deletions::STATEMENT_KEYS) {
-        let mut text = format!("DELETE FROM {} WHERE ({}) IN (", table.name(), list(columns, |name| name));
-        for key in keys {
-            write_values(columns, key, &mut text).map_err(|reason| {
-                Error::new(Kind::Rejected, format!("cannot delete from {}: {reason}", table.display_name))
-            })?;
-            text.push_str("),");
-        }
-        table.execute(&format!("{})", text.trim_end_matches(',')))?;
+        let condition = key_condition(columns, keys).map_err(|reason| {
+            Error::new(Kind::Rejected, format!("cannot delete from {}: {reason}", table.display_name))
+        })?;
+        table.execute(&format!("DELETE FROM {} WHERE {condition}", table.name()))?;
     }
     Ok(())
+}
+
+/// Returns the condition for the rows that have one of these keys.
+pub(super) fn key_condition(columns: &[Column], keys: &[Row]) -> Result<String, String> {
+    let mut text = format!("({}) IN (", list(columns, |name| name));
+    for key in keys {
+        write_values(columns, key, &mut text)?;
+        text.push_str("),");
+    }
+    Ok(format!("{})", text.trim_end_matches(',')))
 }
 
 /// Appends an opening parenthesis and the values of a row.

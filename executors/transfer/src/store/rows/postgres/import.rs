@@ -10,7 +10,10 @@
 use std::io::{BufRead, BufReader, Read, Write};
 
 use super::merge::Merge;
-use super::{BUFFER_SIZE, Postgres, catalog, convert_error, convert_io_error, literal, name_list, quoted};
+use super::{
+    BUFFER_SIZE, Postgres, catalog, convert_error, convert_io_error, key_condition, literal, name_list,
+    quoted,
+};
 use crate::error::{Error, Kind};
 use crate::spec::options::RowsMode;
 use crate::table::rows::{self, Row, Rows};
@@ -120,14 +123,8 @@ fn delete_all(table: &mut Postgres) -> Result<(), Error> {
 }
 
 fn delete(table: &mut Postgres, Deletions { columns, keys }: &Deletions) -> Result<(), Error> {
-    let tuple = |key: &Row| {
-        format!("({})", Vec::from_iter(key.iter().flatten().map(|value| literal(value))).join(", "))
-    };
-
     for chunk in keys.chunks(Deletions::STATEMENT_KEYS) {
-        let names = name_list(columns);
-        let tuples = Vec::from_iter(chunk.iter().map(tuple)).join(", ");
-        table.execute(&format!("DELETE FROM {} WHERE ({names}) IN ({tuples})", table.own_rows))?;
+        table.execute(&format!("DELETE FROM {} WHERE {}", table.own_rows, key_condition(columns, chunk)))?;
     }
     Ok(())
 }

@@ -1,0 +1,72 @@
+//! The checksum with which an incremental load notices rows that it has not read (ADR 246).
+//!
+//! It is the sum of one term per row, modulo 2^64, so it does not depend on the order of the rows, and the sums of
+//! two sets can be added. A term is the first 60 bits of the SHA-256 of the row's key and its `newer_by` value,
+//! joined by `/`. Unlike in a sum of the values, no two changes cancel out.
+//!
+//! The source computes terms in SQL, and the transfer computes the same ones from text. The value is therefore
+//! written in a form that every store agrees on: as whole millionths of a number, or of a second since 1970. It is left
+//! out if it has no such form, as with NULL and infinity.
+
+use ring::digest::{Context, SHA256};
+
+use super::column::{Column, Kind};
+use super::value::number::Decimal;
+use super::value::time::Moment;
+use crate::error::Error;
+
+/// Number of hexadecimal digits in a term. They fit a signed 64-bit integer.
+pub(crate) const TERM_DIGITS: usize = 15;
+const NANOS_PER_MICRO: i128 = 1000;
+/// Number of decimal places of a number that a term covers.
+const DECIMAL_PLACES: i64 = 6;
+
+/// The columns of a source that a checksum covers.
+#[derive(Debug)]
+pub(crate) struct Terms {
+    /// Integers, text and UUIDs, which have the same text in every store.
+    pub(crate) key: Vec<Column>,
+    pub(crate) value: Column,
+}
+
+impl Terms {
+    /// Returns the term of a row that has these values in the common row format.
+    pub(crate) fn compute<'a>(&self, key: impl Iterator<Item = Option<&'a str>>, value: Option<&str>) -> u64 {
+        let key = self.key.iter().zip(key).filter_map(|(column, text)| Some(key_text(column, text?)));
+        let value = value.and_then(|text| self.millionths(text)).map(|number| number.to_string());
+
+        let mut hash = Context::new(&SHA256);
+        for (index, part) in key.chain(value).enumerate() {
+            if index > 0 {
+                hash.update(b"/");
+            }
+            hash.update(part.as_bytes());
+        }
+
+        let first = hash.finish().as_ref().first_chunk().copied().unwrap_or_default();
+        u64::from_be_bytes(first) >> (64 - 4 * TERM_DIGITS)
+    }
+
+    fn millionths(&self, text: &str) -> Option<i128> {
+        if self.value.kind.is_number() {
+            return Decimal::parse(text)?.to_fixed_point(DECIMAL_PLACES);
+        }
+        Some(Moment::parse(text)?.utc() / NANOS_PER_MICRO)
+    }
+}
+
+/// Removes the leading zeros with which MySQL can display an integer.
+fn key_text(column: &Column, text: &str) -> String {
+    match (column.kind, text.parse::<i128>()) {
+        (Kind::Int(_), Ok(number)) => number.to_string(),
+        _ => text.to_owned(),
+    }
+}
+
+/// Converts a database's exact sum of terms to a checksum.
+pub(crate) fn from_sum(location: &str, text: &str) -> Result<u64, Error> {
+    let checksum = text.parse::<u128>().ok().and_then(|sum| u64::try_from(sum % (1 << 64)).ok());
+    checksum.ok_or_else(|| {
+        Error::invalid(format!("cannot compute a checksum of {location}: the sum is `{text:.60}`"))
+    })
+}
