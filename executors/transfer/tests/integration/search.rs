@@ -12,6 +12,7 @@ macro_rules! cases {
     ($($case:path),* $(,)?) => { &[$((stringify!($case), $case)),*] };
 }
 
+mod existing;
 mod exports;
 mod faults;
 mod files;
@@ -37,6 +38,11 @@ const CASES: &[(&str, Case<SearchServer>)] = cases![
     tables::mapping_follows_column_types,
     tables::composite_keys_stay_distinct,
     tables::incremental_load_has_a_watermark_per_source,
+    existing::merge_refuses_documents_that_it_would_duplicate,
+    existing::merge_accepts_documents_whose_ids_are_their_keys,
+    existing::copy_reports_changed_types,
+    existing::small_numbers_in_date_fields_are_reported,
+    existing::replace_names_the_aliases_that_stay_behind,
     exports::all_shards_are_read_from_one_snapshot,
     exports::documents_keep_their_ids_and_digits,
     exports::incomplete_exports_are_never_silent,

@@ -58,7 +58,7 @@ impl SearchServer {
     }
 
     /// Returns a workspace in which the connection `search` is this server.
-    pub(super) fn workspace(&self) -> Result<Workspace> {
+    pub(crate) fn workspace(&self) -> Result<Workspace> {
         let workspace = Workspace::new()?;
         workspace.connect("search", &self.connection("loader-password"))?;
         Ok(workspace)

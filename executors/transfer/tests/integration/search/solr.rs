@@ -25,6 +25,7 @@ const CASES: &[(&str, Case<SolrServer>)] = cases![
     values_never_change_silently,
     rejected_batches_are_bisected,
     unique_key_is_never_overwritten,
+    merge_refuses_documents_that_it_would_duplicate,
     killed_loads_leave_nothing_missing_or_duplicated,
     errors_name_a_remedy,
     pages_are_joined_and_searchable,
@@ -270,5 +271,18 @@ fn collections_are_read_completely(server: &SolrServer) -> Result<()> {
     workspace.write("large.ndjson", large.repeat(34))?;
     workspace.run("from large.ndjson\nto solr://solr/copy\n")?.expect(exit::OK, "34 rows")?;
     workspace.run("from solr://solr/copy\nto out.ndjson\n")?.expect(exit::OK, "34 rows")?;
+    Ok(())
+}
+
+fn merge_refuses_documents_that_it_would_duplicate(server: &SolrServer) -> Result<()> {
+    let workspace = server.workspace(&["foreign"])?;
+    workspace.write("a.csv", "sku_i,note_s\n1,new\n")?;
+    let merge = || workspace.run("from a.csv\nto solr://solr/foreign\nid sku_i\nrows merge\n");
+
+    server.post("/foreign/update?commit=true", &json!([{ "id": "1", "sku_i": 1 }, { "id": "other" }]))?;
+    merge()?.expect(exit::OK, "")?;
+    server.post("/foreign/update?commit=true", &json!([{ "id": "generated", "sku_i": 2 }]))?;
+    merge()?.expect(exit::INVALID, "its document `generated` has the `sku_i` `2`")?;
+    ensure!(server.count("foreign", "*:*")? == 3);
     Ok(())
 }

@@ -135,7 +135,7 @@ pub(super) fn incremental_load_has_a_watermark_per_source(server: &SearchServer)
     load("east")?.expect_output("rows", 3)?;
     load("east")?.expect_output("rows", 2)?;
 
-    // This row is below the watermark. The row counts reveal it, and all four rows are read again.
+    // This row is below the watermark. The checksum reveals it, and all four rows are read again.
     database.sql("INSERT INTO east VALUES (4, '2002-01-01')")?;
     load("east")?.expect_output("rows", 4)?;
     ensure!(server.count("changes", "*")? == 5);

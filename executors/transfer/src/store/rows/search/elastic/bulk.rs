@@ -104,6 +104,9 @@ pub(crate) struct Hit {
     pub(crate) id: String,
     #[serde(rename = "_source")]
     pub(crate) source: Option<Box<RawValue>>,
+    /// The value that has chosen its shard, unless that is its ID.
+    #[serde(rename = "_routing")]
+    pub(crate) routing: Option<String>,
     /// The fields with a value that the server did not index.
     #[serde(rename = "_ignored", default)]
     pub(crate) ignored: Vec<String>,
@@ -236,9 +239,45 @@ impl Search {
     /// Returns an error if the result is incomplete.
     pub(crate) fn find(&self, target: &str, ids: &[&str]) -> Result<Vec<Hit>, Error> {
         // An ID can occur in several backing indexes of a data stream.
-        let query = json!({ "size": 2 * ids.len(), "query": { "ids": { "values": ids } } });
+        self.search(target, &json!({ "size": 2 * ids.len(), "query": { "ids": { "values": ids } } }))
+    }
+
+    /// Like [`Search::find`], but returns only some fields.
+    pub(crate) fn find_fields(
+        &self,
+        target: &str,
+        ids: &[String],
+        fields: &[&str],
+    ) -> Result<Vec<Hit>, Error> {
+        self.search(
+            target,
+            &json!({ "size": ids.len(), "_source": fields, "query": { "ids": { "values": ids } } }),
+        )
+    }
+
+    /// Returns some fields of the documents that were written last to each shard.
+    pub(crate) fn find_latest(
+        &self,
+        target: &str,
+        count: usize,
+        fields: &[String],
+    ) -> Result<Vec<Hit>, Error> {
+        // A new index has no mapping, not even for its metadata.
+        let sort = json!([{ "_seq_no": { "order": "desc", "unmapped_type": "long" } }]);
+        self.search(target, &json!({ "size": count, "_source": fields, "sort": sort }))
+    }
+
+    /// Returns some documents that were written with a routing value.
+    pub(crate) fn find_routed(&self, target: &str, count: usize) -> Result<Vec<Hit>, Error> {
+        self.search(
+            target,
+            &json!({ "size": count, "_source": false, "query": { "exists": { "field": "_routing" } } }),
+        )
+    }
+
+    fn search(&self, target: &str, query: &Value) -> Result<Vec<Hit>, Error> {
         let path = format!("/{}/_search", encode(target));
-        let response: SearchResponse = self.parse("read", &self.send_json(&Method::POST, &path, &query)?)?;
+        let response: SearchResponse = self.parse("read", &self.send_json(&Method::POST, &path, query)?)?;
 
         if response.timed_out || response.shards.failed > 0 {
             return Err(self.error(Kind::Unavailable, "read", "some shards did not answer"));

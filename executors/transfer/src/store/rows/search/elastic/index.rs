@@ -183,6 +183,17 @@ impl Search {
         self.call("update the mapping of", &Method::PUT, &path, &body).map(drop)
     }
 
+    /// Returns the types of all fields and multi-fields by their paths. A field has several if `name` stands for
+    /// indexes that disagree. Unlike the mapping, this needs only the privilege `read`.
+    pub(crate) fn field_types(&self, name: &str) -> Result<BTreeMap<String, Vec<String>>, Error> {
+        let path = format!("/{}/_field_caps?fields=*", encode(name));
+        let response = self.call("list the fields of", &Method::GET, &path, &Value::Null)?;
+
+        let types = |field: &Value| field.as_object().into_iter().flat_map(Map::keys).cloned().collect();
+        let fields = response["fields"].as_object().into_iter().flatten();
+        Ok(fields.map(|(path, field)| (path.clone(), types(field))).collect())
+    }
+
     /// Makes all writes so far visible to searches.
     pub(crate) fn refresh(&self, name: &str) -> Result<(), Error> {
         self.call_all_shards("refresh", &format!("/{}/_refresh", encode(name))).map(drop)

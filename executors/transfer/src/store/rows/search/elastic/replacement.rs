@@ -86,6 +86,14 @@ impl<'a> Replacement<'a> {
         Ok(Replacement { search, name, index, aliases })
     }
 
+    /// Returns the aliases that still lead to `previous` after `name` has been replaced.
+    pub(crate) fn aliases_left_behind<'i>(previous: &'i Index, name: &str) -> Vec<&'i str> {
+        if is_deleted(previous, name) {
+            return Vec::new();
+        }
+        previous.aliases.keys().map(String::as_str).filter(|alias| *alias != name).collect()
+    }
+
     /// Returns the alias through which the index is filled.
     pub(crate) fn write_alias(&self) -> String {
         loading_alias(&self.index)
@@ -100,9 +108,7 @@ impl<'a> Replacement<'a> {
         let mut actions = vec![remove(index, &self.write_alias())];
         let mut aliases = self.aliases.clone();
         match search.target(name)?.map(|target| target.index) {
-            Some(previous)
-                if previous.name == *name || previous.name.starts_with(&format!("{name}{INFIX}")) =>
-            {
+            Some(previous) if is_deleted(&previous, name) => {
                 actions.push(json!({ "remove_index": { "index": previous.name } }));
                 aliases.extend(previous.aliases);
             }
@@ -124,6 +130,11 @@ impl<'a> Replacement<'a> {
     pub(crate) fn discard(&self) -> Result<(), Error> {
         discard(&self.search, &self.index)
     }
+}
+
+/// Returns `true` if replacing `name` deletes the index that it stands for.
+fn is_deleted(previous: &Index, name: &str) -> bool {
+    previous.name == name || previous.name.starts_with(&format!("{name}{INFIX}"))
 }
 
 fn loading_alias(index: &str) -> String {

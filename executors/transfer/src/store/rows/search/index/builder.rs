@@ -23,10 +23,17 @@ use crate::spec::options::{Mode, Options, RowsMode};
 use crate::store::rows::search::elastic::ID_FIELD;
 use crate::table::column::{self, Column, Kind};
 use crate::table::rows::{self, Row, Rows};
+use crate::table::value::number::Decimal;
+use crate::table::value::parse_bool;
+use crate::table::value::time::Moment;
 use crate::table::{Deletions, Import};
 
 /// The server's limit for a document ID.
 const MAX_ID_BYTES: usize = 512;
+/// Precedes the hash that stands for a key which cannot be an ID.
+const HASHED_ID_PREFIX: &str = "blake3:";
+/// Number of documents whose IDs are compared with their keys before a merge.
+pub(super) const SAMPLED_IDS: usize = 1_000;
 const NO_KEY: &str = "the source has no primary key; set `id` to the fields that identify a row";
 
 /// Builds the documents of one load.
@@ -143,15 +150,47 @@ impl<'a> Builder<'a> {
         Some(value.to_owned())
     }
 
-    /// Returns the IDs of the documents that a stream has deleted.
-    pub(super) fn deleted_ids(&self, Deletions { columns, keys }: &Deletions) -> Result<Vec<String>, Error> {
+    /// Returns the document ID for each of the `keys`, or `None` if it cannot be one.
+    pub(super) fn ids(&self, columns: &[Column], keys: &[Row]) -> Vec<Option<String>> {
         let mut writer = ObjectWriter::new(columns);
-        let ids = keys.iter().map(|key| {
+        let id = |key| {
             let mut document = self.document(&mut writer, columns, key).ok()?;
             take_id(None, &self.key, &mut document).ok().flatten()
-        });
+        };
+        keys.iter().map(id).collect()
+    }
 
-        ids.collect::<Option<_>>().ok_or_else(|| {
+    /// Returns why a merge would add a stored document a second time, if its ID is not its key.
+    pub(super) fn find_id_conflict(&self, id: &str, document: &Json) -> Option<String> {
+        // A document without the key is not a version of any row.
+        let value = |name: &String| match document.get(name)? {
+            Json::Array(items) if items.len() == 1 => items[0].scalar(),
+            value => value.scalar(),
+        };
+        let values: Vec<&str> = self.key.iter().map(value).collect::<Option<_>>()?;
+
+        let parts: Vec<String> = if values.len() == 1 {
+            vec![id.to_owned()]
+        } else {
+            serde_json::from_str(id).unwrap_or_default()
+        };
+        let is_key = parts.len() == values.len()
+            && parts.iter().zip(&values).all(|(part, value)| is_same_value(part, value));
+        if is_key || id.starts_with(HASHED_ID_PREFIX) {
+            return None;
+        }
+
+        Some(format!(
+            "its document `{id:.60}` has the `{}` `{:.60}`, so that row would be added a second time; load it once \
+             with `rows.mode: replace`, or set `id` to the fields that its IDs are made of",
+            self.key.join(","),
+            values.join(",")
+        ))
+    }
+
+    /// Returns the IDs of the documents that a stream has deleted.
+    pub(super) fn deleted_ids(&self, Deletions { columns, keys }: &Deletions) -> Result<Vec<String>, Error> {
+        self.ids(columns, keys).into_iter().collect::<Option<_>>().ok_or_else(|| {
             let cause = "a deleted key is not a string or number, so it cannot be a document ID";
             Error::invalid(format!("cannot delete documents from {}: {cause}", self.spec.to))
         })
@@ -181,6 +220,21 @@ impl<'a> Builder<'a> {
         }
         Ok(document)
     }
+}
+
+/// Compares a part of an ID with its field. The ID has the source's text, and the field the notation of its type.
+fn is_same_value(part: &str, stored: &str) -> bool {
+    if part == stored {
+        return true;
+    }
+
+    if let Some(number) = Decimal::parse_quantity(stored) {
+        return Decimal::parse_quantity(part) == Some(number);
+    }
+    if let Some(time) = Moment::parse(stored) {
+        return Moment::parse(part).map(Moment::utc) == Some(time.utc());
+    }
+    stored.parse::<bool>().is_ok_and(|value| parse_bool(part) == Some(value))
 }
 
 /// Returns `column` with the type in which its values must arrive.
@@ -258,5 +312,5 @@ fn take_id(scope: Option<&str>, key: &[String], document: &mut Json) -> Result<O
     }
 
     // The server would refuse an empty or longer ID.
-    Ok(Some(format!("blake3:{}", blake3::hash(id.as_bytes()).to_hex())))
+    Ok(Some(format!("{HASHED_ID_PREFIX}{}", blake3::hash(id.as_bytes()).to_hex())))
 }

@@ -18,23 +18,25 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use berth_connector::{CheckpointUpdate, Checkpoints};
+use berth_transfer_spec::Store;
 use serde_json::{Map, json};
 
-use super::builder::Builder;
+use super::builder::{Builder, SAMPLED_IDS};
 use super::documents::{Checked, Documents, Loss, Losses};
 use super::fit::{self, Fields};
-use super::mapping::Wanted;
+use super::json::Json;
+use super::mapping::{self, Wanted};
 use crate::error::{Error, Kind};
 use crate::spec::options::{Options, RowsMode, Verify};
 use crate::spec::{Connection, TransferSpec};
 use crate::store::rows::search::elastic::{
-    Bulk, Document, Hit, Index, Operation, Outcome, Replacement, Search, State, Target,
+    Bulk, Document, Hit, ID_FIELD, Index, Operation, Outcome, Replacement, Search, State, Target,
 };
 use crate::table::checkpoint::{Entry as _, Position};
 use crate::table::column::Column;
-use crate::table::rows::Rows;
+use crate::table::rows::{Row, Rows};
 use crate::table::value::json::is_equivalent;
-use crate::table::{Count, Destination, Difference, Import, Layout, Lookup, ReadBack};
+use crate::table::{Count, Destination, Difference, Import, KeyLookup, Layout, Lookup, ReadBack};
 
 /// The field that every document of a data stream must have.
 const TIMESTAMP: &str = "@timestamp";
@@ -96,6 +98,7 @@ impl Destination for Elastic<'_> {
         }
 
         if import.rows == RowsMode::Replace {
+            self.warn_about_aliases()?;
             let (mut model, state) = self.model()?;
             wanted.adapt(&mut model.mappings, &state);
             self.replacement = Some(Replacement::create(Rc::clone(&self.search), self.name, model)?);
@@ -105,6 +108,7 @@ impl Destination for Elastic<'_> {
 
         let target = self.extend_mapping(&self.written_name(), &wanted, &self.builder.key)?;
         self.ensure_position(&target)?;
+        self.report_changed_types(&target)?;
         self.written_uuid = target.index.setting("index.uuid").map(str::to_owned);
 
         let written = self.write(&target, &mut documents, import)?;
@@ -121,6 +125,11 @@ impl Destination for Elastic<'_> {
 
     fn read_back(&mut self) -> ReadBack<'_> {
         ReadBack::Lookup(self)
+    }
+
+    /// The documents of a data stream expire, and cannot be updated.
+    fn as_key_lookup(&mut self) -> Option<&mut dyn KeyLookup> {
+        if self.spec.options.data_stream { None } else { Some(self) }
     }
 
     fn commit(&mut self, checkpoints: Option<CheckpointUpdate>) -> Result<(), Error> {
@@ -163,6 +172,22 @@ impl Lookup for Elastic<'_> {
             let hits = fetch_stored(&self.search, &name, &Vec::from_iter(batch))?;
             Ok(batch.iter().map(|document| Some(matches(hits.get(&document.id)?, document))).collect())
         })
+    }
+}
+
+impl KeyLookup for Elastic<'_> {
+    fn find_by_key(&mut self, key: &[Column], keys: &[Row], column: &Column) -> Result<Vec<Row>, Error> {
+        let ids: Vec<String> = self.builder.ids(key, keys).into_iter().flatten().collect();
+        let names: Vec<&str> = key.iter().chain([column]).map(|column| column.name.as_str()).collect();
+
+        let row = |hit: &Hit| {
+            let document = parse_source(hit);
+            let cell = |name: &&str| {
+                if *name == ID_FIELD { Some(hit.id.clone()) } else { document.get(name)?.to_cell() }
+            };
+            names.iter().map(cell).collect()
+        };
+        Ok(self.search.find_fields(self.name, &ids, &names)?.iter().map(row).collect())
     }
 }
 
@@ -261,26 +286,86 @@ impl<'a> Elastic<'a> {
         self.search.update_mapping(target, &Map::new())
     }
 
-    /// Fails if a merge uses another key than the existing documents were loaded with. IDs are made from the
-    /// key, so the merge would add duplicates instead of replacing documents.
+    /// Fails if a merge would add duplicates instead of replacing documents, because those are not where their keys
+    /// lead.
     fn check_key(&self, target: &Target, key: &[String]) -> Result<(), Error> {
-        let Some(stored) = &target.state.key else { return Ok(()) };
-        if self.spec.options.rows != RowsMode::Merge || stored == key {
+        if self.spec.options.rows != RowsMode::Merge {
             return Ok(());
         }
 
         self.search.refresh(self.name)?;
-        if self.search.count(self.name)? == 0 {
-            return Ok(());
+        match self.find_key_conflict(target, key)? {
+            Some(cause) => Err(self.search.error(Kind::Invalid, "merge into", cause)),
+            None => Ok(()),
+        }
+    }
+
+    fn find_key_conflict(&self, target: &Target, key: &[String]) -> Result<Option<String>, Error> {
+        const REMEDY: &str = "load it once with `rows.mode: replace`";
+        let Target { index, state, .. } = target;
+
+        if let Some(stored) = &state.key
+            && stored != key
+            && self.search.count(self.name)? > 0
+        {
+            let origin = if stored.is_empty() {
+                "no key".to_owned()
+            } else {
+                format!("the key `{}`", stored.join(","))
+            };
+            return Ok(Some(format!("it was loaded with {origin}, not `{}`; {REMEDY}", key.join(","))));
         }
 
-        let origin =
-            if stored.is_empty() { "no key".to_owned() } else { format!("the key `{}`", stored.join(",")) };
-        let cause = format!(
-            "it was loaded with {origin}, not `{}`; load it once with `rows.mode: replace`",
-            key.join(",")
-        );
-        Err(self.search.error(Kind::Invalid, "merge into", cause))
+        // An ID is unique only within a shard.
+        let window = index.setting("index.max_result_window").and_then(|limit| limit.parse().ok());
+        let count = SAMPLED_IDS.min(window.unwrap_or(SAMPLED_IDS));
+        if index.setting("index.number_of_shards") != Some("1") {
+            let routed = self.search.find_routed(self.name, count)?;
+            if let Some(Hit { id, .. }) = routed.iter().find(|hit| hit.routing.as_ref() != Some(&hit.id)) {
+                let cause = "has custom routing, so its row could be added a second time";
+                return Ok(Some(format!("its document `{id:.60}` {cause}; {REMEDY}")));
+            }
+        }
+
+        // A pipeline may have changed the keys of the documents that earlier transfers wrote.
+        if state.key.is_some() && pipelines(index).next().is_some() {
+            return Ok(None);
+        }
+
+        // Another program can write at any time, so a recorded key does not make this unnecessary.
+        let latest = self.search.find_latest(self.name, count, key)?;
+        Ok(latest.iter().find_map(|hit| self.builder.find_id_conflict(&hit.id, &parse_source(hit))))
+    }
+
+    /// Reports the aliases that keep serving the old documents after a replacement.
+    fn warn_about_aliases(&self) -> Result<(), Error> {
+        let Some(Target { index, .. }) = self.find_target()? else { return Ok(()) };
+        for alias in Replacement::aliases_left_behind(&index, self.name) {
+            self.spec.report.warn(format_args!(
+                "the alias `{alias}` stays with the old documents in `{}`; move it to the index behind `{}`",
+                index.name, self.name
+            ));
+        }
+        Ok(())
+    }
+
+    /// If the documents come from another index, reports the fields whose derived types differ from the types there.
+    fn report_changed_types(&self, target: &Target) -> Result<(), Error> {
+        let TransferSpec { staged_from, dir, options, report, .. } = self.spec;
+        let Some(from) = staged_from.as_ref().filter(|from| Store::of(from) == Some(Store::Search)) else {
+            return Ok(());
+        };
+
+        let (connection, name) = Connection::of_location(dir, from)?;
+        let source = Search::new(from, &connection, options)?.field_types(name)?;
+        let copy = self.search.field_types(&self.written_name())?;
+        for (path, change) in mapping::changed_types(&source, &copy, &target.state, options) {
+            report.altered(
+                format_args!("the type of `{path}`"),
+                format_args!("{change}; create the index with the source's mapping first, or set `types`"),
+            );
+        }
+        Ok(())
     }
 
     /// Checks and writes the documents, makes them searchable, and returns their number.
@@ -332,8 +417,7 @@ impl<'a> Elastic<'a> {
     /// Reports the features of an index that change documents in ways that cannot be counted.
     fn warn_about(&self, index: &Index) {
         let TransferSpec { to, report, .. } = self.spec;
-        let pipelines = ["index.default_pipeline", "index.final_pipeline"].map(|name| index.setting(name));
-        for pipeline in pipelines.into_iter().flatten().filter(|pipeline| *pipeline != "_none") {
+        for pipeline in pipelines(index) {
             report.warn(format!("the ingest pipeline `{pipeline}` of {to} may change the documents"));
         }
 
@@ -344,6 +428,17 @@ impl<'a> Elastic<'a> {
             report.warn(format!("the `_source` mapping of {to} does not store whole documents"));
         }
     }
+}
+
+/// Returns the ingest pipelines that process the documents of an index.
+fn pipelines(index: &Index) -> impl Iterator<Item = &str> {
+    let pipelines = ["index.default_pipeline", "index.final_pipeline"].map(|name| index.setting(name));
+    pipelines.into_iter().flatten().filter(|pipeline| *pipeline != "_none")
+}
+
+/// Returns the stored fields of a document, or null if there are none.
+fn parse_source(hit: &Hit) -> Json {
+    hit.source.as_ref().and_then(|source| Json::parse(source.get()).ok()).unwrap_or(Json::Null)
 }
 
 /// Returns `true` if the server accepts some documents with values that it cannot index.

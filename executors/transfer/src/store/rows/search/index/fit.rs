@@ -23,9 +23,14 @@ use crate::table::column::{Column, Kind};
 use crate::table::value::number::Decimal;
 use crate::table::value::parse_bool;
 
-/// The lengths at which a string of digits is accepted as milliseconds since 1970. A shorter one, such as
-/// `20260131`, is more likely a date, which the server would misread.
+/// The lengths at which digits are plausible as milliseconds since 1970. Fewer, as in `20260131`, are more likely a
+/// date or seconds, which the server would misread. Such a string is rejected, and such a number is reported.
 const EPOCH_DIGITS: RangeInclusive<usize> = 12..=13;
+const IMPLAUSIBLE_EPOCH: &str = "a number was indexed as milliseconds since 1970, which gives a time before 1974 or \
+                                 after 2286; if that is not meant, convert it, or give the field a `format`";
+/// The formats that `date` and `date_nanos` fields have unless they name another.
+const DEFAULT_DATE_FORMATS: [&str; 2] =
+    ["strict_date_optional_time||epoch_millis", "strict_date_optional_time_nanos||epoch_millis"];
 /// Number of digits of the largest `unsigned_long`.
 const MAX_INTEGER_DIGITS: u16 = 20;
 const MAX_HALF_FLOAT: f64 = 65504.0;
@@ -199,7 +204,11 @@ impl Class {
             "unsigned_long" => Class::Integer(0..=u64::MAX.into()),
             "double" | "float" | "half_float" | "scaled_float" => Class::Float,
             "boolean" => Class::Boolean,
-            "date" | "date_nanos" if field["format"].is_null() => Class::Date,
+            "date" | "date_nanos"
+                if field["format"].as_str().is_none_or(|own| DEFAULT_DATE_FORMATS.contains(&own)) =>
+            {
+                Class::Date
+            }
             "text" | "match_only_text" | "keyword" | "wildcard" => Class::Text,
             "object" | "nested" => Class::Object,
             _ => Class::Other,
@@ -289,10 +298,13 @@ fn check_float(field: &Value, exact: &Decimal, double: f64) -> Verdict {
 }
 
 fn check_date(field: &Value, value: &Json, text: &str) -> Verdict {
-    let is_epoch = text.parse::<i64>().is_ok()
-        && (matches!(value, Json::Number(_)) || EPOCH_DIGITS.contains(&text.len()));
-    if is_epoch {
-        return Ok(None);
+    if text.parse::<i64>().is_ok() {
+        if EPOCH_DIGITS.contains(&text.len()) {
+            return Ok(None);
+        }
+        if matches!(value, Json::Number(_)) {
+            return Ok(Some(IMPLAUSIBLE_EPOCH));
+        }
     }
 
     let date = IsoDate::parse(text, false).ok_or("it is not an ISO 8601 date")?;
@@ -330,6 +342,10 @@ mod tests {
             (json!({ "type": "scaled_float", "scaling_factor": 100 }), "0.004", counted),
             (json!({ "type": "boolean" }), "\"\"", rejected),
             (json!({ "type": "date" }), "\"20260131\"", rejected),
+            (json!({ "type": "date" }), "20260131", counted),
+            (json!({ "type": "date", "format": DEFAULT_DATE_FORMATS[0] }), "1769817600", counted),
+            (json!({ "type": "date", "format": "epoch_second" }), "1769817600", exact),
+            (json!({ "type": "date" }), "1769817600000", exact),
             (json!({ "type": "date" }), "\"2026-01-31T23:59:59.999999\"", counted),
             (json!({ "type": "date_nanos" }), "\"1969-12-31\"", rejected),
             (json!({ "type": "keyword", "ignore_above": 2 }), "\"abc\"", counted),

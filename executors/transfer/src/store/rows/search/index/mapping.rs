@@ -1,10 +1,13 @@
 //! Reconciles the mapping that the source needs with the one that the index has. A field that someone else
 //! has defined is never changed, except by `types`.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value, json};
 
 use super::shape::Shape;
 use crate::error::Error;
+use crate::spec::options::Options;
 use crate::store::rows::search::elastic::{State, Target};
 
 /// Number of hexadecimal digits in the fingerprint of a field's definition.
@@ -120,6 +123,51 @@ impl<'a> Wanted<'a> {
             }
         }
         state
+    }
+}
+
+/// Returns the paths of the derived fields of a `copy` that answer queries differently than in the `source` index, each
+/// with a description of the change. Both have the types of their fields by path.
+pub(super) fn changed_types(
+    source: &BTreeMap<String, Vec<String>>,
+    copy: &BTreeMap<String, Vec<String>>,
+    state: &State,
+    options: &Options,
+) -> Vec<(String, String)> {
+    let is_leaf = |types: &Vec<String>| types.iter().all(|name| name != "object" && name != "nested");
+
+    let mut changes = Vec::new();
+    for (source_path, types) in source {
+        let (top, rest) = source_path.split_at(source_path.find('.').unwrap_or(source_path.len()));
+        let Some(name) = options.transforms.name_after(top) else { continue };
+        let is_meant = options.cast(name).is_some() || options.transforms.rewritten().any(|own| own == top);
+        if is_meant || !state.derived.contains_key(name) {
+            continue;
+        }
+
+        let path = format!("{name}{rest}");
+        let old = types.join("` or `");
+        let parent = path.rsplit_once('.').and_then(|(parent, _)| copy.get(parent));
+        match copy.get(&path).and_then(|types| types.first()) {
+            Some(new) if types.iter().all(|old| is_widening(old, new)) => {}
+            Some(new) => changes.push((path, format!("`{old}` became `{new}`"))),
+            None if parent.is_some_and(is_leaf) => {
+                changes.push((path, format!("the `{old}` multi-field is missing")));
+            }
+            // No document has a value for the field.
+            None => {}
+        }
+    }
+    changes
+}
+
+/// Returns `true` if the type `new` supports the same queries as `old`, for at least the same values.
+fn is_widening(old: &str, new: &str) -> bool {
+    match (old, new) {
+        ("byte" | "short" | "integer", "long")
+        | ("half_float" | "float" | "scaled_float", "double")
+        | ("date", "date_nanos") => true,
+        _ => old == new,
     }
 }
 

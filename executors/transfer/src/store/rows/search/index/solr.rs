@@ -15,7 +15,7 @@ use crate::table::column::{self, Column};
 use crate::table::rows::Rows;
 use crate::table::{Count, Destination, Difference, Import, Layout, Lookup, ReadBack};
 
-use super::builder::Builder;
+use super::builder::{Builder, SAMPLED_IDS};
 use super::spool::{Header, Record, SpoolWriter};
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
@@ -61,6 +61,10 @@ impl Destination for Collection<'_> {
     /// If this fails after the check, the collection may have some of the rows. Nothing is deleted before all rows
     /// have been written.
     fn import(&mut self, rows: &mut Rows<'_>, import: &mut Import) -> Result<u64, Error> {
+        if import.rows == RowsMode::Merge {
+            self.check_key()?;
+        }
+
         let Collection { spec, solr, schema, builder } = self;
         let (shape, mut documents) = builder.spool(rows, import)?;
         fields::extend(solr, schema, &spec.options.types, &shape, documents.spool())?;
@@ -112,6 +116,30 @@ impl<'a> Collection<'a> {
     pub(super) fn open(spec: &'a TransferSpec) -> Result<Collection<'a>, Error> {
         let solr = Solr::open(spec, &spec.to)?;
         Ok(Collection { spec, schema: solr.schema()?, solr, builder: Builder::new(spec) })
+    }
+
+    /// Fails if a merge would add duplicates, because the IDs of the existing documents are not their keys.
+    fn check_key(&self) -> Result<(), Error> {
+        let Collection { solr, schema, builder, .. } = self;
+        let mut fields: Vec<&str> = builder.key.iter().map(String::as_str).collect();
+        // Other types can round a value, so that it differs from the ID that was made of it.
+        let is_exact = |name: &&str| {
+            let class = schema.field(name).map(|field| field.class);
+            matches!(class, Some(Class::String | Class::Text | Class::Int | Class::Long))
+        };
+        if fields == [schema.unique_key.as_str()] || !fields.iter().all(is_exact) {
+            return Ok(());
+        }
+
+        fields.push(&schema.unique_key);
+        for object in solr.find_latest(schema, SAMPLED_IDS, &fields)? {
+            let document = Json::parse(&object.to_string()).unwrap_or(Json::Null);
+            let Some(id) = document.get(&schema.unique_key).and_then(Json::scalar) else { continue };
+            if let Some(cause) = builder.find_id_conflict(id, &document) {
+                return Err(solr.error(Kind::Invalid, "merge into", cause));
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the documents that are not in the source, commits, and checks the number of documents.

@@ -66,6 +66,23 @@ impl Solr {
         Ok(found)
     }
 
+    /// Returns some fields of the committed documents that were written last, or of any if they have no versions.
+    pub(crate) fn find_latest(
+        &self,
+        schema: &Schema,
+        count: usize,
+        fields: &[&str],
+    ) -> Result<Vec<Object>, Error> {
+        let rows = count.to_string();
+        let fields = fields.join(",");
+        let mut parameters =
+            vec![("q", ALL_DOCUMENTS), ("defType", "lucene"), ("rows", &rows), ("fl", &fields)];
+        if schema.field("_version_").is_some_and(|field| field.has_doc_values) {
+            parameters.push(("sort", "_version_ desc"));
+        }
+        Ok(self.parse_complete(&self.post_form("/select", &parameters)?)?.response.docs)
+    }
+
     /// Calls `visit` with the retrievable fields of each document that matches `query`, in the standard syntax.
     ///
     /// # Errors
