@@ -40,6 +40,7 @@ pub(crate) use session::Session;
 
 mod batch;
 mod columns;
+mod mongodb;
 mod process;
 mod session;
 mod stream;
@@ -434,6 +435,12 @@ impl Destination for Connector {
             RowsMode::Append => (Mode::Append, Capability::Append, "`rows.mode: append`"),
         };
         self.require(capability, feature)?;
+
+        // A stream imports too often to start a second connector each time.
+        let is_mongodb = Store::of(&self.display_name) == Some(Store::Mongodb);
+        if is_mongodb && options.rows == RowsMode::Merge && options.stream.is_none() {
+            mongodb::check_key(self)?;
+        }
 
         self.begin_load(mode)?;
         self.delete(&options.deletions)?;

@@ -462,3 +462,16 @@ fn rows_of_an_interrupted_load_do_not_hide_that_another_source_has_lost_some() -
     load("pg://crm/b")?.expect(exit::OK, "")?;
     fixture.python("assert db.t.find_one(11)").map(drop)
 }
+
+#[test]
+fn merge_refuses_documents_that_it_would_duplicate() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.sql("CREATE TABLE t (sku int PRIMARY KEY, note text); INSERT INTO t VALUES (1, 'new')")?;
+    let merge = || fixture.copy("pg://crm/t", "mongodb://docs/t", "rows merge");
+
+    fixture.python("db.t.insert_many([{'_id': 1, 'sku': 1}, {'note': 'other'}])")?;
+    merge()?.expect(exit::OK, "")?;
+    fixture.python("db.t.insert_one({'sku': 2})")?;
+    merge()?.expect(exit::INVALID, "a generated `_id`")?;
+    fixture.python("assert db.t.count_documents({}) == 3 and db.t.find_one(1)['note'] == 'new'").map(drop)
+}
