@@ -36,7 +36,7 @@ pub(super) const OUTCOMES: [&str; 6] =
 
 /// A store with the columns `id`, `at` and `note`, and its own client.
 pub(super) trait Destination {
-    fn url(&self) -> &str;
+    fn url(&self) -> &'static str;
 
     /// Returns the ID and the note of each row.
     fn rows(&mut self) -> Result<Vec<(i32, String)>>;
@@ -76,7 +76,7 @@ impl Database {
 struct Table(Client);
 
 impl Destination for Table {
-    fn url(&self) -> &str {
+    fn url(&self) -> &'static str {
         "pg://crm/copy"
     }
 

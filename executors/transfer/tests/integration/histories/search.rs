@@ -11,7 +11,7 @@ use crate::search::server::{Product, SearchServer};
 struct Index<'a>(&'a SearchServer);
 
 impl Destination for Index<'_> {
-    fn url(&self) -> &str {
+    fn url(&self) -> &'static str {
         "es://search/history"
     }
 

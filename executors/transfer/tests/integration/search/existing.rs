@@ -12,7 +12,7 @@ pub(super) fn merge_refuses_documents_that_it_would_duplicate(server: &SearchSer
 
     for (index, path, cause) in [
         ("generated", "_doc?", "has the `id` `1`"),
-        ("prefixed", "_doc/user-1?", "has the `id` `1`"),
+        ("other-ids", "_doc/user-1?", "has the `id` `1`"),
         ("routed", "_doc/1?routing=north&", "custom routing"),
     ] {
         server.put(&format!("/{index}"), &json!({ "settings": { "number_of_shards": 3 } }))?;

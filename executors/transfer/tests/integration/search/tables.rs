@@ -146,6 +146,12 @@ pub(super) fn incremental_load_has_a_watermark_per_source(server: &SearchServer)
     load("east")?.expect_output("rows", 4)?;
     ensure!(server.count("changes", "*")? == 5);
 
+    // Without `_source`, the index cannot show which versions of the rows it has.
+    server.put("/unsourced", &json!({ "mappings": { "_source": { "enabled": false } } }))?;
+    let spec = "from pg://crm/east\nto es://search/unsourced\nrows merge\nnewer_by at\n";
+    workspace.run(spec)?.expect_output("rows", 4)?;
+    workspace.run(spec)?.expect(exit::OK, "cannot see a change")?.expect_output("rows", 2)?;
+
     // A rejected row is reported by every load, until it is stored.
     database.sql(
         "CREATE TABLE odd (id int PRIMARY KEY, at date, price numeric);

@@ -52,6 +52,8 @@ pub(super) struct Elastic<'a> {
     written_uuid: Option<String>,
     /// The checkpoints that the load has started from, if it has read them.
     checkpoints: Option<Checkpoints>,
+    /// The index can return the fields of its documents.
+    stores_documents: bool,
 }
 
 impl Count for Elastic<'_> {
@@ -64,7 +66,7 @@ impl Count for Elastic<'_> {
 
 impl Destination for Elastic<'_> {
     fn layout(&mut self) -> Result<Layout, Error> {
-        self.find_target()?;
+        self.stores_documents = self.find_target()?.is_none_or(|target| stores_documents(&target.index));
         Ok(Layout::Dynamic)
     }
 
@@ -129,7 +131,7 @@ impl Destination for Elastic<'_> {
 
     /// The documents of a data stream expire, and cannot be updated.
     fn as_key_lookup(&mut self) -> Option<&mut dyn KeyLookup> {
-        if self.spec.options.data_stream { None } else { Some(self) }
+        if self.spec.options.data_stream || !self.stores_documents { None } else { Some(self) }
     }
 
     fn commit(&mut self, checkpoints: Option<CheckpointUpdate>) -> Result<(), Error> {
@@ -205,6 +207,7 @@ impl<'a> Elastic<'a> {
             replacement: None,
             written_uuid: None,
             checkpoints: None,
+            stores_documents: true,
         })
     }
 
@@ -328,7 +331,8 @@ impl<'a> Elastic<'a> {
         }
 
         // A pipeline may have changed the keys of the documents that earlier transfers wrote.
-        if state.key.is_some() && pipelines(index).next().is_some() {
+        let may_have_changed_keys = state.key.is_some() && pipelines(index).next().is_some();
+        if may_have_changed_keys || !stores_documents(index) {
             return Ok(None);
         }
 
@@ -424,10 +428,14 @@ impl<'a> Elastic<'a> {
         let source = &index.mappings["_source"];
         let has_patterns = |key: &str| source[key].as_array().is_some_and(|list| !list.is_empty());
         let is_filtered = has_patterns("includes") || has_patterns("excludes");
-        if source["enabled"] == false || is_filtered {
+        if !stores_documents(index) || is_filtered {
             report.warn(format!("the `_source` mapping of {to} does not store whole documents"));
         }
     }
+}
+
+fn stores_documents(index: &Index) -> bool {
+    index.mappings["_source"]["enabled"] != false
 }
 
 /// Returns the ingest pipelines that process the documents of an index.
