@@ -5,6 +5,8 @@
 //! `BERTH_TEST_SIZE=full` or `long` runs more seeds, and `BERTH_TEST_SEED` replays one.
 
 mod files;
+mod rows;
+mod search;
 
 use std::collections::BTreeMap;
 use std::env;

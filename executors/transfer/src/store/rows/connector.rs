@@ -30,6 +30,7 @@ use crate::report::Report;
 use crate::spec::Connection;
 use crate::spec::options::{Options, RowsMode};
 use crate::table::column::{Column, Field};
+use crate::table::query::without_terminator;
 use crate::table::rows::{self, Row, Rows};
 use crate::table::split::Splittable;
 use crate::table::{Count, Destination, Export, Import, Layout, Omission, ReadBack, ReadSettings, Table};
@@ -39,6 +40,7 @@ pub(crate) use session::Session;
 
 mod batch;
 mod columns;
+mod mongodb;
 mod process;
 mod session;
 mod stream;
@@ -104,7 +106,7 @@ impl Connector {
         let hello = Hello {
             connection: berth_connector::Connection { settings, secret, client_key },
             table: table.to_owned(),
-            query: query.map(str::to_owned),
+            query: query.map(|query| without_terminator(query, store).to_owned()),
             ..Hello::default()
         };
         Ok(Connector::new(program, hello, format!("{scheme}://{name}/{table}")))
@@ -433,6 +435,12 @@ impl Destination for Connector {
             RowsMode::Append => (Mode::Append, Capability::Append, "`rows.mode: append`"),
         };
         self.require(capability, feature)?;
+
+        // A stream imports too often to start a second connector each time.
+        let is_mongodb = Store::of(&self.display_name) == Some(Store::Mongodb);
+        if is_mongodb && options.rows == RowsMode::Merge && options.stream.is_none() {
+            mongodb::check_key(self)?;
+        }
 
         self.begin_load(mode)?;
         self.delete(&options.deletions)?;

@@ -135,7 +135,7 @@ pub(super) fn incremental_load_has_a_watermark_per_source(server: &SearchServer)
     load("east")?.expect_output("rows", 3)?;
     load("east")?.expect_output("rows", 2)?;
 
-    // This row is below the watermark. The row counts reveal it, and all four rows are read again.
+    // This row is below the watermark. The checksum reveals it, and all four rows are read again.
     database.sql("INSERT INTO east VALUES (4, '2002-01-01')")?;
     load("east")?.expect_output("rows", 4)?;
     ensure!(server.count("changes", "*")? == 5);
@@ -145,6 +145,12 @@ pub(super) fn incremental_load_has_a_watermark_per_source(server: &SearchServer)
     load("west")?.expect_output("rows", 1)?;
     load("east")?.expect_output("rows", 4)?;
     ensure!(server.count("changes", "*")? == 5);
+
+    // Without `_source`, the index cannot show which versions of the rows it has.
+    server.put("/unsourced", &json!({ "mappings": { "_source": { "enabled": false } } }))?;
+    let spec = "from pg://crm/east\nto es://search/unsourced\nrows merge\nnewer_by at\n";
+    workspace.run(spec)?.expect_output("rows", 4)?;
+    workspace.run(spec)?.expect(exit::OK, "cannot see a change")?.expect_output("rows", 2)?;
 
     // A rejected row is reported by every load, until it is stored.
     database.sql(
