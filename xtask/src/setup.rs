@@ -406,13 +406,14 @@ pub(crate) fn run(arguments: &[&str], host: Host) -> Result<()> {
     let mut environment = Environment::new(host, Lifetime::Detached);
     environment.provide_available(&prerequisites)?;
 
-    println!("\nSet these variables before you run `cargo test`:");
+    // The output may be given to a shell, so everything but the variables is a comment.
+    println!("\n# Set these variables before you run `cargo test`:");
     for (variable, value) in &environment.variables {
         println!("export {variable}={}", value.display());
     }
 
     if let Some(engine) = environment.engine {
-        println!("If a private Docker engine was started, `cargo xtask setup --stop` stops it.");
+        println!("# If a private Docker engine was started, `cargo xtask setup --stop` stops it.");
         engine.detach();
     }
     Ok(())
