@@ -529,7 +529,7 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "deploy",
         about: "the Compose file and the Helm chart on Docker and Kubernetes, while servers and agents are deleted",
-        steps: &[custom("deploy", 25, &[Orchestrators], dist::deploy::test).exclusive()],
+        steps: &[custom("deploy", 12, &[Orchestrators], dist::deploy::test).exclusive()],
     },
     Suite {
         name: "packages",
