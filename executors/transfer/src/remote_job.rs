@@ -37,8 +37,14 @@ const LOOKUPS: u32 = 5;
 /// Maximum time between SIGTERM and SIGKILL when a task is stopped without a grace period. The job is
 /// cancelled only after this delay.
 const KILL_DELAY: Duration = Duration::from_secs(1);
-/// Number of times that a cancellation is tried while the service is unavailable. The default grace period allows for them.
-const CANCEL_TRIES: u32 = 5;
+/// Number of times that [`retry_briefly`] tries a request. The default grace period allows for them.
+const BRIEF_TRIES: u32 = 5;
+/// Interval between those tries, and between the polls of a job that is being cancelled.
+const BRIEF_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time to wait for a job's log.
+const LOG_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same once the task is stopping, when the cancellation needs the rest of the grace period.
+const STOPPING_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which the log repeats a state that does not change, which may be a final one that the spec has missed.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -58,7 +64,12 @@ trait Api {
     fn cancel(&self, id: &str) -> Result<(), Error>;
 
     /// Fetches the job's log, if the service has a request for it.
-    fn log(&self) -> Result<Option<String>, Error> {
+    fn log(&self, _timeout: Duration) -> Result<Option<String>, Error> {
+        Ok(None)
+    }
+
+    /// Fetches the last lines of the job's log, if the service also offers them in another way.
+    fn log_tail(&self) -> Result<Option<String>, Error> {
         Ok(None)
     }
 
@@ -102,6 +113,8 @@ pub struct RemoteJob {
     is_submitted: bool,
     /// An earlier attempt had the same key, and its submission may still be in flight.
     is_inherited: bool,
+    /// An earlier attempt asked the service to cancel the job, but did not see it stop.
+    is_cancelling: bool,
     poll_interval: Duration,
 }
 
@@ -126,6 +139,7 @@ impl RemoteJob {
             key: settings.key().to_owned(),
             is_submitted: settings.attempt.submitted,
             is_inherited: settings.attempt.inherited,
+            is_cancelling: settings.attempt.cancelling,
             poll_interval: settings.poll_interval(),
         })
     }
@@ -136,12 +150,41 @@ impl RemoteJob {
     /// Returns [`Kind::Failed`] if the job failed, [`Kind::Conflict`] if the service has forgotten it, and
     /// [`Kind::Stopped`] if shutdown was requested.
     pub fn run(&self) -> Result<Finished, Error> {
+        if self.is_cancelling {
+            let found = if self.api.can_find() { self.find_patiently()? } else { Some(self.submit()?) };
+            if let Some(id) = found {
+                return self.follow_cancellation(&id);
+            }
+            // The cancellation has deleted the job, so its key is free again.
+            write_to_log("an earlier attempt has cancelled the job; submitting it again");
+        }
+
         let id = self.find_or_submit()?;
         progress::remote_job(RemoteJobState::Submitted, &format!("job {id} was submitted"));
         write_to_log(&format!("job {id} has the key {}", self.key));
 
-        match self.wait(&id) {
-            Err(error) if error.kind == Kind::Stopped => self.cancel(&id),
+        self.wait_or_cancel(&id)
+    }
+
+    /// Waits for the job, and cancels it if shutdown is requested.
+    fn wait_or_cancel(&self, id: &str) -> Result<Finished, Error> {
+        match self.wait(id) {
+            Err(error) if error.kind == Kind::Stopped => self.cancel(id),
+            result => result,
+        }
+    }
+
+    /// Reattaches to a job that an earlier attempt has asked the service to cancel. Unless it succeeds after all,
+    /// it counts as cancelled, and the next attempt gets a new key.
+    fn follow_cancellation(&self, id: &str) -> Result<Finished, Error> {
+        progress::remote_job(RemoteJobState::Cancelling, &format!("job {id} was asked to stop"));
+        write_to_log(&format!("job {id} has the key {}", self.key));
+
+        match self.wait_or_cancel(id) {
+            Err(error) if matches!(error.kind, Kind::Failed | Kind::Conflict) => {
+                write_to_log(&error.to_string());
+                Err(report_cancelled(id))
+            }
             result => result,
         }
     }
@@ -288,13 +331,20 @@ impl RemoteJob {
 
     /// Copies the job's log to the task's, and returns it. The job's result does not depend on this.
     fn copy_log(&self, id: &str) -> String {
-        match self.api.log() {
-            Ok(log) => log.inspect(|log| write_to_log(log)).unwrap_or_default(),
-            Err(error) => {
+        let or_report = |result: Result<Option<String>, Error>| {
+            result.unwrap_or_else(|error| {
                 write_to_log(&format!("cannot fetch the log of job {id}: {error}"));
-                String::new()
-            }
-        }
+                None
+            })
+        };
+
+        let is_stopping = shutdown::check().is_err();
+        let log = if is_stopping {
+            or_report(self.api.log(STOPPING_LOG_TIMEOUT))
+        } else {
+            or_report(retry_briefly(|| self.api.log(LOG_TIMEOUT))).or_else(|| or_report(self.api.log_tail()))
+        };
+        log.inspect(|log| write_to_log(log)).unwrap_or_default()
     }
 
     /// Cancels the job and waits until it has stopped, unless it has finished by itself.
@@ -321,7 +371,16 @@ impl RemoteJob {
 
         // Livy deletes the log with the batch.
         self.copy_log(id);
-        retry_briefly(|| self.api.cancel(id)).map_err(left_running)?;
+
+        // The request may take effect even if this task is killed before the answer arrives.
+        let cancelling = format!("cancelling job {id}, which may still be running");
+        progress::remote_job(RemoteJobState::Cancelling, &cancelling);
+        if let Err(error) = retry_briefly(|| self.api.cancel(id)) {
+            if error.kind != Kind::Unavailable {
+                progress::remote_job(RemoteJobState::Submitted, &format!("job {id} was not cancelled"));
+            }
+            return Err(left_running(error));
+        }
 
         // The loop needs no timeout, because the task is killed when its grace period expires.
         loop {
@@ -330,12 +389,10 @@ impl RemoteJob {
                     return Ok(Finished { id: id.to_owned(), state });
                 }
                 Ok(None | Some(Status { phase: Phase::Failed, .. })) => {
-                    let message = format!("cancelled job {id}");
-                    progress::remote_job(RemoteJobState::Cancelled, &message);
-                    return Err(Error::new(Kind::Stopped, message));
+                    return Err(report_cancelled(id));
                 }
                 Err(error) if error.kind != Kind::Unavailable => return Err(left_running(error)),
-                Ok(Some(_)) | Err(_) => thread::sleep(KILL_DELAY),
+                Ok(Some(_)) | Err(_) => thread::sleep(BRIEF_INTERVAL),
             }
         }
     }
@@ -360,9 +417,9 @@ impl Status {
 
 /// Repeats a request a few times while the service is unavailable, although shutdown has been requested.
 fn retry_briefly<T>(request: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
-    for _ in 1..CANCEL_TRIES {
+    for _ in 1..BRIEF_TRIES {
         match request() {
-            Err(error) if error.kind == Kind::Unavailable => thread::sleep(KILL_DELAY),
+            Err(error) if error.kind == Kind::Unavailable => thread::sleep(BRIEF_INTERVAL),
             result => return result,
         }
     }
@@ -379,6 +436,13 @@ fn write_to_log(text: &str) {
     let text = text.replace("::berth ", ": :berth ");
     // There is nowhere to report a failure to write to stderr.
     let _ = writeln!(io::stderr(), "{text}");
+}
+
+/// Reports that the job has stopped on request, and returns the error that ends the attempt.
+fn report_cancelled(id: &str) -> Error {
+    let message = format!("cancelled job {id}");
+    progress::remote_job(RemoteJobState::Cancelled, &message);
+    Error::new(Kind::Stopped, message)
 }
 
 fn forgotten(job: &str) -> Error {

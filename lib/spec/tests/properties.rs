@@ -236,6 +236,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         signal: rng.maybe(|rng| StopSignal::ALL[rng.index(7)]),
         scope: StopScope::ALL[rng.index(2)],
     };
+    let min_stop_grace = if matches!(program, ProgramSpec::Remote(_)) { 2_000 } else { 0 };
     let has_command = matches!(program, ProgramSpec::Exec { .. } | ProgramSpec::Container { .. });
 
     let mut task = TaskSpec {
@@ -272,7 +273,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
             .unwrap_or_default(),
         runtime: RuntimeOptions {
             timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
-            stop_grace: rng.millis(0, 3_600_000),
+            stop_grace: rng.millis(min_stop_grace, 3_600_000),
             network: rng.maybe(|rng| Network::ALL[rng.index(3)]),
             stop: if has_command { stop } else { StopOptions::default() },
         },

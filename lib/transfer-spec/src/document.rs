@@ -207,6 +207,9 @@ pub struct RemoteAttempt {
     /// An earlier attempt is known or likely to have started the job.
     #[serde(default)]
     pub submitted: bool,
+    /// An earlier attempt asked the service to cancel the job, but did not see it stop.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancelling: bool,
 }
 
 /// A string among the options of a remote job.

@@ -5,6 +5,8 @@
 pub enum RemoteJobState {
     /// The service has accepted the job.
     Submitted,
+    /// The service has been asked to cancel the job, which may or may not have stopped.
+    Cancelling,
     /// The attempt has cancelled the job, and has seen it stop.
     Cancelled,
 }
@@ -14,13 +16,14 @@ impl RemoteJobState {
     pub fn as_str(self) -> &'static str {
         match self {
             RemoteJobState::Submitted => "submitted",
+            RemoteJobState::Cancelling => "cancelling",
             RemoteJobState::Cancelled => "cancelled",
         }
     }
 
     /// The inverse of [`RemoteJobState::as_str`].
     pub fn parse(keyword: &str) -> Option<RemoteJobState> {
-        [RemoteJobState::Submitted, RemoteJobState::Cancelled]
+        [RemoteJobState::Submitted, RemoteJobState::Cancelling, RemoteJobState::Cancelled]
             .into_iter()
             .find(|state| state.as_str() == keyword)
     }

@@ -9,6 +9,7 @@ pub fn from_proto(progress: v1::Progress, remote_job: agent::RemoteJobState) -> 
     let remote_job = match remote_job {
         agent::RemoteJobState::Unspecified => None,
         agent::RemoteJobState::Submitted => Some(RemoteJobState::Submitted),
+        agent::RemoteJobState::Cancelling => Some(RemoteJobState::Cancelling),
         agent::RemoteJobState::Cancelled => Some(RemoteJobState::Cancelled),
     };
     bounded(Progress {
@@ -33,6 +34,7 @@ pub(super) fn remote_job_to_proto(progress: Option<&Progress>) -> agent::RemoteJ
     match progress.and_then(|progress| progress.remote_job) {
         None => agent::RemoteJobState::Unspecified,
         Some(RemoteJobState::Submitted) => agent::RemoteJobState::Submitted,
+        Some(RemoteJobState::Cancelling) => agent::RemoteJobState::Cancelling,
         Some(RemoteJobState::Cancelled) => agent::RemoteJobState::Cancelled,
     }
 }

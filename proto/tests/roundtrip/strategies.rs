@@ -189,6 +189,10 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
             let max_parallel = (index != 2 && count != Count::Single).then_some(2);
             let in_container = container != Container::default();
 
+            // A remote task needs time to cancel its job.
+            let is_remote = matches!(program, ProgramSpec::Remote(_));
+            let stop_grace = if is_remote { stop_grace.max(Millis::from_secs(2)) } else { stop_grace };
+
             // A wait manages its own attempts.
             let (retry, timeout, skip_exit_codes) = match program {
                 ProgramSpec::Wait(_) => (Wait::default_retry(), None, Vec::new()),

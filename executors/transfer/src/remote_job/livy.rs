@@ -3,19 +3,23 @@
 //! The key is the batch's name. Livy rejects a second batch with the same name, and accepts a name wherever
 //! it accepts an ID. Requests never use the ID, because IDs start over when Livy restarts.
 
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
+
 use serde_json::Value;
 use ureq::http::Method;
 
 use super::client::{Client, field, json, require_field};
 use super::settings::{BaseUrl, Settings};
 use super::{Api, Phase, Status};
-use crate::error::Error;
+use crate::error::{Error, Kind};
 
 /// Maximum number of lines that are fetched from the end of a batch's log. By default, Livy keeps only 200.
 const MAX_LOG_LINES: usize = 100_000;
 
 pub(super) struct Livy {
-    client: Client,
+    client: Arc<Client>,
     batches_url: String,
     batch_url: String,
     log_url: String,
@@ -35,7 +39,7 @@ impl Livy {
         let url = BaseUrl::new(&settings.require("url", &settings.options.url)?, "/batches");
         Ok(Livy {
             // Livy's protection against cross-site request forgery requires this header.
-            client: Client::new(settings, &[("x-requested-by", "berth")])?,
+            client: Arc::new(Client::new(settings, &[("x-requested-by", "berth")])?),
             batches_url: url.join(""),
             batch_url: url.join(&format!("/{key}")),
             log_url: url.join(&format!("/{key}/log?size={MAX_LOG_LINES}")),
@@ -75,8 +79,20 @@ impl Api for Livy {
         self.client.query(&Method::DELETE, &self.batch_url, "").map(drop)
     }
 
-    fn log(&self) -> Result<Option<String>, Error> {
-        Ok(self.client.get(&self.log_url)?.as_ref().map(log_text))
+    fn log(&self, timeout: Duration) -> Result<Option<String>, Error> {
+        // A request cannot be interrupted, so a slow one is left to its thread.
+        let (client, url) = (Arc::clone(&self.client), self.log_url.clone());
+        let (sender, receiver) = mpsc::channel();
+        thread::spawn(move || sender.send(client.get(&url)).is_ok());
+
+        let Ok(response) = receiver.recv_timeout(timeout) else {
+            return Err(Error::new(Kind::Unavailable, format!("no answer within {}s", timeout.as_secs())));
+        };
+        Ok(response?.as_ref().map(log_text))
+    }
+
+    fn log_tail(&self) -> Result<Option<String>, Error> {
+        Ok(self.batch()?.as_ref().map(log_text))
     }
 }
 

@@ -10,6 +10,7 @@
 use super::{FailureKind, OPTIONS_MAX, OptionTree, OptionValue, Retry, Transfer};
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::Template;
+use crate::time::Millis;
 
 /// The placeholder in a remote job's HTTP requests that expands to the job's unique name.
 const KEY: &str = "{key}";
@@ -68,6 +69,12 @@ impl Remote {
     pub fn default_retry() -> Retry {
         // 1: the remote job failed, 64: invalid request, 73: conflict with another writer, 77: access denied.
         Retry { not_on: [1, 64, 73, 77].map(FailureKind::Exit).into(), ..Transfer::default_retry() }
+    }
+
+    /// Returns an error message if a task would be killed before it can cancel its job, which it begins to do
+    /// one second after the stop signal.
+    pub(crate) fn stop_grace_error(stop_grace: Millis) -> Option<&'static str> {
+        (stop_grace < Millis::from_secs(2)).then_some("is too short to cancel a remote job; use at least 2s")
     }
 
     fn get(&self, name: &str) -> Option<String> {
@@ -205,6 +212,12 @@ mod tests {
             assert!(error.contains(expected), "{error}");
         }
         assert!(error_of(&[("submit", "h/jobs")]).unwrap().contains("not a valid request"));
+    }
+
+    #[test]
+    fn stop_grace_must_leave_time_for_the_cancellation() {
+        assert!(Remote::stop_grace_error(Millis::from_secs(1)).is_some());
+        assert_eq!(Remote::stop_grace_error(Millis::from_secs(2)), None);
     }
 
     #[test]

@@ -318,7 +318,7 @@ pub struct Progress {
 }
 
 canonical!(Progress { 1: done, 2: total, 3: unit, 4: note, 5: remote_job });
-canonical!(enum RemoteJobState { 1: Submitted, 2: Cancelled });
+canonical!(enum RemoteJobState { 1: Submitted, 2: Cancelled, 3: Cancelling });
 
 impl Progress {
     /// The maximum length of `unit`, in bytes.

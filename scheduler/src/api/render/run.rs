@@ -275,7 +275,9 @@ fn latest_attempts(state: &State, step: &Step) -> impl Iterator<Item = AttemptHa
 fn abandoned_remote_jobs(state: &State, step: &Step) -> Option<String> {
     let ProgramSpec::Remote(remote) = &state.task_spec(step).program else { return None };
     let indexes = 0..step.opened.min(FAILURE_SCAN_MAX);
-    let keys = Vec::from_iter(indexes.filter_map(|index| state.abandoned_remote_job(step, index)));
+    let mut keys = state.replaced_remote_jobs(step, FAILURE_SCAN_MAX);
+    let event = if keys.is_empty() { "has ended" } else { "was rerun" };
+    keys.extend(indexes.filter_map(|index| state.abandoned_remote_job(step, index)));
 
     let (jobs, key) = match keys.as_slice() {
         [] => return None,
@@ -296,7 +298,7 @@ fn abandoned_remote_jobs(state: &State, step: &Step) -> Option<String> {
         }
         _ => "search the service for that key, and cancel the job there".to_owned(),
     };
-    Some(format!("has ended, but {jobs} may still be running; to stop a job, {remedy}"))
+    Some(format!("{event}, but {jobs} may still be running; to stop a job, {remedy}"))
 }
 
 /// Describes the output that is missing from the logs of a step's latest attempts.

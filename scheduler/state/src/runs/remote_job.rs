@@ -8,6 +8,7 @@
 //! | `Absent`      | looks for the key, or submits       | yes                     |                       |
 //! | `Unconfirmed` | looks for the key, or submits       | yes                     | the run warns         |
 //! | `Submitted`   | reattaches, and never submits       | yes                     | the run warns         |
+//! | `Cancelling`  | reattaches, or replaces the job     | yes                     | the run warns         |
 //! | `Interrupted` | submits with a new key              | yes                     |                       |
 //! | `Ended`       | submits with a new key              | no                      |                       |
 //! | `Forgotten`   | submits with a new key              | no                      |                       |
@@ -28,7 +29,8 @@ const JOB_FORGOTTEN: i32 = 73;
 const STOPPED: i32 = 75;
 const ACCESS_DENIED: i32 = 77;
 
-/// What the servers know about a remote job. Among the attempts that share a job, the greatest value holds.
+/// What the servers know about a remote job. Among the attempts that share a job, the latest one that has seen it
+/// decides. If none has, the greatest value holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     /// Nothing was submitted.
@@ -37,6 +39,8 @@ enum Phase {
     Unconfirmed,
     /// The service has accepted the job, and no attempt has reported its end.
     Submitted,
+    /// An attempt has asked the service to cancel the job, but has not seen it stop.
+    Cancelling,
     /// The job was cancelled because its attempt had to leave the node.
     Interrupted,
     /// The job has finished, or was cancelled because of a timeout, a limit or a user.
@@ -62,6 +66,7 @@ impl Phase {
                 Some(RemoteJobState::Cancelled),
             ) => Phase::Interrupted,
             (_, Some(RemoteJobState::Cancelled)) => Phase::Ended,
+            (_, Some(RemoteJobState::Cancelling)) => Phase::Cancelling,
             (_, Some(RemoteJobState::Submitted)) => Phase::Submitted,
 
             // A lost node reports nothing, so assume that its attempt got as far as submitting the job.
@@ -79,7 +84,7 @@ impl Phase {
     /// Returns whether the next attempt has the same key.
     fn is_open(self) -> bool {
         match self {
-            Phase::Absent | Phase::Unconfirmed | Phase::Submitted => true,
+            Phase::Absent | Phase::Unconfirmed | Phase::Submitted | Phase::Cancelling => true,
             Phase::Interrupted | Phase::Ended | Phase::Forgotten => false,
         }
     }
@@ -119,7 +124,8 @@ impl<'a> OpenJob<'a> {
             }
 
             let later = job.map_or(Phase::Absent, |job| job.phase);
-            job = Some(OpenJob { first: attempt, phase: phase.max(later) });
+            let phase = if later >= Phase::Submitted { later } else { phase.max(later) };
+            job = Some(OpenJob { first: attempt, phase });
             next = attempt.previous.get();
         }
         job
@@ -128,6 +134,11 @@ impl<'a> OpenJob<'a> {
     /// Returns whether an attempt must fail if it cannot find the job, instead of submitting it.
     pub(super) fn is_submitted(&self) -> bool {
         self.phase == Phase::Submitted
+    }
+
+    /// Returns whether a job that has stopped or disappeared counts as cancelled.
+    pub(super) fn is_cancelling(&self) -> bool {
+        self.phase == Phase::Cancelling
     }
 }
 
@@ -148,6 +159,9 @@ pub(super) fn allows_retry(state: &State, spec: &TaskSpec, task: &Task, reason: 
         // The job may have succeeded, which a policy for failures does not expect.
         Phase::Forgotten => spec.retry.on.contains(&FailureKind::Exit(JOB_FORGOTTEN)),
         Phase::Ended => has_own_policy,
+        Phase::Cancelling => {
+            has_own_policy || !matches!(reason, EndReason::TimedOut | EndReason::DiskExceeded)
+        }
         Phase::Absent | Phase::Unconfirmed | Phase::Submitted | Phase::Interrupted => {
             has_own_policy || *reason != EndReason::TimedOut
         }
@@ -166,6 +180,16 @@ impl State {
             return None;
         }
         self.running_remote_job(task)
+    }
+
+    /// Returns the keys of the remote jobs that may still be running although a rerun of the step has replaced
+    /// their tasks. It looks at the first `limit` tasks of each earlier set.
+    pub fn replaced_remote_jobs(&self, step: &Step, limit: u32) -> Vec<String> {
+        let tasks = step
+            .previous_tasks()
+            .iter()
+            .flat_map(|previous| (0..limit).map_while(|index| previous.task(index)));
+        tasks.filter_map(|task| self.running_remote_job(self.tables.tasks().get(task)?)).collect()
     }
 
     /// Returns the keys of the remote jobs that a tenant's unfinished tasks may be running.

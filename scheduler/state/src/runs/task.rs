@@ -339,6 +339,10 @@ fn close_attempt(
 /// takes precedence over its exit code. If its output cannot be stored, the attempt fails.
 fn effective_reason(cx: &mut Change<'_>, attempt: &Attempt, result: AttemptResult<'_>) -> EndReason {
     let is_service = || cx.state.task_spec(cx.state.step(cx.state.task(attempt.task).step)).service.is_some();
+    let is_remote = || {
+        let step = cx.state.step(cx.state.task(attempt.task).step);
+        matches!(cx.state.task_spec(step).program, ProgramSpec::Remote(_))
+    };
     match (&attempt.state, result.reason) {
         (_, EndReason::NodeLost) => EndReason::NodeLost,
         // The gang is stopping because a peer has failed, but this attempt's host had shut down before it
@@ -348,6 +352,11 @@ fn effective_reason(cx: &mut Change<'_>, attempt: &Attempt, result: AttemptResul
             if gang::has_uncounted_failure(cx.state, attempt.task) =>
         {
             EndReason::NodeLost
+        }
+
+        // The timeout had already begun to cancel the remote job. As a preemption, it would be submitted again.
+        (AttemptState::Stopping(EndReason::Preempted), EndReason::TimedOut) if is_remote() => {
+            EndReason::TimedOut
         }
 
         // A task that succeeded before the stop signal reached it keeps its success, unless it is a service.

@@ -189,6 +189,11 @@ impl Retry {
         let mut failures = Vec::new();
         super::check_key(&runs, self.key)?;
         for run in &runs {
+            // A task that is rerun does not reattach to a remote job that it has left running.
+            if !self.from.is_empty() {
+                print_warnings(session, Some(&client.run(&run.id).await?));
+            }
+
             match Box::pin(self.retry(client, &run.id)).await {
                 Ok(reply) => replies.push(reply),
                 Err(failure) => failures.push(failure),

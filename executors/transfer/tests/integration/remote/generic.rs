@@ -167,6 +167,21 @@ fn reused_id_is_neither_reported_nor_cancelled() -> Result<()> {
 }
 
 #[test]
+fn job_that_an_earlier_attempt_was_cancelling_counts_as_cancelled_unless_it_succeeds() -> Result<()> {
+    for (state, code, text) in
+        [("killed", exit::STOPPED, "cancelled job 5"), ("done", exit::OK, "finished: done")]
+    {
+        let (jobs, url) = Jobs::start()?;
+        jobs.lock().push(Job { name: KEY.to_owned(), state });
+        let task = task(&url, &[("submit", "/submit/slow"), ("find", "/named/{key}")])?;
+        task.set("cancelling", "true")?;
+        task.run()?.expect(code, text)?;
+        ensure!(jobs.submissions() == 1);
+    }
+    Ok(())
+}
+
+#[test]
 fn stop_cancels_job() -> Result<()> {
     let (jobs, url) = Jobs::start()?;
     let task = task(&url, &[("submit", "/submit/slow"), ("find", "/named/{key}")])?;

@@ -6,17 +6,21 @@
 //! `text`.
 
 use std::fs::{self, Permissions};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{io, thread};
 
 use anyhow::{Context as _, Result, ensure};
 use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::service::{Fault, serve_tls};
-use super::{JVM_OPTIONS, Task, exclusive_jvm, get_json};
+use super::service::{Fault, respond, serve, serve_tls};
+use super::{JVM_OPTIONS, Task, exclusive_jvm, get_json, has_received};
 use crate::support::{Server, Workspace, exit, stdout_of, wait_for};
 
 /// Runs Python files with Spark. Any other batch is a shell script, which costs no JVM.
@@ -125,6 +129,8 @@ fn batch_is_submitted_once_and_identified_by_its_name() -> Result<()> {
     next_attempt_reattaches(&livy)?;
     failure_shows_log_and_is_not_resubmitted(&livy)?;
     stop_kills_batch(&livy)?;
+    stop_deletes_batch_once_although_its_log_hangs(&livy)?;
+    failure_is_explained_although_the_log_request_fails(&livy)?;
     private_ca_is_required_and_sufficient(&livy)?;
     name_in_body_is_rejected(&livy)?;
     spark_computes_result(&livy)?;
@@ -189,6 +195,83 @@ fn stop_kills_batch(livy: &Livy) -> Result<()> {
     ensure!(code == Some(exit::STOPPED) && log.contains("cancelled job"), "{code:?}: {log}");
     ensure!(log.contains("first stage"), "the batch's log was not saved: {log}");
     wait_for("the batch to end", || fs::metadata(format!("/proc/{process}")).err()).map(drop)
+}
+
+/// A timeout reaches the attempt as SIGTERM, like any other stop.
+fn stop_deletes_batch_once_although_its_log_hangs(livy: &Livy) -> Result<()> {
+    let task = livy.task("berth-timeout", &until_exists("released-again"))?;
+    let (upstream, deletions) = (livy.url.clone(), Arc::new(AtomicUsize::new(0)));
+    let counter = Arc::clone(&deletions);
+    let proxy = serve(move |request| {
+        counter.fetch_add(usize::from(request.method == "DELETE"), Ordering::SeqCst);
+        request.forward(&upstream)
+    })?;
+    task.set("url", &withhold_log_requests(&proxy)?)?;
+
+    let attempt = task.start(": running")?;
+    let process = wait_for("the batch", || livy.processes("berth-timeout").pop())?;
+    let socket = task.listen()?;
+    attempt.signal(Signal::SIGTERM)?;
+    wait_for("the report", || has_received(&socket, r#""remote_job":"cancelling""#).then_some(()))?;
+    drop(socket);
+    attempt.expect(exit::STOPPED, "no answer within 2s")?;
+    wait_for("the batch to end", || fs::metadata(format!("/proc/{process}")).err())?;
+    ensure!(deletions.load(Ordering::SeqCst) == 1);
+    livy.ensure_started_once("berth-timeout")?;
+
+    // If the attempt had been killed before Livy answered, the next one would submit the batch again.
+    livy.home.write("released-again", "")?;
+    task.set("url", &livy.url)?;
+    task.set("cancelling", "true")?;
+    task.run()?.expect(exit::OK, "finished: success")?;
+    ensure!(livy.processes("berth-timeout").len() == 2);
+    Ok(())
+}
+
+/// Returns the URL of a relay to `url` that never answers a request for a log.
+fn withhold_log_requests(url: &str) -> Result<String> {
+    let address = url.trim_start_matches("http://").to_owned();
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let relay_url = format!("http://{}", listener.local_addr()?);
+    let relay = move |mut client: TcpStream| -> io::Result<Option<TcpStream>> {
+        let mut start = [0; 256];
+        let length = client.peek(&mut start)?;
+        if String::from_utf8_lossy(&start[..length]).contains("/log?") {
+            return Ok(Some(client));
+        }
+
+        let mut server = TcpStream::connect(&address)?;
+        let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
+        thread::spawn(move || io::copy(&mut from, &mut to));
+        io::copy(&mut server, &mut client)?;
+        client.shutdown(Shutdown::Both)?;
+        Ok(None)
+    };
+
+    // Collecting the withheld connections keeps them open.
+    thread::spawn(move || {
+        Vec::from_iter(listener.incoming().flatten().filter_map(|client| relay(client).ok()?))
+    });
+    Ok(relay_url)
+}
+
+fn failure_is_explained_although_the_log_request_fails(livy: &Livy) -> Result<()> {
+    // After an outage, the whole log is fetched. Without the route, the batch's status supplies the last lines.
+    for (status, mut failures, expected) in [(503, 1, "first line"), (404, u32::MAX, "dead: no such table")] {
+        let task =
+            livy.task(&format!("berth-log-{status}"), "echo first line; seq 30; echo no such table; exit 3")?;
+        let upstream = livy.url.clone();
+        let proxy = serve(move |request| {
+            if failures == 0 || !request.target.contains("/log?") {
+                return request.forward(&upstream);
+            }
+            failures -= 1;
+            respond(status, "")
+        })?;
+        task.set("url", &proxy)?;
+        task.run()?.expect(exit::FAILED, expected)?;
+    }
+    Ok(())
 }
 
 fn private_ca_is_required_and_sufficient(livy: &Livy) -> Result<()> {

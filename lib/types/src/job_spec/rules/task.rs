@@ -14,7 +14,7 @@ use super::{
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Count, FILES_MAX, FailureKind, FileContent,
-    GANG_MAX, OnDisconnect, Param, ParamKind, PlacementOptions, ProgramSpec, Retry, RuntimeOptions,
+    GANG_MAX, OnDisconnect, Param, ParamKind, PlacementOptions, ProgramSpec, Remote, Retry, RuntimeOptions,
     SHARES_MAX, Spread, TEXT_BYTES_MAX, TaskFile, TaskSpec, VolumeMount, json, limits,
 };
 use crate::name::{NameKind, RESERVED_ENV_PREFIX, is_env_name, is_output_key, is_reserved_env_name};
@@ -85,6 +85,9 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
 
     duration("timeout", *timeout, limits::TIMEOUT)?;
     duration("stop_grace", *stop_grace, limits::STOP_GRACE)?;
+    if matches!(task.program, ProgramSpec::Remote(_)) {
+        no_error("stop_grace", Remote::stop_grace_error(*stop_grace))?;
+    }
     no_error("stop_signal", task.executor().and_then(|kind| stop.validation_error_for(kind)))?;
     let stop_after = on_disconnect.and_then(OnDisconnect::disconnect_timeout);
     duration("on_disconnect.stop_after", stop_after, limits::STOP_AFTER)?;

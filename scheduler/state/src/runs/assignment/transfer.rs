@@ -212,6 +212,7 @@ impl LaunchContext<'_> {
             key: remote_job::key(self.run.id, open.as_ref().map_or(current, |job| job.first)),
             inherited: open.is_some(),
             submitted: open.as_ref().is_some_and(OpenJob::is_submitted),
+            cancelling: open.as_ref().is_some_and(OpenJob::is_cancelling),
         };
         let document = Document::Remote(document::Remote { options, attempt });
 

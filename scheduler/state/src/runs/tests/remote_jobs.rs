@@ -3,12 +3,12 @@
 use berth_types::assignment::FileSource;
 use berth_types::assignment::document::{Document, RemoteAttempt};
 use berth_types::command::reply::Reply;
-use berth_types::command::{AttemptUpdate, Command, RetryRun};
+use berth_types::command::{AttemptUpdate, Command, DrainRequest, RetryRun};
 use berth_types::fixtures::{test_job, test_node, test_options, test_task};
 use berth_types::id::RunHandle;
 use berth_types::job_spec::{Count, ExecutorKind, FailureKind, ProgramSpec, Remote, Retry, TaskSpec};
-use berth_types::model::RemoteJobState::{Cancelled, Submitted};
-use berth_types::model::{Progress, RemoteJobState, TaskState};
+use berth_types::model::RemoteJobState::{Cancelled, Cancelling, Submitted};
+use berth_types::model::{AttemptState, Progress, RemoteJobState, TaskState};
 use berth_types::reason::EndReason::{
     self, DiskExceeded, FailedExit, FailedSignal, NodeLost, OomKilled, Preempted, TimedOut,
 };
@@ -24,6 +24,8 @@ enum Next {
     /// An attempt that has the same key, and may submit the job.
     LooksUp,
     Reattaches,
+    /// An attempt that has the same key, and takes a job that has stopped for cancelled.
+    FollowsCancellation,
     SubmitsAgain,
     Fails,
     FailsAndWarns,
@@ -32,6 +34,8 @@ enum Next {
 struct Scenario {
     cluster: Cluster,
     run: RunHandle,
+    /// Whether a drain stops the next attempt before it reports its end.
+    is_drained: bool,
 }
 
 impl Scenario {
@@ -47,7 +51,7 @@ impl Scenario {
             ProgramSpec::Remote(Remote { settings: test_options(r#"{"submit": "https://h/{key}"}"#) });
         let run =
             cluster.run(test_job("spark", vec![TaskSpec { program, retry, count, ..test_task("a", &[]) }]));
-        Scenario { cluster, run }
+        Scenario { cluster, run, is_drained: false }
     }
 
     /// Runs an attempt of the task at `index`, and returns what it was told about its job.
@@ -66,6 +70,13 @@ impl Scenario {
         let launch = launch_of(resolve(&cluster.state, attempt, date_in_utc).unwrap());
         let FileSource::Text(json) = &launch.files[0].source else { panic!("{:?}", launch.files) };
         let Document::Remote(remote) = Document::from_json(json).unwrap() else { panic!("{json}") };
+
+        if self.is_drained {
+            let drain = Some(DrainRequest { stop_after: Some(Millis(0)), force: false });
+            cluster.execute(Command::DrainNode { node: "n1".into(), drain });
+            cluster.advance_all();
+            assert_eq!(cluster.state.attempt(attempt).state, AttemptState::Stopping(Preempted));
+        }
 
         let mut end = cluster.ended(reason, "");
         if let AttemptUpdate::Ended { progress, .. } = &mut end {
@@ -107,6 +118,7 @@ fn next_after(retry: Retry, reason: EndReason, job: Option<RemoteJobState>) -> N
     assert_eq!(second.inherited, second.key == first.key);
     match (second.inherited, second.submitted) {
         (true, true) => Next::Reattaches,
+        (true, false) if second.cancelling => Next::FollowsCancellation,
         (true, false) => Next::LooksUp,
         (false, false) => Next::SubmitsAgain,
         (false, true) => panic!("a new job counts as submitted"),
@@ -125,6 +137,8 @@ fn only_retry_submits_a_job_again_after_a_failure_or_a_timeout() {
         (TimedOut, Some(Cancelled), Next::Fails, Next::SubmitsAgain),
         (DiskExceeded, Some(Cancelled), Next::Fails, Next::SubmitsAgain),
         (TimedOut, Some(Submitted), Next::FailsAndWarns, Next::Reattaches),
+        (TimedOut, Some(Cancelling), Next::FailsAndWarns, Next::FollowsCancellation),
+        (Preempted, Some(Cancelling), Next::FollowsCancellation, Next::FollowsCancellation),
         (TimedOut, None, Next::FailsAndWarns, Next::LooksUp),
         (FailedExit(77), Some(Submitted), Next::FailsAndWarns, Next::Reattaches),
         (FailedExit(77), None, Next::Fails, Next::LooksUp),
@@ -182,4 +196,38 @@ fn retrying_the_run_reattaches_to_a_job_that_was_left_running() {
     let second = scenario.attempt(0, EndReason::Succeeded, Some(Submitted));
     assert!(second.key == first.key && second.submitted, "{second:?}");
     assert_eq!(scenario.abandoned(0), None);
+}
+
+#[test]
+fn drain_does_not_turn_a_timeout_into_a_new_submission() {
+    let mut scenario = Scenario::new(Remote::default_retry(), Count::Single);
+    scenario.is_drained = true;
+    scenario.attempt(0, TimedOut, Some(Cancelled));
+    assert!(scenario.cluster.result_of(scenario.run).is_some(), "the task was requeued");
+}
+
+#[test]
+fn job_that_replaces_a_cancelled_one_is_not_taken_for_cancelled() {
+    let mut scenario = Scenario::new(Remote::default_retry(), Count::Single);
+    scenario.attempt(0, Preempted, Some(Cancelling));
+    scenario.attempt(0, FailedSignal(9), Some(Submitted));
+    let third = scenario.attempt(0, EndReason::Succeeded, Some(Submitted));
+    assert!(third.submitted && !third.cancelling, "{third:?}");
+}
+
+#[test]
+fn rerunning_a_task_keeps_naming_the_job_that_it_left_running() {
+    let mut scenario = Scenario::new(Remote::default_retry(), Count::Single);
+    let first = scenario.attempt(0, FailedSignal(9), Some(Submitted));
+    scenario.cancel();
+
+    let run = scenario.cluster.state.run(scenario.run).id;
+    let retry = RetryRun { run, from: vec!["a".into()], current: false, downstream: false, repair: None };
+    assert_eq!(scenario.cluster.execute(Command::RetryRun(retry)), Reply::Done);
+    scenario.cluster.advance_all();
+    assert_ne!(scenario.attempt(0, EndReason::Succeeded, Some(Submitted)).key, first.key);
+
+    let state = &scenario.cluster.state;
+    let step = state.step(scenario.cluster.step(scenario.run, 0));
+    assert_eq!(state.replaced_remote_jobs(step, 1), [first.key]);
 }
