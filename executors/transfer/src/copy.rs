@@ -22,7 +22,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
 use crate::error::{Error, Kind, Origin, Rejections};
-use crate::privacy;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
@@ -133,12 +132,7 @@ fn with_transfer<T>(
     let transfer =
         Transfer { destination: destination.as_deref(), ..Transfer::new(&endpoints, spec, counts)? };
     location::ensure_separate(spec, &transfer.filter.prune())?;
-    privacy::report_open_destination(spec, &endpoints)?;
-
-    let result = operation(&transfer)?;
-    // A server may have ignored the mode of a directory that the transfer has created.
-    privacy::report_open_destination(spec, &endpoints)?;
-    Ok(result)
+    operation(&transfer)
 }
 
 /// One attempt to copy files from a source to a sink. Its workers share it.

@@ -266,9 +266,13 @@ impl Service {
     fn transport_error(&self, error: &ureq::Error) -> Error {
         let is_permanent = matches!(error, ureq::Error::TooManyRedirects | ureq::Error::RedirectFailed);
         let kind = if is_permanent { Kind::Invalid } else { Kind::Unavailable };
-        match tls::http_error(&self.name, error) {
+
+        // What looks like the path of a download may be the rest of a password with an unescaped slash.
+        let path = self.name.match_indices('/').nth(2).filter(|_| self.name.starts_with("http"));
+        let name = path.map_or(&self.name[..], |(start, _)| &self.name[..start]);
+        match tls::http_error(name, error) {
             Some(error) => error.with_origin(Origin::Account),
-            None => Error::new(kind, format!("cannot reach {}: {error}", self.name)),
+            None => Error::new(kind, format!("cannot reach {name}: {error}")),
         }
     }
 

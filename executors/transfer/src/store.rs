@@ -15,7 +15,7 @@ use blake3::hazmat::ChainingValue;
 
 use crate::access::Access;
 use crate::error::{Error, Kind};
-use crate::privacy;
+use crate::privacy::{self, Audience};
 pub use crate::spec::filter::Prune;
 use checksum::Checksum;
 pub use entry::{Entry, EntryKind, Owner};
@@ -131,8 +131,10 @@ pub struct PrivateRoot {
 }
 
 impl PrivateRoot {
-    /// A directory that is closed to all but the user who creates its copy.
-    pub(crate) const OWNER_ONLY: PrivateRoot = PrivateRoot { mode: privacy::PRIVATE_DIR, owner: None };
+    /// Describes a directory whose owner is not a user of this system. Returns `None` if all users may read it.
+    pub(crate) fn from_mode(mode: u32) -> Option<PrivateRoot> {
+        privacy::is_private_dir(mode).then_some(PrivateRoot { mode: mode & 0o777, owner: None })
+    }
 }
 
 /// The result of [`Source::read_current`].
@@ -228,9 +230,9 @@ pub trait Sink: fmt::Debug + Send + Sync {
     /// Makes the destination directory as private as the source's, if a write creates it.
     fn inherit_root(&mut self, _source: PrivateRoot) {}
 
-    /// Returns `true` if the destination directory exists, and its mode lets all users enter it.
-    fn is_open_to_all(&self) -> Result<bool, Error> {
-        Ok(false)
+    /// Returns the users who can reach the entries of the destination directory, if it exists and has a mode.
+    fn audience(&self) -> Result<Audience, Error> {
+        Ok(Audience::Owner)
     }
 
     /// Compares two files of the same size without any I/O.

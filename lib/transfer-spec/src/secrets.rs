@@ -4,8 +4,8 @@
 use crate::{Error, azure};
 
 const MASK: &str = "***";
-/// The names of the query parameters with which database URLs carry a password.
-const PASSWORD_PARAMETERS: [&str; 3] = ["?password=", "&password=", ";password="];
+/// The names of the query parameters with which database URLs carry a password, in lowercase.
+const PASSWORD_PARAMETERS: [&str; 6] = ["?password=", "&password=", ";password=", "?pwd=", "&pwd=", ";pwd="];
 
 /// Returns a text without the passwords of its URLs (RFC 3986, section 3.2.1), and without Azure's keys and
 /// signatures.
@@ -71,13 +71,12 @@ fn find_end_of_user_info(url: &str) -> Option<usize> {
 fn mask_parameters(line: &str) -> String {
     let mut masked = line.to_owned();
     for name in PASSWORD_PARAMETERS {
-        let mut parts = masked.split(name);
-        let mut text = parts.next().unwrap_or_default().to_owned();
-        for part in parts {
-            let end = part.find(|c: char| c.is_whitespace() || matches!(c, '&' | ';' | '`'));
-            text.push_str(&format!("{name}{MASK}{}", &part[end.unwrap_or(part.len())..]));
+        // Going backwards keeps the positions of the remaining matches valid.
+        for (position, _) in masked.to_ascii_lowercase().rmatch_indices(name) {
+            let start = position + name.len();
+            let length = masked[start..].find(|c: char| c.is_whitespace() || matches!(c, '&' | ';' | '`'));
+            masked.replace_range(start..length.map_or(masked.len(), |length| start + length), MASK);
         }
-        masked = text;
     }
     masked
 }
@@ -92,6 +91,7 @@ mod tests {
             ("copy `pg://u:SECRET@h:1/a` to ftp://v:SECRET@h", "copy `pg://u:***@h:1/a` to ftp://v:***@h"),
             ("http://u:SE@CRET@h/x: invalid", "http://u:***@h/x: invalid"),
             ("http://u:SE/C?R ET@h/x: invalid", "http://u:***@h/x: invalid"),
+            ("db://h;Password=SECRET;PWD=SECRET", "db://h;Password=***;PWD=***"),
             ("redis://:SECRET@h\nhttps://SECRET@h/", "redis://:***@h\nhttps://***@h/"),
             ("pg://h/db?user=u&password=SECRET&a=1", "pg://h/db?user=u&password=***&a=1"),
         ] {

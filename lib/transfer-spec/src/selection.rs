@@ -163,6 +163,10 @@ impl Pattern {
     /// Parses a value of `option`.
     pub(crate) fn parse(option: &str, text: &str) -> Result<Pattern, Error> {
         let invalid = |cause: &str| Error::new(option, format!("invalid pattern `{text}`: {cause}"));
+        if text.is_empty() {
+            return Err(invalid("it is empty"));
+        }
+
         // No path ends with a slash when it is matched, so such an alternative would silently match nothing.
         if text.ends_with('}') && (text.contains("/,") || text.ends_with("/}")) {
             return Err(invalid("put the trailing slash after the braces, or use several patterns"));
@@ -223,6 +227,11 @@ impl Reach {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn empty_pattern_is_rejected() {
+        assert!(Pattern::parse("exclude", "").is_err());
+    }
 
     fn selection(include: &[&str], exclude: &[&str]) -> Result<Selection, Error> {
         let texts = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();

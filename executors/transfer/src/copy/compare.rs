@@ -20,7 +20,7 @@ use super::mirror::Surplus;
 use super::queue::{FileJob, JobOutcome};
 use super::{Pass, Transfer};
 use crate::error::{Error, Kind};
-use crate::privacy;
+use crate::privacy::{self, Exposure};
 use crate::spec::options::Verify;
 use crate::store::sort::Sorter;
 use crate::store::{Comparison, Entry, EntryKind, Loss};
@@ -42,6 +42,7 @@ pub(super) struct Findings {
     pub(super) directories: Sorter,
     /// The private directories above the current entry that are not selected and do not exist yet, outermost first.
     private_parents: Vec<FileJob>,
+    exposure: Option<Exposure>,
 }
 
 /// The copies that this attempt has written or inspected, so that later passes need no request for them. It
@@ -87,6 +88,9 @@ impl Transfer<'_> {
             Box::new(entries)
         })?;
 
+        // Every pass checks this, because a server may ignore the mode of a directory that the first one creates.
+        found.exposure = Exposure::find(self.endpoints)?;
+
         while let Some(pair) = pairs.next()? {
             match pair {
                 Pair::Source { source, existing, has_children } => {
@@ -114,6 +118,9 @@ impl Transfer<'_> {
         let is_own = self.is_in_shard(source);
         self.record_listed(found, &job)?;
         found.private_parents.retain(|dir| source.path_bytes().starts_with(dir.source.path_bytes()));
+        if let Some(exposure) = &mut found.exposure {
+            exposure.visit(source);
+        }
 
         let belongs_at_destination = match self.admit(source, has_children) {
             Ok(belongs) => belongs,
@@ -134,6 +141,10 @@ impl Transfer<'_> {
             && let Some(error) = obstruction(existing)
         {
             return pass.work.reject(existing, &error);
+        }
+
+        if let Some(exposure) = &found.exposure {
+            exposure.check(source, self.spec)?;
         }
 
         // A write would create these directories with the default mode.

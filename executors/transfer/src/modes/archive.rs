@@ -6,6 +6,7 @@
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use berth_archive::tar;
@@ -16,7 +17,7 @@ use tempfile::TempDir;
 use crate::copy::{self, Summary};
 use crate::error::{Error, Kind};
 use crate::format::compression;
-use crate::privacy;
+use crate::privacy::{self, Audience};
 use crate::report::Report;
 use crate::spec::filter::Filter;
 use crate::spec::options::Options;
@@ -135,7 +136,7 @@ fn extract(spec: &TransferSpec, path: &Path, name: &str) -> Result<Contents, Err
     let open = || File::open(path).map(BufReader::new).map_err(unreadable);
     let metadata = fs::metadata(path).map_err(unreadable)?;
     let mut contents = Contents::new(spec, metadata.len())?;
-    contents.is_private = Files::is_private(path, &metadata);
+    let readers = Files::readers(path, &metadata);
 
     let peeked =
         compression::decompress(name, open()?).and_then(|from| compression::peek(from, tar::BLOCK_SIZE));
@@ -143,10 +144,17 @@ fn extract(spec: &TransferSpec, path: &Path, name: &str) -> Result<Contents, Err
         // A single compressed file is treated as an archive with one entry.
         if let Some(inner) = compression::inner_name(name) {
             let modified = metadata.modified().ok().and_then(|time| Timestamp::try_from(time).ok());
-            let attributes = Attributes { mode: None, modified };
+            // The entry gets the group of this process.
+            let own_group = Audience::Group(Some(rustix::process::getegid().as_raw()));
+            let mode =
+                (readers != Audience::All).then(|| metadata.mode() & readers.intersect(own_group).mask());
+            let attributes = Attributes { mode, modified };
             return contents.add_file(inner.as_bytes(), attributes, &mut from).map(drop);
         }
 
+        if readers != Audience::All {
+            contents.root_mode = 0o755 & readers.mask();
+        }
         if tar::is_header(&start) {
             return untar::read(from, &mut contents);
         }

@@ -1,6 +1,9 @@
 //! No output is more readable than its source, unless the transfer says so.
 
-use anyhow::{Result, ensure};
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, ensure};
 
 use crate::support::{Sshd, Workspace, exit};
 
@@ -43,9 +46,15 @@ pub(crate) fn check_store(
     // An existing directory keeps its mode, and an exact transfer writes nothing to it.
     workspace.write("own/secret", "1")?;
     let exposing = format!("from own/\nto {location}open/");
-    workspace.run(&format!("{exposing}\nexact true"))?.expect(exit::REJECTED, "all users can enter")?;
+    workspace.run(&format!("{exposing}\nexact true"))?.expect(exit::REJECTED, "can read its files")?;
     ensure!(mode_of("open/secret").is_err());
-    workspace.run(&exposing)?.expect(exit::OK, "all users can enter").map(drop)
+    workspace.run(&exposing)?.expect(exit::OK, "can read its files")?;
+
+    // A private parent protects an open directory.
+    workspace.sh("chmod 755 own")?;
+    copy(format!("from own/\nto {location}closed/open/"))?;
+    workspace.sh("chmod 700 own")?;
+    copy(format!("from own/\nto {location}closed/open/")).map(drop)
 }
 
 #[test]
@@ -59,6 +68,7 @@ fn sftp_copy_stays_private() -> Result<()> {
     let Some(sshd) = Sshd::start()? else { return Ok(()) };
     let workspace = Workspace::new()?;
     workspace.connect("server", &sshd.connection()?)?;
+    workspace.sh(&format!("chmod go+x {0} {0}/..", sshd.home().display()))?;
 
     let mode_of = |path: &str| workspace.sh(&format!("stat -c %a {}/store/{path}", sshd.home().display()));
     check_store(&workspace, "sftp://server/store/", mode_of)
@@ -105,9 +115,81 @@ fn rights_of_a_group_do_not_pass_to_another() -> Result<()> {
         "mkdir -m 755 in; cd in; touch closed open; chmod 640 closed; chmod 664 open; chown 65534:1234 *",
     )?;
 
-    workspace
-        .run_unprivileged(&format!("from {}/in/\nto out/", source.dir().display()))?
-        .expect(exit::OK, "")?;
+    let from = format!("from {}/in/", source.dir().display());
+    let run = workspace.run_unprivileged(&format!("{from}\nto out/"))?;
+    run.expect(exit::OK, "altered closed")?.expect_output("altered", 1)?;
     ensure!(workspace.sh("stat -c %a out/closed out/open")? == "600\n664\n");
+    workspace
+        .run_unprivileged(&format!("{from}\nto exact/\nexact true"))?
+        .expect(exit::REJECTED, "its group")?;
+
+    // The archive is closed to the other group, so its entries can keep their modes.
+    workspace
+        .run_unprivileged(&format!("{from}\nto out.tar\narchive pack\nexact true"))?
+        .expect(exit::OK, "")?;
+    let modes = workspace.sh("stat -c %a out.tar; tar tvf out.tar closed")?;
+    ensure!(modes.starts_with("600\n-rw-r-----"), "{modes}");
+    Ok(())
+}
+
+#[test]
+fn transfer_warns_only_if_a_file_gains_readers() -> Result<()> {
+    // The modes are those of the source, a directory in it, the file in that, and the destination if it exists.
+    for (modes, warning) in [
+        ("751 755 644", None),
+        ("711 755 644", None),
+        ("750 755 644 750", None),
+        ("750 755 600 755", None),
+        ("750 755 640 755", None),
+        ("700 700 644 755", None),
+        ("750 755 644 755", Some("all users can read")),
+        ("700 755 644 770", Some("a group can read")),
+        ("700 755 640 755", Some("a group can read")),
+    ] {
+        let workspace = Workspace::new()?;
+        workspace.sh(&format!(
+            "set -- {modes}; mkdir -m $1 in; mkdir -m $2 in/d; echo 1 > in/d/f; chmod $3 in/d/f
+             if [ $# = 4 ]; then mkdir -m $4 out; fi"
+        ))?;
+
+        let run = workspace.run("from in/\nto out/\nexact true")?;
+        ensure!(run.code == warning.map_or(exit::OK, |_| exit::REJECTED), "{modes}: {run:?}");
+        ensure!(run.stderr.contains(warning.unwrap_or_default()), "{modes}: {run:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn archive_stays_readable_for_the_group_of_its_source() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.sh("mkdir -m 750 in out; echo 1 > in/f; chmod 640 in/f")?;
+
+    workspace.run("from in/\nto in.tar\narchive pack")?.expect(exit::OK, "")?;
+    ensure!(workspace.sh("stat -c %a in.tar")? == "640\n");
+    workspace.run("from in.tar\nto out/\narchive unpack\nexact true")?.expect(exit::OK, "").map(drop)
+}
+
+#[test]
+fn decompressed_file_is_as_private_as_its_source() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.sh("mkdir -m 755 out; echo 1 | gzip > z.gz; chmod 600 z.gz")?;
+
+    workspace.run("from z.gz\nto out/\narchive unpack\nexact true")?.expect(exit::OK, "")?;
+    ensure!(workspace.sh("stat -c %a out/z")? == "600\n");
+    Ok(())
+}
+
+#[test]
+fn connection_error_omits_a_password_that_looks_like_a_path() -> Result<()> {
+    let workspace = Workspace::new()?;
+    let mut command = workspace.command("from https://localhost:1/SECRET@h/x\nto x")?;
+    let mut child = command.stderr(Stdio::piped()).spawn()?;
+
+    let log = BufReader::new(child.stderr.take().context("no stderr")?);
+    let message = log.lines().map_while(Result::ok).find(|line| line.contains("cannot reach"));
+    child.kill()?;
+    child.wait()?;
+
+    ensure!(message.as_ref().is_some_and(|line| !line.contains("SECRET")), "{message:?}");
     Ok(())
 }

@@ -335,3 +335,17 @@ fn follows_a_switched_symlink_and_never_mirrors_over_its_own_source() -> Result<
         .expect(exit::INVALID, "would delete it")
         .map(drop)
 }
+
+#[test]
+fn file_that_an_interrupted_replacement_moved_aside_is_removed() -> Result<()> {
+    let Some(sshd) = Sshd::start_with("internal-sftp -P posix-rename")? else { return Ok(()) };
+    let workspace = Workspace::new()?;
+    workspace.connect("server", &sshd.connection()?)?;
+    workspace.write("a", "new")?;
+    let aside = sshd.home().join(format!(".a.{}.berth-part", &blake3::hash(b"a/replaced").to_hex()[..16]));
+    fs::write(&aside, "old")?;
+
+    workspace.run("from a\nto sftp://server/a")?.expect(exit::OK, "")?;
+    ensure!(!aside.exists());
+    Ok(())
+}

@@ -133,7 +133,7 @@ const FILES: &[Definition] = &[
     Definition::new("take_over", Kind::Bool)
         .help(
             "Discards the uncommitted blocks that another program has left under the name of an Azure \
-             blob.",
+             blob that does not exist yet.",
         )
         .flags(&[Flag::switch("take-over")]),
 ];

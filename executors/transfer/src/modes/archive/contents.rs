@@ -16,7 +16,6 @@ use jiff::Timestamp;
 
 use super::{corrupt, entry_error, rejected, temp_error};
 use crate::error::Error;
-use crate::privacy;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::store::{Entries, Entry, EntryKind, PrivateRoot, Prune, Source};
@@ -75,8 +74,8 @@ pub(super) struct Contents {
     /// Number of bytes of memory that further entries of `members` may take.
     memory_left: u64,
     pub(super) report: Report,
-    /// The archive, or the directory from which it was made, is closed to other users.
-    pub(super) is_private: bool,
+    /// The permissions that both the archive and the directory from which it was made grant.
+    pub(super) root_mode: u32,
 }
 
 impl Contents {
@@ -89,7 +88,7 @@ impl Contents {
             bytes_left: archive_size.saturating_mul(MAX_EXPANSION_RATIO).max(MIN_SIZE_LIMIT),
             memory_left: spec.options.memory / 2,
             report: spec.report.clone(),
-            is_private: false,
+            root_mode: 0o777,
         })
     }
 
@@ -156,7 +155,7 @@ impl Contents {
         let path = normalize(name)?;
         match &content {
             Content::Directory if path.is_empty() => {
-                self.is_private |= attributes.mode.is_some_and(privacy::is_private_dir);
+                self.root_mode &= attributes.mode.unwrap_or(0o777);
                 return Ok(());
             }
             _ if path.is_empty() => return Err(entry_error(name, "is not a file name")),
@@ -247,7 +246,7 @@ impl Source for Contents {
     }
 
     fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
-        Ok(self.is_private.then_some(PrivateRoot::OWNER_ONLY))
+        Ok(PrivateRoot::from_mode(self.root_mode))
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {

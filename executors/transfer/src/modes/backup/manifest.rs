@@ -8,9 +8,8 @@
 //! Whoever can write to the backup location controls it, so nothing in it is trusted.
 
 use std::fmt::Display;
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use jiff::Timestamp;
@@ -21,6 +20,7 @@ use tempfile::TempDir;
 
 use super::pieces::{Digest, PIECE_SIZE, Piece};
 use crate::error::{Error, Kind};
+use crate::privacy;
 use crate::store::{Entry, EntryKind, Owner, PrivateRoot, Properties};
 
 const HEADER: &[u8] = b"{\"type\":\"header\",\"format\":\"berth-backup\",\"version\":1}\n";
@@ -357,8 +357,7 @@ const FILE_NAME: &str = "manifest.ndjson";
 fn create() -> io::Result<(TempDir, File)> {
     // Restrict the directory rather than the file. A backup to a local disk copies the file's mode to the
     // published manifest.
-    let private = Permissions::from_mode(0o700);
-    let dir = tempfile::Builder::new().prefix("berth-backup-").permissions(private).tempdir()?;
+    let dir = privacy::temp_dir("berth-backup-")?;
     let file = File::create(dir.path().join(FILE_NAME))?;
     Ok((dir, file))
 }

@@ -19,6 +19,7 @@ use crate::spec::Connection;
 use crate::spec::options::Options;
 use crate::store::checksum::{self, Checksum};
 use crate::store::entry::UNFINISHED;
+use crate::store::files::walk;
 use crate::store::properties::TIERS;
 use crate::store::{
     BlobType, Capabilities, Comparison, Entries, Entry, EntryKind, Loss, PART_SIZE, Parts, Properties, Prune,
@@ -286,7 +287,7 @@ impl Azure {
         // In Azurite, uncommitted blocks make a blob exist for this request, although it is not listed.
         if error_code(&response) == "BlobAlreadyExists" && self.api.send(&Request::head(&path))?.status == 404
         {
-            self.must_take_over(&path, &self.blocks(&path)?)?;
+            self.must_take_over(&path, &self.blocks(&path)?, None)?;
             self.discard_blocks(&path)?;
             response = self.create_blob(&request, source, existing)?;
         }
@@ -331,7 +332,8 @@ impl Catalog for Azure {
 
 impl Source for Azure {
     fn list(&self, _: Prune) -> Entries<'_> {
-        Box::new(self.scope.source_entries(&self.api.service.name, self).map(|entry| {
+        let entries = walk::mark_partial_files(self.scope.source_entries(&self.api.service.name, self));
+        Box::new(entries.map(|entry| {
             let mut entry = entry?;
             if entry.is_file() && entry.is_unfinished() {
                 let cause = "a copy to it is still pending, or was never finished";
@@ -370,7 +372,8 @@ impl Source for Azure {
 impl Sink for Azure {
     fn list(&self, _: Prune) -> Entries<'_> {
         // Treat a missing container as empty, because the first write creates it.
-        self.destination.entries(crate::store::empty_if_missing(self.scope.entries(self)))
+        let entries = self.destination.entries(crate::store::empty_if_missing(self.scope.entries(self)));
+        walk::without_partial_files(walk::mark_partial_files(entries))
     }
 
     fn capabilities(&self) -> Capabilities {

@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use super::walk::{self, PARTIAL_SUFFIX};
 use crate::error::{Error, Kind};
-use crate::privacy;
+use crate::privacy::{self, Audience};
 use crate::spec::Connection;
 use crate::spec::options::Options;
 use crate::store::{
@@ -171,7 +171,7 @@ impl Source for Hdfs {
     }
 
     fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
-        Ok(self.root_mode()?.is_some_and(privacy::is_private_dir).then_some(PrivateRoot::OWNER_ONLY))
+        Ok(self.root_mode()?.and_then(PrivateRoot::from_mode))
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
@@ -215,8 +215,8 @@ impl Sink for Hdfs {
         self.needs_private_root = AtomicBool::new(true);
     }
 
-    fn is_open_to_all(&self) -> Result<bool, Error> {
-        Ok(self.root_mode()?.is_some_and(privacy::can_be_entered))
+    fn audience(&self) -> Result<Audience, Error> {
+        Audience::of_remote_dir(&self.dir, |path| self.dir_mode(path))
     }
 
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {

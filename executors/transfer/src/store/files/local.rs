@@ -21,7 +21,7 @@ use rustix::io::Errno;
 
 use super::walk::{self, walk};
 use crate::error::{Error, Kind};
-use crate::privacy;
+use crate::privacy::{self, Audience};
 use crate::store::{
     Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Loss, Owner, Parts, PrivateRoot,
     Properties, Prune, Sink, Source, WriteOutcome,
@@ -84,9 +84,25 @@ impl Files {
         Files { is_staged: true, ..self }
     }
 
-    /// Returns `true` if the user has closed a file to other users.
-    pub(crate) fn is_private(path: &Path, found: &Metadata) -> bool {
-        privacy::is_private_file(found.mode()) && !root::belongs_to_run(path)
+    /// Returns the users whom the owner of a file has allowed to read it.
+    pub(crate) fn readers(path: &Path, found: &Metadata) -> Audience {
+        if root::belongs_to_run(path) {
+            return Audience::All;
+        }
+        Audience::of(found.mode(), Some(found.gid()), privacy::READ)
+    }
+
+    /// Returns `true` if the copy of `source` cannot get its group, and therefore loses that group's permissions.
+    fn closes_to_group(&self, source: &Entry) -> bool {
+        let (Some(owner), Some(mode)) = (source.owner, source.file_mode()) else { return false };
+        if root::can_use_group(owner.gid) {
+            return false;
+        }
+
+        // A directory that is yet to be created is as open as its parent, unless it will be private.
+        let dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
+        let existing = dir.ancestors().find(|dir| self.new_root.is_some() || dir.exists());
+        existing.is_some_and(|dir| root::must_close_to_group(dir, mode))
     }
 
     /// Returns `true` if Berth chose the directory to hold intermediate files. Its mode and its host then say
@@ -196,8 +212,8 @@ impl Files {
     /// Puts a completed partial file in place, and notes whether it has the mode of its source.
     fn commit(&self, target: &Target, file: &File, source: &Entry) -> io::Result<WriteOutcome> {
         let found = target.commit(file, source)?;
-        let expected = source.file_mode().map(|mode| target::limit_group(mode, found.gid(), source));
-        if expected.is_some_and(|mode| mode & 0o777 != found.mode() & 0o777) {
+        let changed = source.file_mode().map_or(0, |mode| (mode ^ found.mode()) & 0o777);
+        if changed & !root::GROUP_BITS != 0 || (changed != 0 && !self.closes_to_group(source)) {
             self.ignores_modes.store(true, Relaxed);
         }
         Ok(WriteOutcome::Done { version: Some(version::of(&found)) })
@@ -347,11 +363,11 @@ impl Sink for Files {
         self.new_root = Some(source);
     }
 
-    fn is_open_to_all(&self) -> Result<bool, Error> {
+    fn audience(&self) -> Result<Audience, Error> {
         if self.is_temporary() {
-            return Ok(false);
+            return Ok(Audience::Owner);
         }
-        root::is_open_to_all(&self.dir)
+        root::audience(&self.dir)
             .map_err(|error| Error::from_disk(format!("read {}", self.dir.display()), &error))
     }
 
@@ -373,6 +389,9 @@ impl Sink for Files {
         let mut losses = Loss::all_properties(source);
         if source.file_mode().is_some() && self.ignores_modes.load(Relaxed) {
             losses.push(Loss::Other("mode".to_owned()));
+        }
+        if self.closes_to_group(source) {
+            losses.push(Loss::Other("group, so only the owner has access".to_owned()));
         }
 
         // The setuid and setgid bits are kept only if the copy has the source's owner, which is the case if

@@ -14,7 +14,7 @@ use russh_sftp::protocol::StatusCode;
 
 use super::walk::{self, PARTIAL_SUFFIX};
 use crate::error::{Error, Kind};
-use crate::privacy;
+use crate::privacy::{self, Audience};
 use crate::spec::Connection;
 use crate::spec::options::{Mode, Options};
 use crate::store::{
@@ -309,7 +309,7 @@ impl Source for Sftp {
     }
 
     fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
-        Ok(self.root_mode()?.is_some_and(privacy::is_private_dir).then_some(PrivateRoot::OWNER_ONLY))
+        Ok(self.root_mode()?.and_then(PrivateRoot::from_mode))
     }
 
     fn read_current(
@@ -343,8 +343,12 @@ impl Sink for Sftp {
         self.new_root_mode = Some(privacy::PRIVATE_DIR);
     }
 
-    fn is_open_to_all(&self) -> Result<bool, Error> {
-        Ok(self.root_mode()?.is_some_and(privacy::can_be_entered))
+    fn audience(&self) -> Result<Audience, Error> {
+        let dir = if self.dir.is_empty() { "." } else { &self.dir };
+        let resolved = self.server.run(|session| session.real_path(dir))?;
+        Audience::of_remote_dir(resolved.as_deref().unwrap_or(dir), |path| {
+            self.dir_mode(path, Symlinks::Follow)
+        })
     }
 
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {

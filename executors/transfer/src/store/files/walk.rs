@@ -75,6 +75,17 @@ pub(super) fn child(dir: &[u8], name: &[u8], kind: EntryKind) -> Entry {
     Entry { kind, ..entry }
 }
 
+/// Recognizes the partial files in the listing of an object store.
+pub(super) fn mark_partial_files(entries: Entries<'_>) -> Entries<'_> {
+    Box::new(entries.map(|entry| {
+        let mut entry = entry?;
+        if entry.is_file() && entry.path_bytes().rsplit(|byte| *byte == b'/').next().is_some_and(is_partial) {
+            entry.kind = EntryKind::Special { description: PARTIAL_DESCRIPTION.to_owned() };
+        }
+        Ok(entry)
+    }))
+}
+
 /// Removes partial files from the listing of a destination, where they belong to the transfer itself.
 pub(super) fn without_partial_files(entries: Entries<'_>) -> Entries<'_> {
     Box::new(entries.filter(|entry| !entry.as_ref().is_ok_and(is_partial_file)))

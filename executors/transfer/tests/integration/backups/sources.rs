@@ -142,10 +142,7 @@ fn new_destination_is_as_private_as_the_source_directory() -> Result<()> {
             workspace.run(spec)?.expect(exit::OK, "")?.expect_output("warnings", "")?;
         }
         let into_existing = workspace.run("from s/\nto usual/")?.expect(exit::OK, "")?;
-        ensure!(
-            into_existing.stderr.contains("all users can enter") == (mode != "755"),
-            "{into_existing:#?}"
-        );
+        ensure!(into_existing.stderr.contains("can read its files") == (mode != "755"), "{into_existing:#?}");
 
         ensure!(workspace.sh("stat -c %a out new/copy")? == expected.repeat(2), "{mode}");
         ensure!(workspace.sh("stat -c %a new usual")? == usual.repeat(2), "{mode}");

@@ -65,8 +65,16 @@ fn destination_equals_the_model() -> Result<()> {
     let account = azurite.account();
     account.create("raw")?;
 
-    let required =
-        ["copied", "deleted", "kept an unselected file", "refused to delete", "agreed with rclone"];
+    let required = [
+        "copied",
+        "deleted",
+        "kept an unselected file",
+        "refused to delete",
+        "agreed with rclone",
+        "verified",
+        "passed through an archive",
+        "killed",
+    ];
     check_histories(SEEDS, &required, |history| {
         let workspace = Workspace::new()?;
         workspace.connect("lake", &account.connection())?;

@@ -77,10 +77,22 @@ impl Azure {
     }
 
     /// Returns `true` if `blocks` include another program's unfinished upload, which the caller must then
-    /// discard. Fails in that case unless the spec has `take_over`.
-    pub(super) fn must_take_over(&self, path: &str, blocks: &[Block]) -> Result<bool, Error> {
+    /// discard. Fails in that case unless the spec has `take_over` and there is no `existing` blob.
+    pub(super) fn must_take_over(
+        &self,
+        path: &str,
+        blocks: &[Block],
+        existing: Option<&Entry>,
+    ) -> Result<bool, Error> {
         let is_foreign =
             blocks.iter().any(|block| !block.is_committed && BlockId::parse(&block.id).is_none());
+
+        // Discarding the blocks also discards the blob's content.
+        if is_foreign && existing.is_some() {
+            let cause =
+                "another program has an unfinished upload to it; wait until that completes, or delete it";
+            return Err(self.irreplaceable(path, cause));
+        }
         if is_foreign && !self.take_over {
             let message = format!(
                 "cannot write {}: another program has an unfinished upload to it; wait until it completes, \
@@ -131,13 +143,7 @@ impl<'a> BlockUpload<'a> {
 
         // A single block is not worth a request to find out whether it exists.
         let mut blocks = if source.size > part { store.blocks(&path)? } else { Vec::new() };
-        if store.must_take_over(&path, &blocks)? {
-            // Discarding the blocks also discards the blob's content.
-            if existing.is_some() {
-                let cause =
-                    "another program has an unfinished upload to it; wait until that completes, or delete it";
-                return Err(store.irreplaceable(&path, cause));
-            }
+        if store.must_take_over(&path, &blocks, existing)? {
             store.discard_blocks(&path)?;
             blocks.clear();
         }

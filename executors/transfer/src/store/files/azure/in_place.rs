@@ -48,8 +48,10 @@ impl Azure {
         let outcome = if old.is_unfinished() {
             self.fill(&path, source, precondition, &read)?
         } else {
-            if self.fill(&spare, source, Vec::new(), &read)? == WriteOutcome::Changed {
-                return Ok(WriteOutcome::Changed);
+            let filled = self.fill(&spare, source, Vec::new(), &read);
+            if !matches!(filled, Ok(WriteOutcome::Done { .. })) {
+                self.delete_spare(&spare);
+                return filled;
             }
             self.fill(&path, source, precondition, &read).map_err(|error| {
                 let message =
@@ -58,10 +60,14 @@ impl Azure {
             })?
         };
 
-        if let Err(error) = self.delete(&spare, "") {
+        self.delete_spare(&spare);
+        Ok(outcome)
+    }
+
+    fn delete_spare(&self, spare: &str) {
+        if let Err(error) = self.delete(spare, "") {
             progress::warn(&format!("a temporary blob stays behind: {error}"));
         }
-        Ok(outcome)
     }
 
     /// Creates the blob at `path`, and writes the content of `source` to it.

@@ -8,9 +8,10 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
+use rustix::process::{getegid, geteuid, getgroups};
 
 use crate::error::if_visible;
-use crate::privacy;
+use crate::privacy::{self, Audience};
 use crate::store::{Owner, PrivateRoot};
 
 pub(super) const GROUP_BITS: u32 = 0o070;
@@ -34,15 +35,29 @@ pub(super) fn find_private(dir: &Path) -> io::Result<Option<PrivateRoot>> {
     Ok(Some(PrivateRoot { mode: found.mode() & 0o777, owner: Some(owner) }))
 }
 
-/// Returns `true` if a directory exists, and all users can enter it and every directory above it.
-pub(super) fn is_open_to_all(dir: &Path) -> io::Result<bool> {
-    let Some(dir) = if_visible(dir.canonicalize())? else { return Ok(false) };
+/// Returns the users who can enter a directory and every directory above it. Nobody can enter a missing one.
+pub(super) fn audience(dir: &Path) -> io::Result<Audience> {
+    let Some(dir) = if_visible(dir.canonicalize())? else { return Ok(Audience::Owner) };
+
+    let mut audience = Audience::All;
     for ancestor in dir.ancestors() {
-        if !privacy::can_be_entered(fs::metadata(ancestor)?.mode()) {
-            return Ok(false);
-        }
+        let found = fs::metadata(ancestor)?;
+        audience = audience.intersect(Audience::of(found.mode(), Some(found.gid()), privacy::ENTER));
     }
-    Ok(true)
+    Ok(audience)
+}
+
+/// Returns `true` if a copy in `dir` that has another group than its source must not keep the group bits of `mode`,
+/// because they would admit new readers.
+pub(super) fn must_close_to_group(dir: &Path, mode: u32) -> bool {
+    privacy::is_private_file(mode) && mode & GROUP_BITS != 0 && !matches!(audience(dir), Ok(Audience::Owner))
+}
+
+/// Returns `true` if this process may give its files to a group.
+pub(super) fn can_use_group(gid: u32) -> bool {
+    geteuid().is_root()
+        || getegid().as_raw() == gid
+        || getgroups().is_ok_and(|groups| groups.iter().any(|group| group.as_raw() == gid))
 }
 
 /// Creates a directory that is as private as `source`, but writable for its owner. An existing one is not changed.

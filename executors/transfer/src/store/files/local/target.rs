@@ -22,10 +22,9 @@ use jiff::Timestamp;
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid};
 use rustix::io::Errno;
 
-use super::root::GROUP_BITS;
+use super::root::{GROUP_BITS, must_close_to_group};
 use super::{SET_ID_BITS, version};
 use crate::error::{Error, Kind};
-use crate::privacy;
 use crate::store::Entry;
 use crate::store::files::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, check_path, partial_name};
 
@@ -45,6 +44,8 @@ pub(super) enum Parents {
 /// A name in an open directory.
 #[derive(Debug)]
 pub(super) struct Target {
+    /// The directory that the user named.
+    root: PathBuf,
     parent: OwnedFd,
     name: Vec<u8>,
     /// The bytes that are hashed to name the partial file: `name`, plus a random suffix if another process is
@@ -76,7 +77,7 @@ impl Target {
             is_top_level = false;
         }
 
-        Ok(Target { parent, partial_key: name.clone(), name, path, is_top_level })
+        Ok(Target { root: root.to_owned(), parent, partial_key: name.clone(), name, path, is_top_level })
     }
 
     /// Opens what has this name, unless it is a symlink.
@@ -172,7 +173,7 @@ impl Target {
         let found = file.metadata()?;
         version::record(file, &found, source);
 
-        let Some(mode) = set_owner(file, &found, source) else {
+        let Some(mode) = set_owner(&self.root, file, &found, source) else {
             self.rename_partial()?;
             return file.metadata();
         };
@@ -245,7 +246,7 @@ impl Target {
             rustix::fs::futimens(&dir, &timestamps(modified))?;
         }
 
-        let Some(mode) = set_owner(&dir, &found, source) else { return Ok(()) };
+        let Some(mode) = set_owner(&self.root, &dir, &found, source) else { return Ok(()) };
         if mode != found.mode() & CHMOD_BITS {
             dir.set_permissions(Permissions::from_mode(mode))?;
         }
@@ -318,7 +319,7 @@ fn modify<T>(dir: &OwnedFd, is_root: bool, operation: impl Fn() -> Result<T, Err
 
 /// Gives a file the owner of its source if that is permitted, and returns the mode that it should get. A
 /// program must not become setuid or setgid for a different owner.
-fn set_owner(file: &File, found: &fs::Metadata, source: &Entry) -> Option<u32> {
+fn set_owner(root: &Path, file: &File, found: &fs::Metadata, source: &Entry) -> Option<u32> {
     let has_owner = match source.owner {
         Some(owner) if owner.uid == found.uid() && owner.gid == found.gid() => true,
         Some(owner) => fchown(file, Some(owner.uid), Some(owner.gid)).is_ok(),
@@ -331,15 +332,12 @@ fn set_owner(file: &File, found: &fs::Metadata, source: &Entry) -> Option<u32> {
         _ => found.gid(),
     };
 
-    let dropped = if has_owner || source.is_dir() { 0 } else { SET_ID_BITS };
-    source.file_mode().map(|mode| limit_group(mode, gid, source) & CHMOD_BITS & !dropped)
-}
-
-/// Returns the mode for a copy that belongs to the group `gid`. If only its own group may read the source, those
-/// rights do not go to another group.
-pub(super) fn limit_group(mode: u32, gid: u32, source: &Entry) -> u32 {
-    let has_other_group = source.owner.is_some_and(|owner| owner.gid != gid);
-    if has_other_group && privacy::is_private_file(mode) { mode & !GROUP_BITS } else { mode }
+    let mode = source.file_mode()?;
+    let mut dropped = if has_owner || source.is_dir() { 0 } else { SET_ID_BITS };
+    if source.owner.is_some_and(|owner| owner.gid != gid) && must_close_to_group(root, mode) {
+        dropped |= GROUP_BITS;
+    }
+    Some(mode & CHMOD_BITS & !dropped)
 }
 
 fn timestamps(modified: Timestamp) -> Timestamps {

@@ -22,6 +22,7 @@ use super::partial::hidden_sibling;
 use super::ssh::{Link, Ssh};
 use crate::error::{Error, Kind};
 use crate::store::files::walk::PARTIAL_SUFFIX;
+use crate::task::progress;
 
 /// Timeout for the response to a request. It can be long, because SSH keepalives detect a dead server sooner.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -209,7 +210,13 @@ impl Session {
         }
 
         let rename = |from: &str, to: &str| self.request(self.client.rename(from, to)).map(drop);
+        let aside = hidden_sibling(to, "replaced", PARTIAL_SUFFIX);
         let refusal = match rename(from, to) {
+            Ok(()) => {
+                // An interrupted attempt may have moved the old file aside. Usually there is nothing to remove.
+                let _ = self.remove(&aside);
+                return Ok(());
+            }
             // Version 3 has no status for an existing destination.
             Err(SftpError::Status(status)) if status.code == StatusCode::Failure => status,
             renamed => return renamed,
@@ -220,14 +227,17 @@ impl Session {
 
         // The refusal may have had another reason, so the old file is only moved aside until the new one is in
         // place. An interrupted attempt may have left that name in use.
-        let aside = hidden_sibling(to, "replaced", PARTIAL_SUFFIX);
         unless(StatusCode::NoSuchFile, self.remove(&aside))?;
         rename(to, &aside)?;
         if let Err(error) = rename(from, to) {
             rename(&aside, to)?;
             return Err(error);
         }
-        self.remove(&aside)
+
+        if self.remove(&aside).is_err() {
+            progress::warn(&format!("cannot delete {aside}, which holds the previous content of {to}"));
+        }
+        Ok(())
     }
 
     fn posix_rename(&self, from: &str, to: &str) -> Result<(), SftpError> {

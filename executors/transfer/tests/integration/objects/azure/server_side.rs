@@ -327,6 +327,9 @@ fn blob_is_not_deleted_before_its_replacement_exists(fixture: &Fixture<'_>) -> R
         }
     }
 
+    // No error recommends `take_over` where it cannot help.
+    fixture.run("$RAW/newer", "$RAW/old-taken", "")?.expect(exit::REJECTED, "delete it")?;
+
     // The remedy works.
     for name in ["old-archived", "old-append", "old-taken"] {
         fixture.store.request("DELETE", &format!("raw/{name}"), &[], &[])?.ensure_success()?;
@@ -347,6 +350,14 @@ fn append_blob_is_emptied_only_once_the_account_has_its_new_content(fixture: &Fi
         run_with(fixture, &spec, expire)?.expect(exit::ACCESS_DENIED, "")?;
         ensure!(contents()? == expected, "{request}");
     }
+
+    // The spare blob that is left is neither copied nor surplus.
+    fixture
+        .run("$RAW/diaries/", "diaries/", "exclude diary\nallow_empty true")?
+        .expect(exit::OK, "partial")?;
+    fixture
+        .run("diaries/", "$RAW/diaries/", "exclude diary\nallow_empty true\nmirror 100")?
+        .expect_output("deleted", 0)?;
 
     fixture.copy("$RAW/diary", "$RAW/diaries/", "")?;
     ensure!(fixture.store.rclone(&["lsf", "store:raw/diaries/"])? == "diary\n" && contents()? == "new!");
