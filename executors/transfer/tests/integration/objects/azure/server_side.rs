@@ -349,6 +349,10 @@ fn append_blob_is_emptied_only_once_the_account_has_its_new_content(fixture: &Fi
         let expire = move |head: &str| head.contains(request).then(|| failure(403, "AuthenticationFailed"));
         run_with(fixture, &spec, expire)?.expect(exit::ACCESS_DENIED, "")?;
         ensure!(contents()? == expected, "{request}");
+
+        // A spare blob stays only if it is complete.
+        let names = fixture.store.rclone(&["lsf", "store:raw/diaries/"])?;
+        ensure!(names.contains(".berth-part") == (expected == "new!"), "{request}: {names}");
     }
 
     // The spare blob that is left is neither copied nor surplus.
