@@ -21,6 +21,7 @@ use crate::store::rows::search::index;
 use crate::store::{Entry, Source};
 use crate::table::column::Column;
 use crate::table::{Destination, Layout, SqlTable, Table, WritableTable};
+use crate::task::progress;
 
 pub(crate) use file::refuse_unconverted;
 use source::RowSource;
@@ -43,6 +44,15 @@ mod stream;
 mod tally;
 pub(crate) mod transform;
 mod verify;
+
+/// Warns about something that does not make the copied rows differ, and so must not fail an `exact` transfer.
+fn advise(spec: &TransferSpec, warning: &str) {
+    if spec.options.exact {
+        progress::warn(warning);
+    } else {
+        spec.report.warn(warning);
+    }
+}
 
 /// Returns the columns of a table, failing if it does not exist.
 fn columns_of(table: &mut dyn Table, location: &str) -> Result<Vec<Column>, Error> {

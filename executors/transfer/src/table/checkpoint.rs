@@ -46,9 +46,9 @@ pub(crate) struct Watermark {
     pub(crate) columns: String,
     /// The checksum of the source's rows, in the versions that the destination has. `None` if it was not computed.
     pub(crate) checksum: Option<u64>,
-    /// The destination has changed `newer_by` values, as a trigger can, so it does not show which versions it has.
+    /// The two stores give different checksums for the same rows, as when a trigger changes `newer_by` values.
     #[serde(default)]
-    pub(crate) is_rewritten: bool,
+    pub(crate) is_incomparable: bool,
     /// Number of rows in the source when it was read, without those that were rejected.
     pub(crate) source_rows: u64,
     /// At most this many of them are too old for the next load to read.

@@ -11,6 +11,8 @@
 //! It stores a checksum of the key and the value of all rows with the watermark (ADR 246). The next load asks the
 //! source for the checksum of the rows that it does not read, and adds that of the destination's versions of the rows
 //! that it does read. Inserts and updates within the range leave the total unchanged. Anything else changes it.
+//! After it has read all rows again, a load makes the next load's comparison itself. If even that fails, reading all
+//! rows once more would not help, so later loads do without the checksum.
 //!
 //! Where that is not possible, the load says so, and only row counts remain. They show late inserts, but no updates:
 //!
@@ -27,8 +29,9 @@ use std::collections::BTreeMap;
 
 use berth_transfer_spec::Store;
 
+use super::advise;
 use super::load::Load;
-use super::tally::{Tally, Versions};
+use super::tally::{Stored, Tally, Versions};
 use super::transform::Mask;
 use crate::copy::Summary;
 use crate::error::{self, Error};
@@ -55,7 +58,7 @@ const REREAD_PERCENT: u64 = 10;
 const NANOS_PER_MICRO: i128 = 1000;
 
 /// The range of the `newer_by` column that a load reads. A position is a number, or nanoseconds since 1970.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Window {
     /// The index of the column in the source.
     index: usize,
@@ -181,9 +184,13 @@ impl Window {
 
     /// Returns the watermark after a read. It is empty if no row had a usable value.
     pub(super) fn watermark(&self) -> String {
-        let is_cheap = self.rows_above <= REREAD_ROWS.max(self.rows * REREAD_PERCENT / 100);
-        let position = if self.is_partial() || is_cheap { self.changed.or(self.newest) } else { self.newest };
+        let position = if self.can_follow_changes() { self.changed.or(self.newest) } else { self.newest };
         position.and_then(|position| self.format(position)).unwrap_or_default()
+    }
+
+    /// Returns `false` if going back to the newest change would make later loads read too many rows again.
+    fn can_follow_changes(&self) -> bool {
+        self.is_partial() || self.rows_above <= REREAD_ROWS.max(self.rows * REREAD_PERCENT / 100)
     }
 
     /// Returns a lower bound on how many of the rows just read the next load will read again, if it resumes
@@ -373,7 +380,7 @@ impl<'a> Increment<'a> {
         load: &mut Load<'_>,
         destination: &mut dyn Destination,
     ) -> Result<Option<&'static str>, Error> {
-        self.next.is_rewritten = self.previous.as_ref().is_some_and(|previous| previous.is_rewritten);
+        self.next.is_incomparable = self.previous.as_ref().is_some_and(|previous| previous.is_incomparable);
         let versions = match self.plan_audit(load, destination) {
             Ok(versions) => Box::new(versions),
             Err(reason) => {
@@ -382,19 +389,23 @@ impl<'a> Increment<'a> {
             }
         };
 
+        if self.previous.as_ref().is_some_and(|previous| previous.checksum.is_none()) {
+            return Ok(Some("the previous load has stored no checksum"));
+        }
+
         let is_number = versions.terms.value.kind.is_number();
-        let needs_lookup = self.previous.is_some() || (is_number && self.abandoned.is_some());
-        let lookup = destination.as_key_lookup().filter(|_| needs_lookup);
-        let stored = match lookup.map(|lookup| versions.find_stored(load, lookup, parse_number)).transpose() {
-            // The destination refuses a key. Writing the rows will show which one.
-            Err(error) if error.kind == error::Kind::Rejected => None,
-            stored => stored?,
-        };
+        let may_keep_watermark = is_number || self.options.bad_rows > 0;
+        let needs_lookup = self.previous.is_some() || (may_keep_watermark && self.abandoned.is_some());
+        let stored = if needs_lookup { find_stored(&versions, load, destination)? } else { None };
+        if needs_lookup && stored.is_none() {
+            // To keep the old watermark, the load would repeat that lookup, which would then abort its transaction.
+            self.abandoned = None;
+        }
 
         let unread = load.source.checksum_of_unread(&versions.terms)?;
         if let Some(previous) = &self.previous {
-            let total = stored.as_ref().map(|stored| stored.checksum.wrapping_add(unread));
-            if total.is_none() || total != previous.checksum {
+            let Some(stored) = &stored else { return Ok(Some("the destination refuses a key")) };
+            if Some(stored.checksum.wrapping_add(unread)) != previous.checksum {
                 return Ok(Some("rows that are older than the lookback have changed or were deleted"));
             }
         }
@@ -405,8 +416,12 @@ impl<'a> Increment<'a> {
             && let Some(stored) = stored
             && let Some(window) = &mut load.source.window
         {
-            let abandoned = self.abandoned.as_ref().and_then(|watermark| parse_number(&watermark.value));
-            window.changed = stored.newest_change.max(window.previous).or(abandoned);
+            window.changed = match (window.previous, stored.newest_change) {
+                // Only a load of all rows can take the watermark back.
+                (Some(previous), change) => Some(change.map_or(previous, |change| change.max(previous))),
+                (None, Some(change)) => Some(change),
+                (None, None) => self.abandoned.as_ref().and_then(|watermark| parse_number(&watermark.value)),
+            };
         }
 
         self.audit = Some(Audit::Checksum { versions, unread, written: Tally::default() });
@@ -428,8 +443,8 @@ impl<'a> Increment<'a> {
         if destination.as_key_lookup().is_none() {
             return Err("rows cannot be looked up in this kind of destination");
         }
-        if self.next.is_rewritten {
-            return Err("the destination changes the column's values");
+        if self.next.is_incomparable {
+            return Err("the destination changes the column's values, or the stores disagree about one");
         }
         Versions::new(load).ok_or("the column's exact values are not copied")
     }
@@ -441,7 +456,7 @@ impl<'a> Increment<'a> {
         }
     }
 
-    /// Computes the checksum for the next load, after the rows were written.
+    /// Computes the checksum that goes with the next watermark, after the rows were written.
     fn finish_audit(
         &mut self,
         load: &mut Load<'_>,
@@ -449,15 +464,31 @@ impl<'a> Increment<'a> {
         rejected: u64,
     ) -> Result<(), Error> {
         let Some(Audit::Checksum { versions, unread, written }) = &self.audit else { return Ok(()) };
-        let Some(lookup) = destination.as_key_lookup() else { return Ok(()) };
+        let next = &mut self.next;
 
         if rejected == 0 {
-            self.next.is_rewritten = !versions.are_kept(written, lookup)?;
-            self.next.checksum = Some(unread.wrapping_add(written.checksum));
-        } else if self.previous.is_some() {
-            // Of a rejected row, the destination has an earlier version or none.
-            let stored = versions.find_stored(load, lookup, parse_number)?;
-            self.next.checksum = Some(unread.wrapping_add(stored.checksum));
+            let Some(lookup) = destination.as_key_lookup() else { return Ok(()) };
+            next.checksum = Some(unread.wrapping_add(written.checksum));
+            next.is_incomparable = !versions.are_kept(written, lookup)?;
+            if self.abandoned.is_some() && !next.is_incomparable {
+                next.is_incomparable = rehearse(versions, &next.value, load, destination)? != next.checksum;
+            }
+            return Ok(());
+        }
+
+        // Of a rejected row, the destination has an earlier version or none. Other columns need all rows.
+        let abandoned = self.abandoned.as_ref().filter(|abandoned| abandoned.columns == next.columns);
+        if self.previous.is_none() && abandoned.is_none() {
+            return Ok(());
+        }
+        let Some(stored) = find_stored(versions, load, destination)? else { return Ok(()) };
+        next.checksum = Some(unread.wrapping_add(stored.checksum));
+
+        // The old watermark is still good if the destination has every row below it.
+        if let Some(abandoned) = abandoned
+            && rehearse(versions, &abandoned.value, load, destination)? == next.checksum
+        {
+            next.value.clone_from(&abandoned.value);
         }
         Ok(())
     }
@@ -474,12 +505,7 @@ impl<'a> Increment<'a> {
             "this load cannot see a change whose `{column}` is older than the lookback, because {reason}; schedule \
              a merge without `newer_by` too"
         );
-        // Nothing is known to differ, and any entry in the report would fail an `exact` transfer.
-        if self.options.exact {
-            progress::warn(&warning);
-        } else {
-            spec.report.warn(warning);
-        }
+        advise(spec, &warning);
     }
 
     /// Computes the next watermark and its counts after the rows were written. Returns a reason if the load
@@ -492,21 +518,30 @@ impl<'a> Increment<'a> {
         destination: &mut dyn Destination,
         summary: &Summary,
     ) -> Result<Option<&'static str>, Error> {
-        self.finish_audit(load, destination, summary.rejected_rows)?;
-
-        let source = &mut load.source;
-        let Some(window) = source.window.take() else { return Ok(None) };
-        let Increment { previous, next, .. } = self;
-        let source_rows = next.source_rows;
+        let Some(window) = load.source.window.clone() else { return Ok(None) };
         let rejected = summary.rejected_rows;
-        let read = summary.rows.unwrap_or_default() + rejected;
-
-        next.incarnation = checkpoint::incarnation(destination)?;
-        next.value = if rejected == 0 {
+        self.next.value = if rejected == 0 {
             window.watermark()
         } else {
-            previous.as_ref().map(|previous| previous.value.clone()).unwrap_or_default()
+            self.previous.as_ref().map(|previous| previous.value.clone()).unwrap_or_default()
         };
+        self.finish_audit(load, destination, rejected)?;
+
+        if window.changed.is_some() && !window.can_follow_changes() {
+            let column = self.options.newer_by.as_deref().unwrap_or_default();
+            progress::warn(&format!(
+                "{} rows have a higher `{column}` than the newest change; if their values are wrong, correct them, \
+                 or every load that finds a change reads all rows",
+                window.rows_above
+            ));
+        }
+
+        let source = &mut load.source;
+        source.window = None;
+        let Increment { previous, next, .. } = self;
+        let source_rows = next.source_rows;
+        let read = summary.rows.unwrap_or_default() + rejected;
+        next.incarnation = checkpoint::incarnation(destination)?;
 
         let mut added = read;
         if let Some(before) = self.rows_before {
@@ -552,6 +587,35 @@ impl<'a> Increment<'a> {
     pub(super) fn save(&self, checkpoint: &mut Checkpoint) {
         checkpoint.put(&self.id, &self.next);
     }
+}
+
+/// Looks up the rows of the source's window. Returns `None` if the destination refuses a key; writing the rows shows
+/// which one.
+fn find_stored(
+    versions: &Versions,
+    load: &mut Load<'_>,
+    destination: &mut dyn Destination,
+) -> Result<Option<Stored>, Error> {
+    let Some(lookup) = destination.as_key_lookup() else { return Ok(None) };
+    match versions.find_stored(load, lookup, parse_number) {
+        Err(error) if error.kind == error::Kind::Rejected => Ok(None),
+        stored => stored.map(Some),
+    }
+}
+
+/// Moves the source's window to `watermark`, and returns the total that a load from there finds if nothing changes.
+fn rehearse(
+    versions: &Versions,
+    watermark: &str,
+    load: &mut Load<'_>,
+    destination: &mut dyn Destination,
+) -> Result<Option<u64>, Error> {
+    if let Some(window) = &mut load.source.window {
+        window.resume(Some(watermark));
+    }
+
+    let unread = load.source.checksum_of_unread(&versions.terms)?;
+    Ok(find_stored(versions, load, destination)?.map(|stored| stored.checksum.wrapping_add(unread)))
 }
 
 #[cfg(test)]

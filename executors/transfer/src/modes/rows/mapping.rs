@@ -285,6 +285,20 @@ impl Mapping {
         Ok(row)
     }
 
+    /// Converts only the written columns at these indexes. A value that does not fit becomes NULL.
+    pub(super) fn convert_only(&mut self, source: &Row, indexes: &[usize]) -> Row {
+        let mut row = vec![None; indexes.len()];
+        for (index, pair) in self.pairs.iter_mut().filter(|pair| !pair.to.is_computed()).enumerate() {
+            for (cell, _) in row.iter_mut().zip(indexes).filter(|(_, wanted)| **wanted == index) {
+                *cell = match (&mut pair.converter, &source[pair.index]) {
+                    (Some(converter), Some(value)) => converter.convert(value).ok().flatten(),
+                    (_, value) => value.clone(),
+                };
+            }
+        }
+        row
+    }
+
     /// Rebuilds the original values of a row whose conversion has failed, in the destination's column order.
     ///
     /// `convert` leaves the originals of converted values in `source`, but moves the other values to

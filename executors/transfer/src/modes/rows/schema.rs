@@ -10,7 +10,7 @@ use jiff::Timestamp;
 
 use super::load::{self, Load};
 use super::source::{self, Input, RowSource};
-use super::{columns_of, destination_table, mapping, split, sql};
+use super::{advise, columns_of, destination_table, mapping, split, sql};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::report::Report;
@@ -81,9 +81,10 @@ fn report_surplus_tables(spec: &TransferSpec, names: &[String], to: &mut dyn Sql
     for Object { name, kind } in objects {
         let is_selected = kind == schema::TABLE && filter.matches_path(&name) && !table::is_internal(&name);
         if is_selected && !names.contains(&name) {
-            spec.report.warn(format_args!(
-                "table `{name}` is kept at the destination, but the source does not have it; drop it, or `exclude` it"
-            ));
+            let warning = format!(
+                "table `{name}` is kept at the destination, but the source does not have it; `exclude` it, or drop it"
+            );
+            advise(spec, &warning);
         }
     }
     Ok(())

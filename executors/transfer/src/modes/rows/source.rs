@@ -419,6 +419,18 @@ impl<'a> RowSource<'a> {
         }
     }
 
+    /// Passes the rows of a table to `consume`, including those in which a value could not be transformed.
+    pub(super) fn with_good_and_bad_rows<T>(
+        &mut self,
+        consume: impl FnOnce(&mut Rows<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let RowSource { spec, input, transformer, window, origin, bytes } = self;
+        let Input::Table(input) = input else { return Err(not_a_table()) };
+        input.read(spec, window, origin, bytes, |next| {
+            consume(&mut || Ok(next()?.map(|row| transformer.apply(row).unwrap_or_else(|bad| bad.row))))
+        })
+    }
+
     /// Passes a table to `consume` in the common row format. The rows are parsed only if they are transformed.
     pub(super) fn with_text(
         &mut self,

@@ -4,12 +4,10 @@
 use std::collections::HashSet;
 
 use super::load::Load;
-use super::mapping::Purpose;
 use super::transform;
 use crate::error::Error;
 use crate::table::checksum::Terms;
 use crate::table::column::{self, Column, Kind};
-use crate::table::rejected::RejectedRows;
 use crate::table::rows::{self, Row};
 use crate::table::{Deletions, KeyLookup};
 
@@ -88,6 +86,8 @@ impl Versions {
     }
 
     /// Reads the source, and looks its rows up at the destination. `position` parses a `newer_by` value.
+    ///
+    /// This includes the rows that a load rejects, because the destination may have an earlier version of them.
     pub(super) fn find_stored(
         &self,
         load: &mut Load<'_>,
@@ -95,8 +95,9 @@ impl Versions {
         position: fn(&str) -> Option<i128>,
     ) -> Result<Stored, Error> {
         let mut stored = Stored::default();
-        load.with_rows(Purpose::Write, RejectedRows::unlimited(), |next| {
-            let mut next_version = || Ok(next()?.map(|row| self.select(&row)));
+        let Load { source, mapping, .. } = load;
+        source.with_good_and_bad_rows(|next| {
+            let mut next_version = || Ok(next()?.map(|row| mapping.convert_only(&row, &self.indexes)));
             loop {
                 let batch = rows::next_batch(&mut next_version, Deletions::STATEMENT_KEYS, BATCH_BYTES)?;
                 if batch.is_empty() {

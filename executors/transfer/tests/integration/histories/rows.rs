@@ -4,7 +4,8 @@
 //! destination's map equal to the source's, and every other mode extends it with the source's. In particular, an
 //! incremental load must have the same result as a full merge.
 //!
-//! The column `at` counts ticks, each of which is longer than the default lookback.
+//! The column `at` counts ticks, each of which is longer than the default lookback. The column `n` is text at the
+//! source and an integer at the destination, which rejects a row with other text and keeps its earlier version.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -31,8 +32,15 @@ const COLUMN_TYPES: [(&str, &str); 5] = [
     ("bigint", "1700000000000 + 15000::bigint *"),
     ("numeric", "-500000.25 + 15000.5 *"),
 ];
-pub(super) const OUTCOMES: [&str; 6] =
-    ["replaced", "merged", "appended", "killed", "read only the changes", "found a late change"];
+pub(super) const OUTCOMES: [&str; 7] = [
+    "replaced",
+    "merged",
+    "appended",
+    "killed",
+    "read only the changes",
+    "found a late change",
+    "rejected a row",
+];
 
 /// A store with the columns `id`, `at` and `note`, and its own client.
 pub(super) trait Destination {
@@ -123,7 +131,7 @@ pub(super) fn run(
     destination.remove()?;
     let mut client = database.connect()?;
     client.batch_execute(&format!(
-        "DROP TABLE IF EXISTS source; CREATE TABLE source (id int PRIMARY KEY, at {column_type}, note text);
+        "DROP TABLE IF EXISTS source; CREATE TABLE source (id int PRIMARY KEY, at {column_type}, note text, n text);
          INSERT INTO source SELECT n, {from_tick} n, 'first' FROM generate_series(1, {FIRST_ROWS}) n"
     ))?;
 
@@ -144,13 +152,15 @@ pub(super) fn run(
         has_had_bad_value: false,
         has_bad_watermark: false,
         has_misplaced_row: false,
+        rejected: None,
+        is_filtered: false,
     };
     for _ in 0..RUNS {
         world.transfer()?;
         for _ in 0..world.history.random.below(4) {
             world.change_source()?;
         }
-        if world.history.random.one_in(5) {
+        if world.history.random.one_in(3) {
             world.change_destination()?;
         }
     }
@@ -187,6 +197,10 @@ struct World<'a> {
     /// The watermark may be a bad value, which costs one full read.
     has_bad_watermark: bool,
     has_misplaced_row: bool,
+    /// The row whose `n` is not a number.
+    rejected: Option<i32>,
+    /// Incremental loads leave out every seventh row.
+    is_filtered: bool,
 }
 
 impl World<'_> {
@@ -195,7 +209,9 @@ impl World<'_> {
         let existing = self.history.random.pick(&Vec::from_iter(self.source.keys().copied()));
         let id = if self.history.random.one_in(3) { self.now } else { existing };
 
-        match self.history.random.below(12) {
+        let deleted = self.ticks.keys().copied().find(|id| !self.source.contains_key(id));
+
+        match self.history.random.below(15) {
             0 | 1 => {
                 // The value still grows, because an update that keeps it is a documented limit.
                 let previous = self.ticks.get(&id).copied().unwrap_or_default();
@@ -214,7 +230,26 @@ impl World<'_> {
                 self.history.step(format!("delete row {existing}"));
                 self.may_read_all = true;
                 self.source.remove(&existing);
+                self.rejected.take_if(|rejected| *rejected == existing);
                 Ok(self.client.execute("DELETE FROM source WHERE id = $1", &[&existing]).map(drop)?)
+            }
+            5 => match self.rejected {
+                Some(rejected) => self.write("correct", rejected, Some(self.now)),
+                None => {
+                    self.write("write an unfit value to", id, Some(self.now))?;
+                    self.rejected = Some(id);
+                    Ok(self.client.execute("UPDATE source SET n = 'x' WHERE id = $1", &[&id]).map(drop)?)
+                }
+            },
+            6 => {
+                self.may_read_all |= deleted.is_some();
+                self.write("write again", deleted.unwrap_or(id), Some(self.now))
+            }
+            7 => {
+                self.history.step("change the selection");
+                self.is_filtered = !self.is_filtered;
+                self.may_read_all = true;
+                Ok(())
             }
             _ => self.write("write", id, Some(self.now)),
         }
@@ -226,21 +261,23 @@ impl World<'_> {
         let note = format!("v{}", self.now);
         let at = tick.map_or_else(|| "NULL".to_owned(), |tick| format!("{} {tick}", self.from_tick));
         self.client.batch_execute(&format!(
-            "INSERT INTO source VALUES ({id}, {at}, '{note}') ON CONFLICT (id) DO UPDATE SET at = {at}, note = '{note}'"
+            "INSERT INTO source VALUES ({id}, {at}, '{note}') \
+             ON CONFLICT (id) DO UPDATE SET at = {at}, note = '{note}', n = NULL"
         ))?;
 
         if let Some(tick) = tick.filter(|tick| *tick < BAD_OFFSET) {
             self.ticks.insert(id, tick);
         }
         self.source.insert(id, note);
+        self.rejected.take_if(|rejected| *rejected == id);
         Ok(())
     }
 
     fn change_destination(&mut self) -> Result<()> {
         self.now += 1;
-        match self.history.random.below(5) {
+        match self.history.random.below(6) {
             // An incremental load notices a lost row only if the destination has shrunk since the previous one.
-            0 | 1 if self.was_incremental => {
+            0 | 1 if self.was_incremental && !self.has_misplaced_row => {
                 let id = self.history.random.pick(&Vec::from_iter(self.copy.keys().copied()));
                 self.history.step(format!("delete row {id} at the destination"));
                 self.destination.delete(id)?;
@@ -254,7 +291,7 @@ impl World<'_> {
                 self.may_read_all = true;
                 self.has_misplaced_row = false;
             }
-            3 if self.destination.insert_misplaced(self.now, "misplaced")? => {
+            3 | 4 if self.destination.insert_misplaced(self.now, "misplaced")? => {
                 self.history.step(format!("misplace row {} at the destination", self.now));
                 self.copy.insert(self.now, "misplaced".to_owned());
                 self.has_misplaced_row = true;
@@ -278,7 +315,9 @@ impl World<'_> {
             3..6 if self.has_misplaced_row => Mode::Replace,
             _ => Mode::Incremental,
         };
-        let options = self.options(mode);
+        let bad_rows =
+            if self.rejected.is_some() || self.history.random.one_in(6) { "bad_rows 1\n" } else { "" };
+        let options = format!("types n=integer\n{bad_rows}{}", self.options(mode));
         let spec = format!("from pg://crm/source\nto {}\n{options}", self.destination.url());
         self.history.step(spec.replace('\n', ", "));
 
@@ -305,7 +344,9 @@ impl World<'_> {
             self.check_rows_read(run.output("rows").parse().context("no count of rows")?)?;
         }
         self.was_incremental = mode == Mode::Incremental;
-        self.may_read_all = !self.was_incremental;
+        // A rejected row may be below the last good watermark, or there may be none.
+        let may_lack_watermark = self.rejected.is_some() && (self.may_read_all || self.has_had_bad_value);
+        self.may_read_all = !self.was_incremental || may_lack_watermark;
         self.has_late_change = false;
         self.has_bad_watermark |= std::mem::take(&mut self.has_new_bad_value);
         Ok(())
@@ -322,9 +363,13 @@ impl World<'_> {
                 )
             }
             Mode::Incremental => {
-                let option =
-                    self.history.random.pick(&["", "", "", "lookback 0\n", "bad_rows 1\n", "id id\n"]);
-                format!("rows merge\nnewer_by at\n{option}")
+                let lookback = self.history.random.pick(&["", "", "", "lookback 0\n"]);
+                let selection = if self.is_filtered {
+                    "id id\nquery SELECT * FROM source WHERE id % 7 <> 0\n"
+                } else {
+                    self.history.random.pick(&["", "", "id id\n"])
+                };
+                format!("rows merge\nnewer_by at\n{lookback}{selection}")
             }
         }
     }
@@ -344,21 +389,29 @@ impl World<'_> {
     }
 
     fn apply(&mut self, mode: Mode) {
+        let mut rows = self.source.clone();
+        if mode == Mode::Incremental && self.is_filtered {
+            rows.retain(|id, _| id % 7 != 0);
+        }
+        if self.rejected.is_some_and(|id| rows.remove(&id).is_some()) {
+            self.history.count("rejected a row");
+        }
+
         match mode {
             Mode::Replace => {
                 self.history.count("replaced");
-                self.copy = self.source.clone();
+                self.copy = rows;
                 self.has_misplaced_row = false;
             }
             Mode::Append => {
                 self.history.count("appended");
-                for (id, note) in &self.source {
-                    self.copy.entry(*id).or_insert_with(|| note.clone());
+                for (id, note) in rows {
+                    self.copy.entry(id).or_insert(note);
                 }
             }
             Mode::Merge | Mode::Incremental => {
                 self.history.count("merged");
-                self.copy.extend(self.source.clone());
+                self.copy.extend(rows);
             }
         }
     }

@@ -1,5 +1,5 @@
 //! The histories of [`super::rows`] with an Elasticsearch index as the destination. Other programs also write
-//! documents to it under generated IDs.
+//! documents to it under generated or padded IDs.
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
@@ -32,7 +32,8 @@ impl Destination for Index<'_> {
     }
 
     fn insert_misplaced(&mut self, id: i32, note: &str) -> Result<bool> {
-        self.0.call("POST", "/history/_doc?refresh", &json!({ "id": id, "note": note }))?;
+        let path = if id % 2 == 0 { "/history/_doc".to_owned() } else { format!("/history/_doc/{id}.0") };
+        self.0.call("POST", &format!("{path}?refresh"), &json!({ "id": id, "note": note }))?;
         Ok(true)
     }
 

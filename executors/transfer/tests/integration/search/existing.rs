@@ -32,6 +32,18 @@ pub(super) fn merge_refuses_documents_that_it_would_duplicate(server: &SearchSer
         write()?;
         load("merge")?.expect(exit::INVALID, cause)?;
     }
+
+    server.put("/padded/_doc/1.0", &json!({ "id": 1 }))?;
+    let run = workspace.run("from a.ndjson\nto es://search/padded\nid id\nrows merge\n")?;
+    run.expect(exit::INVALID, "`1.0` would be added a second time, as `1`")?;
+
+    // Appended rows fill the sample of the latest documents.
+    server.put("/buried", &json!({ "settings": { "max_result_window": 2 } }))?;
+    server.call("POST", "/buried/_doc", &json!({ "id": 1 }))?;
+    workspace.write("b.csv", "id\n2\n3\n4\n")?;
+    workspace.run("from b.csv\nto es://search/buried\nid id\nrows append\n")?.expect(exit::OK, "")?;
+    let run = workspace.run("from a.ndjson\nto es://search/buried\nid id\nrows merge\n")?;
+    run.expect(exit::INVALID, "has the `id` `1`")?;
     Ok(())
 }
 
@@ -54,6 +66,11 @@ pub(super) fn merge_accepts_documents_whose_ids_are_their_keys(server: &SearchSe
         merge(index, "id")?;
         ensure!(server.count(index, "*")? == 3 && server.count(index, "note:new")? == 2);
     }
+
+    // As text, these are different keys.
+    server.put("/codes/_doc/1.0", &json!({ "id": "1.0" }))?;
+    merge("codes", "id")?;
+    ensure!(server.count("codes", "*")? == 3);
 
     // These keys are stored in another notation than that of their IDs.
     let fields = json!({ "at": { "type": "date" }, "ok": { "type": "boolean" }, "n": { "type": "double" } });

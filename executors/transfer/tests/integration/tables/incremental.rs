@@ -29,6 +29,10 @@ pub(super) const CASES: &[Case] = &[
     checksum_covers_every_type_and_key,
     changes_that_cancel_out_are_found,
     load_says_what_it_cannot_see,
+    rejected_update_causes_no_full_load,
+    zero_time_causes_no_full_load,
+    lasting_disagreement_ends_the_full_loads,
+    many_bad_numbers_are_named,
     // These change the servers, so they come last.
     settings::local_time_zone_is_kept,
     settings::local_clock_bounds_the_watermark,
@@ -224,6 +228,97 @@ fn load_says_what_it_cannot_see(servers: &Servers) -> Result<()> {
     Ok(())
 }
 
+fn rejected_update_causes_no_full_load(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE unfit (id int PRIMARY KEY, at int, n text); \
+         INSERT INTO unfit SELECT n, n, '1' FROM generate_series(1, 9) n",
+    )?;
+    servers.sql("b", "CREATE TABLE unfit (id int PRIMARY KEY, at int, n int)")?;
+    let options = format!("{INCREMENTAL}; lookback 0; bad_rows 1");
+    let load = |rows: u32| {
+        servers.copy("pg://a/unfit -> pg://b/unfit", &options, exit::OK, &format!("complete: {rows} rows"))
+    };
+    load(9)?;
+
+    servers
+        .sql("a", "UPDATE unfit SET at = 10, n = 'x' WHERE id = 1; UPDATE unfit SET at = 11 WHERE id = 2")?;
+    load(2)?.expect_output("skipped", 1)?;
+    servers.sql("a", "DELETE FROM unfit WHERE id = 3")?;
+    load(7)?.expect_output("skipped", 1)?;
+    load(2)?.expect_output("skipped", 1)?;
+
+    // Only a load of all rows tries a rejected row below the watermark again.
+    servers.sql("a", "UPDATE unfit SET at = 5 WHERE id = 1")?;
+    load(7)?.expect_output("skipped", 1)?;
+    load(7)?.expect_output("skipped", 1)?;
+    servers.sql("a", "UPDATE unfit SET n = '2' WHERE id = 1")?;
+    load(8)?;
+    servers.expect("b", "SELECT at, n FROM unfit WHERE id = 1", "5|2")
+}
+
+fn zero_time_causes_no_full_load(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE zero (id int PRIMARY KEY, at timestamptz); \
+         INSERT INTO zero VALUES (1, '0001-01-01 00:00:00+00'), (2, '2021-01-01'); \
+         ALTER DATABASE a SET timezone = 'America/New_York'",
+    )?;
+    let load = |text| servers.copy("pg://a/zero -> pg://b/zero", INCREMENTAL, exit::OK, text);
+    let result = load("complete: 2 rows").and_then(|_| load("complete: 1 rows"));
+    servers.sql("a", "ALTER DATABASE a RESET timezone")?;
+    result.map(drop)
+}
+
+fn lasting_disagreement_ends_the_full_loads(servers: &Servers) -> Result<()> {
+    let table = "(id int PRIMARY KEY, at float8)";
+    let options = format!("{INCREMENTAL}; lookback 0");
+    let load = |name: &str, text: &str| {
+        servers.copy(&format!("pg://a/{name} -> pg://b/{name}"), &options, exit::OK, text)
+    };
+
+    // Only the source can compute the term of such a number.
+    servers.sql("a", &format!("CREATE TABLE huge {table}; INSERT INTO huge VALUES (1, -1e308), (2, 5)"))?;
+    load("huge", "complete: 2 rows")?;
+    load("huge", "complete: 2 rows")?;
+    load("huge", "cannot see")?.expect_output("rows", 1)?;
+
+    // The trigger spares the first 200 rows that each load writes.
+    servers.sql(
+        "a",
+        &format!(
+            "CREATE TABLE touched {table}; INSERT INTO touched VALUES (0, 1); \
+             INSERT INTO touched SELECT n, 10 FROM generate_series(1, 201) n"
+        ),
+    )?;
+    servers.sql(
+        "b",
+        &format!(
+            "CREATE TABLE touched {table}; \
+             CREATE FUNCTION touch_at() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.at = 0; RETURN NEW; END'; \
+             CREATE TRIGGER touch BEFORE UPDATE ON touched FOR EACH ROW WHEN (OLD.* IS DISTINCT FROM NEW.*) \
+                 EXECUTE FUNCTION touch_at()"
+        ),
+    )?;
+    load("touched", "complete: 202 rows")?;
+    servers.sql("a", "UPDATE touched SET at = 10.5 WHERE id = 201")?;
+    load("touched", "complete: 201 rows")?;
+    load("touched", "complete: 202 rows")?;
+    load("touched", "cannot see")?.expect_output("rows", 201).map(drop)
+}
+
+fn many_bad_numbers_are_named(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE units (id int PRIMARY KEY, at bigint); \
+         INSERT INTO units SELECT n, CASE WHEN n > 85 THEN 1700000000000 ELSE n END FROM generate_series(1, 100) n",
+    )?;
+    let load = |text| servers.copy("pg://a/units -> pg://b/units", INCREMENTAL, exit::OK, text);
+    load("complete: 100 rows")?;
+    servers.sql("a", "UPDATE units SET at = 200 WHERE id = 1")?;
+    load("15 rows have a higher `at`").map(drop)
+}
+
 fn late_rows_are_found(servers: &Servers) -> Result<()> {
     let route = "pg://a/late -> pg://b/late";
 
@@ -322,9 +417,11 @@ fn rejected_rows_are_reported_until_they_are_stored(servers: &Servers) -> Result
         // The rejected row does not hide a late one from the checksum.
         servers.sql("a", "INSERT INTO r VALUES (5, 5, 0)")?;
         load(4)?.expect_output("skipped", 1)?;
-        servers.sql(connection, "ALTER TABLE r DROP CONSTRAINT small")?;
-        load(5)?.expect_output("skipped", 0)?;
-        load(1)?;
+        load(2)?.expect_output("skipped", 1)?;
+        servers.sql("a", "UPDATE r SET n = 0")?;
+        load(3)?.expect_output("skipped", 0)?;
+        // The watermark has moved to row 3, which was the only change.
+        load(2)?;
         servers.expect(connection, "SELECT id FROM r ORDER BY id", "1;2;3;4;5")?;
     }
     Ok(())

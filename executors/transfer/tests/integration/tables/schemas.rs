@@ -234,7 +234,8 @@ fn what_the_source_has_dropped_is_named(servers: &Servers) -> Result<()> {
 
         servers.sql(connection, drop_index)?;
         copy("", exit::OK, "table `gone` is kept at the destination")?;
-        copy("exclude gone; exact true", exit::OK, "2 rows")?;
+        copy("exact true", exit::OK, "table `gone` is kept at the destination")?;
+        ensure!(!copy("exclude gone", exit::OK, "2 rows")?.stderr.contains("is kept"));
 
         servers.sql(
             "a",

@@ -13,7 +13,10 @@ pub(super) fn below(table: &mut Postgres, terms: &Terms, bound: &str) -> Result<
         // A direct cast would keep only 15 digits of a floating-point number.
         format!("trunc(nullif({name}::text, '-Infinity')::numeric * 1000000)")
     } else {
-        format!("CASE WHEN {name} >= '0001-01-01' THEN (extract(epoch FROM {name}) * 1000000)::bigint END")
+        // Without an offset, an instant would be in the session's zone. The other types ignore it.
+        format!(
+            "CASE WHEN {name} >= '0001-01-01 00:00:00+00' THEN (extract(epoch FROM {name}) * 1000000)::bigint END"
+        )
     };
 
     let parts: Vec<String> =

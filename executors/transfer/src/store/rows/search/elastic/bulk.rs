@@ -255,15 +255,16 @@ impl Search {
         )
     }
 
-    /// Returns some fields of the documents that were written last to each shard.
-    pub(crate) fn find_latest(
+    /// Returns some fields of the documents that were written first (`asc`) or last (`desc`) to each shard.
+    pub(crate) fn find_by_age(
         &self,
         target: &str,
+        order: &str,
         count: usize,
         fields: &[String],
     ) -> Result<Vec<Hit>, Error> {
         // A new index has no mapping, not even for its metadata.
-        let sort = json!([{ "_seq_no": { "order": "desc", "unmapped_type": "long" } }]);
+        let sort = json!([{ "_seq_no": { "order": order, "unmapped_type": "long" } }]);
         self.search(target, &json!({ "size": count, "_source": fields, "sort": sort }))
     }
 

@@ -7,6 +7,8 @@
 //! row's key: `7` for a single column, and `["de","7"]` for two. A row without a key later gets a hash of its
 //! content.
 
+use std::collections::{HashMap, HashSet};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use jiff::Timestamp;
@@ -169,11 +171,7 @@ impl<'a> Builder<'a> {
         };
         let values: Vec<&str> = self.key.iter().map(value).collect::<Option<_>>()?;
 
-        let parts: Vec<String> = if values.len() == 1 {
-            vec![id.to_owned()]
-        } else {
-            serde_json::from_str(id).unwrap_or_default()
-        };
+        let parts = self.split_id(id);
         let is_key = parts.len() == values.len()
             && parts.iter().zip(&values).all(|(part, value)| is_same_value(part, value));
         if is_key || id.starts_with(HASHED_ID_PREFIX) {
@@ -186,6 +184,46 @@ impl<'a> Builder<'a> {
             self.key.join(","),
             values.join(",")
         ))
+    }
+
+    /// Returns why a merge would add one of the `stored` documents a second time, if it writes the same key in another
+    /// notation, such as `7` for `7.0`. `is_text` tells the fields in which those are different keys.
+    pub(super) fn find_notation_conflict(
+        &self,
+        stored: &HashSet<&str>,
+        is_text: impl Fn(&str) -> bool,
+        documents: &mut Documents,
+    ) -> Result<Option<String>, Error> {
+        let are_text: Vec<bool> = self.key.iter().map(|name| is_text(name)).collect();
+        if stored.is_empty() || !are_text.contains(&false) {
+            return Ok(None);
+        }
+
+        let normal_key = |id: &str| -> Vec<String> {
+            let parts = self.split_id(id).into_iter().zip(&are_text);
+            parts.map(|(part, is_text)| if *is_text { part } else { normalize(part) }).collect()
+        };
+        let mut by_key: HashMap<Vec<String>, &str> = stored.iter().map(|id| (normal_key(id), *id)).collect();
+        by_key.retain(|key, _| key.len() == self.key.len());
+
+        let mut conflict = None;
+        documents.spool().for_each(|record, _| {
+            if let Some(id) = record.header.id.filter(|id| !stored.contains(id.as_str()))
+                && let Some(other) = by_key.get(&normal_key(&id))
+            {
+                conflict = Some(format!(
+                    "its document `{other:.60}` would be added a second time, as `{id:.60}`; load it once with \
+                     `rows.mode: replace`"
+                ));
+            }
+            Ok(())
+        })?;
+        Ok(conflict)
+    }
+
+    /// Returns the values that an ID is made of, or none if it does not have the form of this key.
+    fn split_id(&self, id: &str) -> Vec<String> {
+        if self.key.len() == 1 { vec![id.to_owned()] } else { serde_json::from_str(id).unwrap_or_default() }
     }
 
     /// Returns the IDs of the documents that a stream has deleted.
@@ -235,6 +273,17 @@ fn is_same_value(part: &str, stored: &str) -> bool {
         return Moment::parse(part).map(Moment::utc) == Some(time.utc());
     }
     stored.parse::<bool>().is_ok_and(|value| parse_bool(part) == Some(value))
+}
+
+/// Returns the same text for all notations of a number, a time or a Boolean.
+fn normalize(text: String) -> String {
+    if let Some(number) = Decimal::parse_quantity(&text) {
+        return format!("{number:?}");
+    }
+    if let Some(time) = Moment::parse(&text) {
+        return time.utc().to_string();
+    }
+    parse_bool(&text).map_or(text, |value| normalize(u8::from(value).to_string()))
 }
 
 /// Returns `column` with the type in which its values must arrive.

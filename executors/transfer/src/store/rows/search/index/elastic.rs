@@ -54,6 +54,8 @@ pub(super) struct Elastic<'a> {
     checkpoints: Option<Checkpoints>,
     /// The index can return the fields of its documents.
     stores_documents: bool,
+    /// Maximum number of documents that one search asks for.
+    max_hits: usize,
 }
 
 impl Count for Elastic<'_> {
@@ -66,7 +68,9 @@ impl Count for Elastic<'_> {
 
 impl Destination for Elastic<'_> {
     fn layout(&mut self) -> Result<Layout, Error> {
-        self.stores_documents = self.find_target()?.is_none_or(|target| stores_documents(&target.index));
+        let index = self.find_target()?.map(|target| target.index);
+        self.stores_documents = index.as_ref().is_none_or(stores_documents);
+        self.max_hits = index.as_ref().map_or(SAMPLED_IDS, max_hits);
         Ok(Layout::Dynamic)
     }
 
@@ -108,7 +112,7 @@ impl Destination for Elastic<'_> {
             self.create(&wanted)?;
         }
 
-        let target = self.extend_mapping(&self.written_name(), &wanted, &self.builder.key)?;
+        let target = self.extend_mapping(&self.written_name(), &wanted, &mut documents)?;
         self.ensure_position(&target)?;
         self.report_changed_types(&target)?;
         self.written_uuid = target.index.setting("index.uuid").map(str::to_owned);
@@ -189,7 +193,12 @@ impl KeyLookup for Elastic<'_> {
             };
             names.iter().map(cell).collect()
         };
-        Ok(self.search.find_fields(self.name, &ids, &names)?.iter().map(row).collect())
+
+        let mut rows = Vec::new();
+        for ids in ids.chunks(self.max_hits) {
+            rows.extend(self.search.find_fields(self.name, ids, &names)?.iter().map(row));
+        }
+        Ok(rows)
     }
 }
 
@@ -208,6 +217,7 @@ impl<'a> Elastic<'a> {
             written_uuid: None,
             checkpoints: None,
             stores_documents: true,
+            max_hits: SAMPLED_IDS,
         })
     }
 
@@ -263,9 +273,14 @@ impl<'a> Elastic<'a> {
     }
 
     /// Defines the fields that `name` lacks, records the key, and returns the result.
-    fn extend_mapping(&self, name: &str, wanted: &Wanted<'_>, key: &[String]) -> Result<Target, Error> {
+    fn extend_mapping(
+        &self,
+        name: &str,
+        wanted: &Wanted<'_>,
+        documents: &mut Documents,
+    ) -> Result<Target, Error> {
         let before = self.search.existing_target(name)?;
-        self.check_key(&before, key)?;
+        self.check_key(&before, documents)?;
 
         let additions = wanted.additions(&before.index.mappings);
         if !additions.is_empty() {
@@ -274,14 +289,21 @@ impl<'a> Elastic<'a> {
 
         let mut after = self.search.existing_target(name)?;
         after.state = wanted.record(&before, &after);
-        if after.state.key.is_none() || self.spec.options.rows == RowsMode::Merge {
-            after.state.key = Some(key.to_vec());
+        if self.spec.options.rows == RowsMode::Merge || (after.state.key.is_none() && self.is_first_writer())
+        {
+            after.state.key = Some(self.builder.key.clone());
         }
         if after.state != before.state {
             self.store_state(&after)?;
         }
 
         Ok(after)
+    }
+
+    /// Returns `true` if the index is known to have no documents yet. An append needs no permission to count them.
+    fn is_first_writer(&self) -> bool {
+        let count = || self.search.refresh(self.name).and_then(|()| self.search.count(self.name));
+        self.replacement.is_some() || self.spec.options.data_stream || count().is_ok_and(|count| count == 0)
     }
 
     /// Writes `target.state`, which includes the checkpoints, to the mapping's `_meta`. Adds no fields.
@@ -291,21 +313,25 @@ impl<'a> Elastic<'a> {
 
     /// Fails if a merge would add duplicates instead of replacing documents, because those are not where their keys
     /// lead.
-    fn check_key(&self, target: &Target, key: &[String]) -> Result<(), Error> {
-        if self.spec.options.rows != RowsMode::Merge {
+    fn check_key(&self, target: &Target, documents: &mut Documents) -> Result<(), Error> {
+        // A stream imports too often to sort the index each time.
+        let continues_stream =
+            self.builder.stream.is_some() && target.state.key.as_ref() == Some(&self.builder.key);
+        if self.spec.options.rows != RowsMode::Merge || continues_stream {
             return Ok(());
         }
 
         self.search.refresh(self.name)?;
-        match self.find_key_conflict(target, key)? {
+        match self.find_key_conflict(target, documents)? {
             Some(cause) => Err(self.search.error(Kind::Invalid, "merge into", cause)),
             None => Ok(()),
         }
     }
 
-    fn find_key_conflict(&self, target: &Target, key: &[String]) -> Result<Option<String>, Error> {
+    fn find_key_conflict(&self, target: &Target, documents: &mut Documents) -> Result<Option<String>, Error> {
         const REMEDY: &str = "load it once with `rows.mode: replace`";
         let Target { index, state, .. } = target;
+        let key = &self.builder.key;
 
         if let Some(stored) = &state.key
             && stored != key
@@ -320,8 +346,7 @@ impl<'a> Elastic<'a> {
         }
 
         // An ID is unique only within a shard.
-        let window = index.setting("index.max_result_window").and_then(|limit| limit.parse().ok());
-        let count = SAMPLED_IDS.min(window.unwrap_or(SAMPLED_IDS));
+        let count = max_hits(index);
         if index.setting("index.number_of_shards") != Some("1") {
             let routed = self.search.find_routed(self.name, count)?;
             if let Some(Hit { id, .. }) = routed.iter().find(|hit| hit.routing.as_ref() != Some(&hit.id)) {
@@ -337,8 +362,20 @@ impl<'a> Elastic<'a> {
         }
 
         // Another program can write at any time, so a recorded key does not make this unnecessary.
-        let latest = self.search.find_latest(self.name, count, key)?;
-        Ok(latest.iter().find_map(|hit| self.builder.find_id_conflict(&hit.id, &parse_source(hit))))
+        let mut sample = self.search.find_by_age(self.name, "desc", count, key)?;
+        // Without a recorded key, the oldest documents are another program's, whatever was appended since.
+        if state.key.is_none() && sample.len() == count {
+            sample.extend(self.search.find_by_age(self.name, "asc", count, key)?);
+        }
+        if let Some(cause) =
+            sample.iter().find_map(|hit| self.builder.find_id_conflict(&hit.id, &parse_source(hit)))
+        {
+            return Ok(Some(cause));
+        }
+
+        let ids = sample.iter().map(|hit| hit.id.as_str()).collect();
+        let is_text = |name: &str| fit::is_text(&index.mappings["properties"][name]);
+        self.builder.find_notation_conflict(&ids, is_text, documents)
     }
 
     /// Reports the aliases that keep serving the old documents after a replacement.
@@ -506,4 +543,10 @@ fn fetch_stored(search: &Search, name: &str, documents: &[&Checked]) -> Result<H
 
 fn matches(hit: &Hit, document: &Checked) -> bool {
     hit.source.as_ref().is_some_and(|stored| is_equivalent(stored.get(), &document.source))
+}
+
+/// Returns the number of documents to ask an index for in one search.
+fn max_hits(index: &Index) -> usize {
+    let window = index.setting("index.max_result_window").and_then(|limit| limit.parse().ok());
+    window.unwrap_or(SAMPLED_IDS).clamp(1, SAMPLED_IDS)
 }

@@ -216,6 +216,11 @@ impl Class {
     }
 }
 
+/// Returns `true` if a field tells `7` from `7.0`. One that is not mapped has only the text of its values.
+pub(super) fn is_text(field: &Value) -> bool {
+    matches!(Class::of(field), Class::Text | Class::Object)
+}
+
 /// Converts the cell of a CSV file to the JSON type of its field, if it is a valid value of that type.
 fn apply_type(field: &Value, value: &mut Json) {
     let Json::String(text) = value else { return };
