@@ -151,13 +151,19 @@ fn execute(spec: &TransferSpec, work: Work) -> Result<Outcome, Error> {
 fn transfer(spec: &TransferSpec, work: Work) -> Result<Summary, Error> {
     let counts = &Counts::default();
     match work {
-        Work::Files => with_progress(counts, || copy::files(spec, counts)),
+        Work::Files => {
+            if spec.staged_from.is_some() {
+                privacy::protect_replacement(spec)?;
+            }
+            with_progress(counts, || copy::files(spec, counts))
+        }
         Work::Archive(Archive::Pack) => with_progress(counts, || archive::pack(spec, counts)),
         Work::Archive(Archive::Unpack) => with_progress(counts, || archive::unpack(spec, counts)),
         Work::Backup(retain) => with_progress(counts, || backup::run(spec, retain, counts)),
         Work::Command => pipe::to(spec),
         Work::Export => rows::export(spec, |exported| {
             privacy::protect_output(spec, exported.from.as_ref())?;
+            privacy::protect_replacement(exported)?;
             copy::files(exported, counts)
         }),
         Work::Load => load::run(spec, &mut *rows::open_destination(spec)?),

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location::{self, Endpoints};
-use crate::store::{Entry, PrivateRoot};
+use crate::store::{Entry, PrivateRoot, Prune};
 
 /// The mode of a directory that only its owner can use.
 pub(crate) const PRIVATE_DIR: u32 = 0o700;
@@ -115,7 +115,25 @@ pub(crate) fn temp_dir(prefix: &str) -> io::Result<TempDir> {
 
 /// Restricts `output` to the users who can read the source directory of `spec`, and all that is selected in it.
 pub(crate) fn protect_output(spec: &TransferSpec, output: &Path) -> Result<(), Error> {
-    let audience = match find_readers(spec)? {
+    restrict(output, find_readers(spec)?)
+}
+
+/// Restricts the temporary file that `staged` copies to the users who can read the file that it replaces. Unlike a copy,
+/// it has no mode of its own that the destination should get.
+pub(crate) fn protect_replacement(staged: &TransferSpec) -> Result<(), Error> {
+    let sink = location::open(staged)?.sink;
+    if !sink.capabilities().directories {
+        return Ok(());
+    }
+
+    let Some(replaced) = sink.list(Prune::default()).next().transpose()?.filter(Entry::is_file) else {
+        return Ok(());
+    };
+    restrict(staged.from.as_ref(), Audience::of_entry(&replaced, READ))
+}
+
+fn restrict(output: &Path, audience: Audience) -> Result<(), Error> {
+    let audience = match audience {
         Audience::All => return Ok(()),
         Audience::Group(gid) if chown(output, None, gid).is_err() => Audience::Owner,
         audience => audience,

@@ -109,6 +109,7 @@ pub fn pack(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
     spec.report.ensure_exact()?;
 
     let upload = TransferSpec { from: path.display().to_string(), is_staged: true, ..unfiltered(spec) };
+    privacy::protect_replacement(&upload)?;
     summary.bytes = copy::files(&upload, counts)?.bytes;
     Ok(summary)
 }

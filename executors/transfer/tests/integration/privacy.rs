@@ -193,3 +193,21 @@ fn connection_error_omits_a_password_that_looks_like_a_path() -> Result<()> {
     ensure!(message.as_ref().is_some_and(|line| !line.contains("SECRET")), "{message:?}");
     Ok(())
 }
+
+#[test]
+fn output_without_a_mode_is_as_private_as_the_file_that_it_replaces() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.sh("umask 022; mkdir open; printf 'id,name\\n1,a\\n' > open/rows.csv")?;
+
+    for (name, spec) in [
+        ("rows.ndjson", "from open/rows.csv\ndrop name"),
+        ("open.tar", "from open/\narchive pack"),
+        ("output", "from pipe:echo 1"),
+    ] {
+        workspace.sh(&format!("touch {name}; chmod 600 {name}"))?;
+        workspace.run(&format!("{spec}\nto {name}"))?.expect(exit::OK, "")?;
+        let mode = workspace.sh(&format!("test -s {name} && stat -c %a {name}"))?;
+        ensure!(mode == "600\n", "{name} has the mode {mode}");
+    }
+    Ok(())
+}

@@ -354,9 +354,9 @@ fn timestamps(modified: Timestamp) -> Timestamps {
 pub(super) fn write_error(path: &Path, error: &io::Error) -> Error {
     let cause = match error.kind() {
         ErrorKind::NotADirectory => {
-            "a file or symlink is in the place of a directory; delete it, or set `mirror`".to_owned()
+            "a file or symlink is in the place of a directory; move it away, or set `mirror` with patterns that select it".to_owned()
         }
-        ErrorKind::IsADirectory => "a directory has the same name; delete it, or set `mirror`".to_owned(),
+        ErrorKind::IsADirectory => "a directory has the same name; move it away, or set `mirror` with patterns that select it".to_owned(),
         ErrorKind::InvalidFilename => "the name is too long; rename or exclude it".to_owned(),
         ErrorKind::InvalidInput | ErrorKind::FileTooLarge | ErrorKind::Unsupported => error.to_string(),
         _ if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => error.to_string(),
