@@ -40,7 +40,9 @@ pub(crate) struct Receipt(pub(crate) i64);
 pub(crate) struct Watermark {
     /// The location of the source, for people who read the record.
     pub(crate) source: String,
-    /// The newest value of the `newer_by` column, in the common row format. Empty if there was none.
+    /// A digest of what selects the source's rows.
+    pub(crate) rows: String,
+    /// The newest value of the `newer_by` column, in the common row format. Empty if the next load must read all rows.
     pub(crate) value: String,
     /// A digest of the columns that were written.
     pub(crate) columns: String,
@@ -167,7 +169,7 @@ impl Checkpoint {
         Ok(Some(time(oldest)))
     }
 
-    /// Commits the removal of discarded watermarks, before any new rows are written.
+    /// Commits the end of discarded watermarks, before any new rows are written.
     ///
     /// Watermarks are discarded if the destination has fewer rows than they recorded. If a load then wrote
     /// rows and crashed, the count could look right again, and the next load would trust the stale
@@ -175,7 +177,9 @@ impl Checkpoint {
     pub(crate) fn commit_ended_watermarks(&mut self, destination: &mut dyn Destination) -> Result<(), Error> {
         let CheckpointUpdate { previous, next } = &mut self.0;
         let mut kept = previous.clone();
-        kept.retain(|name, _| next.contains_key(name) || !name.starts_with(Watermark::PREFIX));
+        kept.retain(|name, _| !name.starts_with(Watermark::PREFIX));
+        let watermarks = next.iter().filter(|(name, _)| name.starts_with(Watermark::PREFIX));
+        kept.extend(watermarks.map(|(name, text)| (name.clone(), text.clone())));
         if kept == *previous || destination.read_back().table().and_then(Table::as_sql).is_some() {
             return Ok(());
         }

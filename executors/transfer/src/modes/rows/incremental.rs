@@ -302,8 +302,11 @@ impl<'a> Increment<'a> {
         }
 
         let id = load_id(spec)?;
+        let rows = checkpoint::id(&(&spec.from, &options.query));
+        let next = Watermark { source: spec.from.clone(), rows, ..Watermark::default() };
+        end_rival_watermarks(checkpoint, &id, &next)?;
+
         let previous = checkpoint.get::<Watermark>(&id)?.filter(|watermark| !watermark.value.is_empty());
-        let next = Watermark { source: spec.from.clone(), ..Watermark::default() };
         Ok(Increment { options, id, previous, next, rows_before, audit: None, abandoned: None })
     }
 
@@ -587,6 +590,21 @@ impl<'a> Increment<'a> {
     pub(super) fn save(&self, checkpoint: &mut Checkpoint) {
         checkpoint.put(&self.id, &self.next);
     }
+}
+
+/// Makes other loads read all rows again if the load `id` may overwrite theirs, as between an edit and its rollback.
+///
+/// That is certain for the same rows with other options. Other queries of the same source may well select other rows,
+/// such as one region each, so they are affected only by the first load of a new query.
+fn end_rival_watermarks(checkpoint: &mut Checkpoint, id: &str, own: &Watermark) -> Result<(), Error> {
+    let is_first = checkpoint.get::<Watermark>(id)?.is_none();
+    for (other_id, other) in checkpoint.all::<Watermark>()? {
+        let is_rival = other.rows == own.rows || (is_first && other.source == own.source);
+        if is_rival && other_id != id {
+            checkpoint.put(&other_id, &Watermark { value: String::new(), ..other });
+        }
+    }
+    Ok(())
 }
 
 /// Looks up the rows of the source's window. Returns `None` if the destination refuses a key; writing the rows shows

@@ -100,7 +100,7 @@ fn load(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summar
     loop {
         match load_increment(spec, destination, checkpoint.clone(), &mut increment)? {
             Pass::Committed(summary) => return Ok(summary),
-            Pass::Incomplete(cause) => progress::note(&format!("reading all rows, because {cause}")),
+            Pass::Incomplete(cause) => progress::warn(&format!("reading all rows, because {cause}")),
         }
 
         destination.rollback()?;
@@ -189,6 +189,9 @@ fn load_increment(
         Err(error) if error.kind == Kind::Invalid && increment.is_partial() => {
             return Ok(Pass::Incomplete("the newest rows do not have the expected columns"));
         }
+        Ok(draft) if increment.is_partial() && draft.adds_columns(destination.ignores_case()) => {
+            return Ok(Pass::Incomplete("the destination needs a new column"));
+        }
         draft => draft?.prepare(destination)?,
     };
 
@@ -267,6 +270,12 @@ impl<'a> Draft<'a> {
         let wanted =
             mapping::wanted_columns(spec, destination, &layout, source.transformer.typed_columns(&inferred))?;
         Ok(Draft { spec, source, layout, wanted })
+    }
+
+    /// Returns `true` if preparing the destination adds a column that its rows have no values for.
+    fn adds_columns(&self, ignores_case: bool) -> bool {
+        let Layout::Fixed(existing) = &self.layout else { return false };
+        self.wanted.iter().any(|wanted| column::find(existing, &wanted.name, ignores_case).is_none())
     }
 
     /// Creates what the destination lacks, and maps the source to it.

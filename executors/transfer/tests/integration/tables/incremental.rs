@@ -21,6 +21,7 @@ pub(super) const CASES: &[Case] = &[
     future_row_does_not_stop_the_load,
     late_rows_are_found,
     each_source_has_its_own_watermark,
+    rolled_back_edit_causes_a_full_load,
     changes_on_either_side_cause_a_full_load,
     rejected_rows_are_reported_until_they_are_stored,
     wider_column_causes_a_full_load,
@@ -368,6 +369,34 @@ fn each_source_has_its_own_watermark(servers: &Servers) -> Result<()> {
     servers.expect("b", stored, "pg://a/east|2026-01-31;pg://a/west|2021-01-01")
 }
 
+fn rolled_back_edit_causes_a_full_load(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE edit (id int PRIMARY KEY, at int, n numeric); INSERT INTO edit VALUES (1, 10, 1), (2, 20, 2)",
+    )?;
+    let load = |from: &str, options: &str, rows: u32| {
+        let options = format!("{INCREMENTAL}; lookback 0; {options}");
+        servers.copy(&format!("{from} -> pg://b/edit"), &options, exit::OK, &format!("complete: {rows} rows"))
+    };
+    let query = |select: &str, rows| load("pg://a", &format!("query SELECT {select}"), rows);
+
+    // Other options for the same rows always end a watermark.
+    for options in ["new_columns add", "drop n", "new_columns add", "drop n", "new_columns add"] {
+        load("pg://a/edit", options, 2)?;
+    }
+
+    query("id, at, n FROM edit", 2)?;
+    query("id, at, -n AS n FROM edit", 2)?;
+    query("id, at, n FROM edit", 2)?;
+    servers.expect("b", "SELECT n FROM edit ORDER BY id", "1;2")?;
+
+    // Queries that take turns do not make each other read all rows for good.
+    query("id + 10 AS id, at, n FROM edit", 2)?;
+    query("id, at, n FROM edit", 2)?;
+    query("id + 10 AS id, at, n FROM edit", 1)?;
+    query("id, at, n FROM edit", 1)
+}
+
 fn changes_on_either_side_cause_a_full_load(servers: &Servers) -> Result<()> {
     for (connection, route) in [("b", "pg://a/c -> pg://b/c"), ("shop", "pg://a/c -> mysql://shop/c")] {
         let options = format!("{INCREMENTAL}; lookback 0; new_columns add");
@@ -378,11 +407,13 @@ fn changes_on_either_side_cause_a_full_load(servers: &Servers) -> Result<()> {
         load(2)?;
         load(1)?;
 
-        // Each of these forces a full load: a row lost at the destination, a new column, and a source whose
+        // Each of these forces a full load: a row lost at the destination, a column that is new or was dropped, and a source whose
         // values have all fallen below the watermark.
         servers.sql(connection, "DELETE FROM c WHERE id = 1")?;
         load(2)?;
         servers.sql("a", "ALTER TABLE c ADD note text DEFAULT 'new'")?;
+        load(2)?;
+        servers.sql(connection, "ALTER TABLE c DROP COLUMN note")?;
         load(2)?;
         servers.sql("a", "UPDATE c SET at = id")?;
         load(2)?;
