@@ -122,6 +122,16 @@ impl Hdfs {
         self.client.run(&Operation::delete(path).with("recursive", true))
     }
 
+    /// Deletes a partial file that was not published, if the cluster is available for that.
+    fn discard_unless_published(&self, partial: &str, published: &Result<WriteOutcome, Error>) {
+        if matches!(published, Ok(WriteOutcome::Done { .. }) | Err(Error { kind: Kind::Unavailable, .. })) {
+            return;
+        }
+        if let Err(error) = self.delete_partial(partial) {
+            tracing::debug!(kind = ?error.kind, "cannot delete the partial file");
+        }
+    }
+
     /// Gives a complete partial file the time and fingerprint of `source`, and renames it to `path`.
     fn publish(
         &self,
@@ -144,6 +154,14 @@ impl Hdfs {
         self.client.rename(partial, path, replaces)?;
         Ok(WriteOutcome::Done { version: Some(written.version(path)) })
     }
+}
+
+/// Returns the path under which a copy of `source` is completed. It depends on the fingerprint, so that concurrent
+/// transfers from different sources do not write to the same file.
+fn partial_path(path: &str, source: &Entry) -> String {
+    let (dir, name) = path.rsplit_once('/').unwrap_or_default();
+    let identity = format!("{name}/{}", source.fingerprint());
+    format!("{dir}/{}", walk::partial_name(identity.as_bytes(), PARTIAL_SUFFIX))
 }
 
 /// Treats a partial file that is gone, or a destination that has appeared, as a change. Either another transfer
@@ -267,19 +285,10 @@ impl Sink for Hdfs {
         let path = self.path(source)?;
         self.create_root()?;
 
-        let (dir, name) = path.rsplit_once('/').unwrap_or_default();
-        // Include the fingerprint in the partial file's name, so that concurrent transfers from different
-        // sources do not write to the same file.
-        let identity = format!("{name}/{}", source.fingerprint());
-        let partial = format!("{dir}/{}", walk::partial_name(identity.as_bytes(), PARTIAL_SUFFIX));
-
+        let partial = partial_path(&path, source);
         let written = self.client.write(&partial, bytes, source.remote_mode());
         let published = written.and_then(|()| self.publish(&partial, &path, source, existing.is_some()));
-        if published.as_ref().is_err_and(|error| error.kind != Kind::Unavailable)
-            && let Err(error) = self.delete_partial(&partial)
-        {
-            tracing::debug!(kind = ?error.kind, "cannot delete the partial file");
-        }
+        self.discard_unless_published(&partial, &published);
         changed_if_overtaken(published)
     }
 

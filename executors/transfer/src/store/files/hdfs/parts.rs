@@ -83,13 +83,15 @@ impl<'a> Upload<'a> {
         {
             self.store.create_dir(parent, None)?;
         }
-        let published = self.store.publish(&whole, &self.path, &self.source, self.replaces);
 
-        // Whatever the outcome, no parts are left for another attempt.
-        let deleted = self.store.delete_partial(&self.dir);
-        let outcome = published?;
-        deleted?;
-        Ok(outcome)
+        // Publish last. No later attempt would look for the directory of a file that is up to date.
+        let partial = super::partial_path(&self.path, &self.source);
+        client.rename(&whole, &partial, true)?;
+        self.store.delete_partial(&self.dir)?;
+
+        let published = self.store.publish(&partial, &self.path, &self.source, self.replaces);
+        self.store.discard_unless_published(&partial, &published);
+        published
     }
 }
 
