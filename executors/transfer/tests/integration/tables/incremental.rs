@@ -394,7 +394,8 @@ fn rolled_back_edit_causes_a_full_load(servers: &Servers) -> Result<()> {
     query("id + 10 AS id, at, n FROM edit", 2)?;
     query("id, at, n FROM edit", 2)?;
     query("id + 10 AS id, at, n FROM edit", 1)?;
-    query("id, at, n FROM edit", 1)
+    query("id, at, n FROM edit", 1)?;
+    Ok(())
 }
 
 fn changes_on_either_side_cause_a_full_load(servers: &Servers) -> Result<()> {
