@@ -152,7 +152,7 @@ fn transfer(spec: &TransferSpec, work: Work) -> Result<Summary, Error> {
     let counts = &Counts::default();
     match work {
         Work::Files => {
-            if spec.staged_from.is_some() {
+            if spec.is_staged || spec.staged_from.is_some() {
                 privacy::protect_replacement(spec)?;
             }
             with_progress(counts, || copy::files(spec, counts))

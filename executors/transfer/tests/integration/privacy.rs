@@ -197,10 +197,10 @@ fn connection_error_omits_a_password_that_looks_like_a_path() -> Result<()> {
 #[test]
 fn output_without_a_mode_is_as_private_as_the_file_that_it_replaces() -> Result<()> {
     let workspace = Workspace::new()?;
-    workspace.sh("umask 022; mkdir open; printf 'id,name\\n1,a\\n' > open/rows.csv")?;
+    workspace.sh("umask 022; mkdir open; echo '<p>text</p>' > open/page.html")?;
 
     for (name, spec) in [
-        ("rows.ndjson", "from open/rows.csv\ndrop name"),
+        ("rows.ndjson", "from open/page.html\nextract html"),
         ("open.tar", "from open/\narchive pack"),
         ("output", "from pipe:echo 1"),
     ] {

@@ -142,8 +142,15 @@ fn keeps_blob_types(fixture: &Fixture<'_>) -> Result<()> {
 
     for mode in SERVER_SIDE {
         let to = format!("$RAW/typed-{mode}/");
-        fixture.store.put(&format!("raw/typed-{mode}/log"), &[], b"other")?;
-        fixture.copy("$RAW/typed/", &to, &format!("server_side {mode}\nverify read_back"))?;
+        let options = format!("server_side {mode}\nverify read_back");
+
+        // A blob of another type would have to be deleted before its replacement exists.
+        let log = format!("raw/typed-{mode}/log");
+        fixture.store.put(&log, &[], b"other")?;
+        fixture.run("$RAW/typed/", &to, &options)?.expect(exit::REJECTED, "another blob type")?;
+        ensure!(fixture.store.get(&log)?.body == b"other");
+        fixture.store.request("DELETE", &log, &[], &[])?.ensure_success()?;
+        fixture.copy("$RAW/typed/", &to, &options)?;
 
         for (name, kind) in [("log", "AppendBlob"), ("disk.vhd", "PageBlob")] {
             let copy = fixture.store.get(&format!("raw/typed-{mode}/{name}"))?;
