@@ -22,6 +22,9 @@ use crate::options::Options;
 pub use crate::options::{Mode, Shard};
 pub use crate::tree::{Tree, Value};
 
+/// The file next to the document with the key that `backup.encryption_key` names.
+pub const ENCRYPTION_KEY_FILE: &str = "encryption_key";
+
 /// The work of one built-in task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -80,6 +80,8 @@ pub struct Options {
     pub generations: Option<u64>,
     /// Restore the newest backup generation that is no later than this time.
     pub restore: Option<String>,
+    /// The name of the secret with the key of a backup.
+    pub encryption_key: Option<String>,
     /// Maximum number of concurrent requests or files.
     pub concurrency: usize,
     /// Rate limit in bytes per second for all tasks of an array combined, or 0 for no limit.
@@ -207,6 +209,7 @@ impl Default for Options {
             data_version: None,
             generations: None,
             restore: None,
+            encryption_key: None,
             concurrency: 16,
             rate: 0,
             shard: None,
@@ -293,6 +296,7 @@ impl Options {
             "index.data_stream" => self.data_stream = setting.flag()?,
             "backup.generations" => self.generations = Some(setting.number()?),
             "backup.restore" => self.restore = Some(setting.text()?),
+            "backup.encryption_key" => self.encryption_key = Some(setting.text()?),
             path => return Err(Error::new(path, format!("`{path}` is defined but not implemented"))),
         }
         Ok(())

@@ -141,6 +141,8 @@ const RULES: &[Rule] = &[
     rule("generations", |o| o.generations.is_some(), |t| t.copies_files() && t.options.restore.is_none(),
         "files on both sides (for a database, a `pipe:` source that dumps it), and no `restore`"),
     rule("restore", |o| o.restore.is_some(), |t| t.from.has_files(), "a backup directory as the source"),
+    rule("encryption_key", |o| o.encryption_key.is_some(), |t| t.is_backup_or_restore() || t.options.mode == Mode::Generations,
+        "`generations` or `restore`, because only backups are encrypted"),
 
     // Rows.
     rule("rows.mode", |o| o.rows != RowsMode::Replace, |t| t.loads_rows(), LOAD),

@@ -1,9 +1,9 @@
 //! Backups in generations. A generation is a manifest over shared, content-addressed objects (ADR 69).
 //!
 //! ```text
-//! LOCATION/generations/2026-01-31T03-00-00Z-5f0c2a91d3e7.ndjson   a manifest, written last
-//! LOCATION/objects/9f/9f86d081...                                 a piece of up to 8 MiB, named by its SHA-256
-//! LOCATION/leases/                                                the backups that are running
+//! LOCATION/generations/2026-01-31T03-00-00Z-5f0c2a91d3e7.*   a manifest, written last
+//! LOCATION/objects/9f/9f86d081...                            a piece of a large file, or a bundle of small ones
+//! LOCATION/leases/                                           the backups that are running
 //! ```
 //! An interrupted backup leaves only objects, which the next attempt does not upload again.
 //!
@@ -32,16 +32,21 @@ use lease::{Lease, Purpose};
 use listing::{Cursor, Selection};
 pub use manifest::Trailer;
 use manifest::{Manifest, Writer};
-use pieces::{PIECE_SIZE, Pieces};
+use pieces::MAX_OBJECT_SIZE;
 use repository::Repository;
 pub use restore::Snapshot;
 use verify::Depth;
 
 mod capture;
+mod chunker;
+mod envelope;
+mod extents;
 mod generation;
+mod keys;
 mod lease;
 mod listing;
 mod manifest;
+mod packer;
 mod parallel;
 mod pieces;
 mod repository;
@@ -61,6 +66,10 @@ pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<S
     let backup = Backup::new(spec)?;
     let selection = listing::select(spec, &*backup.source, counts)?;
     backup.repository.create()?;
+    if !backup.repository.is_encrypted() {
+        // This is not in the report, where it would fail an `exact` backup.
+        task::progress::warn("this backup is not encrypted; see `berth transfer keygen --help`");
+    }
 
     let (manifest, tally) = Lease::hold(&backup.repository, Purpose::Backup, |lease| {
         lease.wait_for_sweeps()?;
@@ -103,7 +112,7 @@ pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
     let backup = Backup::new(spec)?;
     let mut generations = backup.repository.generations()?;
     let previous = backup.previous(&generations)?;
-    let pieces = Pieces::list(backup.repository.objects())?;
+    let pieces = backup.repository.pieces()?;
 
     // Add the generation that a real run would write, to see which ones it would displace.
     generations.push(Generation {
@@ -147,8 +156,7 @@ pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
 pub(crate) fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
     let repository = Repository::open(spec, &spec.to)?;
     let manifest = repository.manifest(verify::select(spec, &repository.generations()?)?)?;
-    let faults =
-        verify::check_objects(spec, &manifest, &Pieces::list(repository.objects())?, Depth::Content)?;
+    let faults = verify::check_objects(spec, &manifest, &repository.pieces()?, Depth::Content)?;
     if !faults.files.is_empty() {
         let remedy = "a backup with `verify: read_back` stores these objects again";
         return Err(rejection(&format!("generation {} is damaged; {remedy}", manifest.name), &faults.files));
@@ -161,7 +169,7 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
 
     let source = location::source(spec)?;
     let selection = listing::select(spec, &*source, &Counts::default())?;
-    let differences = verify::compare_source(spec, &*source, selection, &manifest)?;
+    let differences = verify::compare_source(spec, &*source, selection, &manifest, repository.keys())?;
     if !differences.is_empty() {
         let subject = format!("generation {} is intact, but the source differs from it", manifest.name);
         return Err(rejection(&subject, &differences));
@@ -327,7 +335,11 @@ impl<'a> Backup<'a> {
         previous: Option<&Manifest>,
         counts: &Counts,
     ) -> Result<(Manifest, Tally), Error> {
-        let pieces = Pieces::list(self.repository.objects())?;
+        let mut pieces = self.repository.pieces()?;
+        if let Some(previous) = previous {
+            pieces.count_uses(previous)?;
+        }
+
         let mut writer = Writer::new(self.trailer.clone())?;
         let capture = Capture::new(self.spec, &*self.source, &pieces, counts, self.started);
         let tally = capture.run(selection, previous, &mut writer)?;
@@ -349,7 +361,7 @@ impl<'a> Backup<'a> {
             Verify::ReadBack => Depth::Content,
         };
 
-        let pieces = Pieces::list(self.repository.objects())?;
+        let pieces = self.repository.pieces()?;
         let faults = verify::check_objects(self.spec, manifest, &pieces, depth)?;
         faults.damaged.into_iter().try_for_each(|index| pieces.remove(index))?;
         Ok(faults.files)
@@ -380,7 +392,7 @@ fn rejection(subject: &str, entries: &Rejections) -> Error {
 
 /// Returns the number of threads that each hold a piece. Most of the memory is left for listings.
 fn workers(options: &Options) -> usize {
-    let pieces_in_memory = usize::try_from(options.memory / 3 / PIECE_SIZE).unwrap_or(usize::MAX);
+    let pieces_in_memory = usize::try_from(options.memory / 3 / MAX_OBJECT_SIZE).unwrap_or(usize::MAX);
     options.concurrency.min(pieces_in_memory).max(1)
 }
 

@@ -1,12 +1,14 @@
 //! Backups in generations, and restores. Trees are compared with `find` and `sha256sum`.
 //!
 //! Each backup writes a *generation*: a manifest that lists the files, whose contents are stored as *objects*
-//! named by their SHA-256 hash. A file in `leases/` announces a running backup or a *sweep*, which deletes
+//! named by a hash. Small files share an object. A file in `leases/` announces a running backup or a *sweep*, which deletes
 //! unreferenced objects. This file has the helpers of the submodules.
 //!
 //! `workspace.run(spec)` runs `berth-transfer` in a temporary directory (`$DIR`), with one option per line.
 
 mod damage;
+mod format;
+mod keys;
 mod retention;
 mod sources;
 mod stores;
@@ -22,6 +24,13 @@ use crate::support::{Run, Workspace, exit, wait_for};
 
 const BACKUP: &str = "from s/\nto bk/\ngenerations 3\n";
 const RESTORE: &str = "from bk/\nto out/\nrestore latest\n";
+const KEY: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
+
+/// Returns a spec with [`KEY`] as its key.
+fn keyed(workspace: &Workspace, spec: &str) -> Result<String> {
+    workspace.write("spec/encryption_key", format!("{KEY}\n"))?;
+    Ok(format!("{spec}encryption_key k\n"))
+}
 
 /// Creates a workspace, in which `script` has run in the source directory `s`.
 fn source(script: &str) -> Result<Workspace> {
@@ -49,11 +58,24 @@ fn generations(workspace: &Workspace, location: &str) -> Result<Vec<Value>> {
     Ok(run.expect(exit::OK, "")?.stdout.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
 }
 
+/// Returns the text of a manifest or an object that is not encrypted.
+fn decompress(workspace: &Workspace, path: &str) -> Result<String> {
+    Ok(String::from_utf8(zstd::decode_all(workspace.read(path)?.as_slice())?)?)
+}
+
 /// Returns the contents of the objects in `bk`, sorted and separated by spaces.
 fn objects(workspace: &Workspace) -> Result<String> {
-    // `awk 1` prints each file with a final newline, even if it has none.
-    let contents = workspace.sh("find bk/objects -type f -exec awk 1 {} + | sort | xargs")?;
-    Ok(contents.trim().to_owned())
+    let paths = workspace.sh("find bk/objects -type f")?;
+    let mut contents = paths.lines().map(|path| decompress(workspace, path)).collect::<Result<Vec<_>>>()?;
+    contents.sort();
+    Ok(contents.iter().map(|content| content.trim()).collect::<Vec<_>>().join(" "))
+}
+
+/// Changes the text of a manifest in `bk` that is not encrypted.
+fn edit_manifest(workspace: &Workspace, name: &str, edit: impl FnOnce(&str) -> Result<String>) -> Result<()> {
+    let path = format!("bk/generations/{name}.ndjson.zst");
+    let text = edit(&decompress(workspace, &path)?)?;
+    workspace.write(&path, zstd::encode_all(text.as_bytes(), 0)?).map(drop)
 }
 
 /// A transfer in the background, which is killed on drop.

@@ -313,4 +313,10 @@ const BACKUP: &[Definition] = &[
         )
         .aka(&["as_of", "generation"])
         .flags(&[Flag::new("restore", Argument::Optional { placeholder: "TIME", default: "latest" })]),
+    Definition::new("encryption_key", Kind::Text)
+        .help(
+            "Name of the secret with the key that encrypts the backup, as created by `berth transfer keygen`. \
+             Keep a copy outside the cluster.",
+        )
+        .aka(&["encrypt", "encryption", "password", "passphrase"]),
 ];

@@ -1,13 +1,12 @@
-//! Reads the source, stores its pieces and writes the manifest.
+//! Reads the source, stores its content and writes the manifest.
 //!
-//! A backup stores each file as *pieces* of up to 8 MiB, named by their hashes. The *manifest* has one record
-//! per entry, with the digests of its pieces. Workers read, hash and upload one piece at a time. Their
-//! results arrive in the order of the listing, and are assembled into records.
+//! Workers read the files in *blocks*, ahead of the calling thread. That thread passes the blocks to the
+//! [`Packer`] in the order of the listing, which stores them and completes one record per entry.
 //!
 //! The source may be in use, so a file can *drift* from its listed version. If it has only grown, as logs do,
 //! its listed length is stored. After any other change, `settle` looks it up and reads it again, up to three
 //! times. The last of those reads accepts modifications in place. As a last resort, a file smaller than one
-//! piece is stored as a single read finds it. A file that still cannot be captured makes the backup
+//! block is stored as a single read finds it. A file that still cannot be captured makes the backup
 //! incomplete.
 
 use std::sync::Arc;
@@ -18,17 +17,23 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::listing::{Cursor, Selection, is_counted};
 use super::manifest::{Manifest, Record, Writer, buffer_of};
-use super::parallel::map_in_order;
-use super::pieces::{Digest, PIECE_SIZE, Piece, Pieces};
+use super::packer::{Draft, Packer};
+use super::parallel::map_within_budget;
+use super::pieces::Pieces;
 use crate::error::{Error, Kind, Origin, Rejections};
 use crate::report::Report;
 use crate::spec::options::Verify;
 use crate::spec::{TransferSpec, location};
-use crate::store::{Entry, EntryKind, Properties, Source};
+use crate::store::{Entry, EntryKind, PART_SIZE, Properties, Source};
 use crate::task::RateLimiter;
 use crate::task::progress::Counts;
 use crate::task::shutdown;
 
+/// Length of the blocks of a file above [`PART_SIZE`]. A smaller file is one block, so that the store's checksum of
+/// the whole object applies.
+const BLOCK_SIZE: u64 = 4 << 20;
+/// The blocks that are read ahead may take the memory limit divided by this.
+const READ_AHEAD_DIVISOR: u64 = 8;
 /// Number of times that a changed file is read again. The last time, further changes are tolerated.
 const MAX_REREADS: u32 = 3;
 /// The coarsest granularity of file times. A write within it may leave a file's version unchanged.
@@ -57,13 +62,23 @@ pub(super) struct Tally {
 enum Job {
     /// An entry without content, or an unchanged file.
     Known { record: Box<Record>, is_new: bool },
-    /// Reads and stores the piece of `file` with this number.
-    Read { file: Arc<Entry>, number: u64 },
+    /// Reads the block of `file` with this number.
+    Read { file: Arc<File>, number: u64 },
 }
 
 enum Output {
     Known { record: Box<Record>, is_new: bool },
-    Read { file: Arc<Entry>, number: u64, reading: Reading },
+    Read { file: Arc<File>, number: u64, block: Block },
+}
+
+/// A file that is read.
+#[derive(Clone)]
+struct File {
+    entry: Entry,
+    /// Its record in the previous generation, if that is in a bundle that is still stored.
+    earlier: Option<Record>,
+    /// It is unchanged, and is read only to move it to a new bundle.
+    is_moved: bool,
 }
 
 /// How a file has changed while it was read, from harmless to serious.
@@ -80,34 +95,49 @@ enum Drift {
     Unreadable(String),
 }
 
-/// The result of reading consecutive pieces of a file.
-#[derive(Debug, Default)]
-struct Reading {
-    digests: Vec<Digest>,
+/// The result of one read.
+#[derive(Default)]
+struct Block {
+    bytes: Vec<u8>,
     drift: Drift,
     properties: Option<Box<Properties>>,
 }
 
-impl Reading {
-    fn append(&mut self, next: Reading) {
-        self.digests.extend(next.digests);
-        self.drift = next.drift.max(std::mem::take(&mut self.drift));
-        self.properties = self.properties.take().or(next.properties);
+/// The result of reading consecutive blocks of a file.
+struct Reading<'a> {
+    draft: Draft<'a>,
+    drift: Drift,
+    properties: Option<Box<Properties>>,
+}
+
+impl<'a> Reading<'a> {
+    fn new(file: &Entry, packer: &Packer<'a>) -> Reading<'a> {
+        Reading { draft: packer.draft(file.size), drift: Drift::None, properties: None }
+    }
+
+    fn append(&mut self, block: Block, packer: &Packer<'_>) -> Result<(), Error> {
+        self.drift = block.drift.max(std::mem::take(&mut self.drift));
+        self.properties = self.properties.take().or(block.properties);
+
+        // Once a block is missing, the draft is never used.
+        if self.drift >= Drift::Changed { Ok(()) } else { packer.extend(&mut self.draft, block.bytes) }
     }
 }
 
-/// Returns `true` if `earlier` has the content of `entry`, and all its pieces are still stored.
+/// Returns `true` if `earlier` has the content of `entry`, and all its objects are still stored.
 pub(super) fn is_unchanged(entry: &Entry, earlier: &Record, pieces: &Pieces) -> bool {
     let known = &earlier.entry;
     let has_version = !entry.version.is_empty() && entry.version == known.version && entry.size == known.size;
-    entry.kind == known.kind
-        && (has_version || !entry.is_file())
-        && earlier.pieces().all(|piece| pieces.contains(piece))
+    entry.kind == known.kind && (has_version || !entry.is_file()) && pieces.contains_all(&earlier.content)
 }
 
 /// Returns the number of reads for a file. An empty file takes one, for its properties.
 fn read_count(file: &Entry) -> u64 {
-    file.size.div_ceil(PIECE_SIZE).max(1)
+    if file.size <= PART_SIZE { 1 } else { file.size.div_ceil(BLOCK_SIZE) }
+}
+
+fn block_length(file: &Entry, number: u64) -> u64 {
+    if read_count(file) == 1 { file.size } else { BLOCK_SIZE.min(file.size - number * BLOCK_SIZE) }
 }
 
 impl<'a> Capture<'a> {
@@ -144,23 +174,31 @@ impl<'a> Capture<'a> {
         });
 
         let mut tally = Tally::default();
-        let mut current = Reading::default();
-        let consume = |output| match output {
-            Output::Known { record, is_new } => self.write(*record, is_new, writer, &mut tally),
-            Output::Read { file, number, reading } => {
-                current.append(reading);
-                if number + 1 < read_count(&file) {
-                    return Ok(());
+        let mut write = |record, is_new| self.write(record, is_new, writer, &mut tally);
+        let options = &self.spec.options;
+        Packer::run(self.pieces, super::workers(options), &mut write, |packer| {
+            let mut current = None;
+            let consume = |output| match output {
+                Output::Known { record, is_new } => packer.add_record(*record, is_new),
+                Output::Read { file, number, block } => {
+                    let mut reading = current.take().unwrap_or_else(|| Reading::new(&file.entry, packer));
+                    reading.append(block, packer)?;
+                    if number + 1 < read_count(&file.entry) {
+                        current = Some(reading);
+                        return Ok(());
+                    }
+                    self.settle(Arc::unwrap_or_clone(file), reading, packer)
                 }
+            };
 
-                let record = self.settle(Arc::unwrap_or_clone(file), std::mem::take(&mut current))?;
-                let Some(record) = record else { return Ok(()) };
-                self.write(record, true, writer, &mut tally)
-            }
-        };
-
-        let workers = if self.source.is_sequential() { 1 } else { super::workers(&self.spec.options) };
-        map_in_order(workers, jobs, |job| self.work(job), consume)?;
+            let size_of = |job: &Job| match job {
+                Job::Known { .. } => 0,
+                Job::Read { file, number } => block_length(&file.entry, *number),
+            };
+            let readers = if self.source.is_sequential() { 1 } else { options.concurrency };
+            let budget = options.memory / READ_AHEAD_DIVISOR;
+            map_within_budget(readers, budget, size_of, jobs, |job| self.work(job), consume)
+        })?;
         Ok(tally)
     }
 
@@ -172,17 +210,26 @@ impl<'a> Capture<'a> {
         // With `verify: read_back`, an unchanged version is not trusted, and every file with content is read
         // again.
         let trusts_version = self.spec.options.verify != Verify::ReadBack || entry.size == 0;
-        match earlier.filter(|earlier| trusts_version && is_unchanged(&entry, earlier, self.pieces)) {
+        let is_known =
+            trusts_version && earlier.as_ref().is_some_and(|it| is_unchanged(&entry, it, self.pieces));
+        let is_moved = is_known
+            && !entry.properties.is_archived()
+            && earlier.as_ref().is_some_and(|earlier| self.pieces.is_in_sparse_bundle(&earlier.content));
+
+        match earlier {
             // An unchanged file keeps its recorded properties. Those of an object are fetched again by
             // `work`.
-            Some(Record { entry: Entry { properties, .. }, digests }) if !self.has_objects => {
-                known(Record { entry: Entry { properties, ..entry }, digests }, false)
+            Some(Record { entry: Entry { properties, .. }, content }) if is_known && !is_moved => {
+                let entry = if self.has_objects { entry } else { Entry { properties, ..entry } };
+                known(Record { entry, content }, false)
             }
-            Some(Record { digests, .. }) => known(Record { entry, digests }, false),
-            None if !entry.is_file() => known(Record::of(entry), true),
-            None => {
-                let file = Arc::new(entry);
-                Box::new((0..read_count(&file)).map(move |number| Job::Read { file: file.clone(), number }))
+            _ if !entry.is_file() => known(Record::of(entry), true),
+            earlier => {
+                let earlier =
+                    earlier.filter(|it| it.content.slice.is_some() && self.pieces.contains_all(&it.content));
+                let count = read_count(&entry);
+                let file = Arc::new(File { entry, earlier, is_moved });
+                Box::new((0..count).map(move |number| Job::Read { file: file.clone(), number }))
             }
         }
     }
@@ -203,36 +250,34 @@ impl<'a> Capture<'a> {
                 Ok(Output::Known { record, is_new })
             }
             Job::Read { file, number } => {
-                let reading = self.store_piece(&file, number, &Drift::Grown)?;
-                self.counts.done_bytes.fetch_add(Piece::length(file.size, number), Relaxed);
-                Ok(Output::Read { file, number, reading })
+                let block = self.read_block(&file.entry, number, &Drift::Grown)?;
+                self.counts.done_bytes.fetch_add(block_length(&file.entry, number), Relaxed);
+                Ok(Output::Read { file, number, block })
             }
         }
     }
 
-    /// Reads and stores one piece, unless the file has drifted further than `tolerated`.
-    fn store_piece(&self, file: &Entry, number: u64, tolerated: &Drift) -> Result<Reading, Error> {
-        let mut buffer = buffer_of(Piece::length(file.size, number));
-        self.rate_limiter.acquire(buffer.len() as u64)?;
-        let mut reading = match self.read(file, number, &mut buffer) {
-            Ok(reading) => reading,
-            Err(error) => Reading { drift: Drift::Unreadable(reason_of(error)?), ..Reading::default() },
+    /// Reads one block. If the file has drifted further than `tolerated`, its drift is at least `Changed`, so that
+    /// `settle` does not accept it.
+    fn read_block(&self, file: &Entry, number: u64, tolerated: &Drift) -> Result<Block, Error> {
+        self.rate_limiter.acquire(block_length(file, number))?;
+        let mut block = match self.read(file, number) {
+            Ok(block) => block,
+            Err(error) => Block { drift: Drift::Unreadable(reason_of(error)?), ..Block::default() },
         };
 
-        if reading.drift > *tolerated {
-            // The piece is not stored. Report at least `Changed`, so that `settle` does not accept the file
-            // without it.
-            reading.drift = reading.drift.max(Drift::Changed);
-        } else if !buffer.is_empty() {
-            reading.digests.push(self.pieces.store(&buffer)?);
+        if block.drift > *tolerated {
+            block.drift = block.drift.max(Drift::Changed);
         }
-        Ok(reading)
+        Ok(block)
     }
 
-    /// Reads one piece into `buffer`, along with the file's properties if it is the first. If the listed
-    /// version is gone, this reads the file's current content instead, and classifies the change.
-    fn read(&self, file: &Entry, number: u64, buffer: &mut [u8]) -> Result<Reading, Error> {
-        let offset = number * PIECE_SIZE;
+    /// Reads one block, along with the file's properties if it is the first. If the listed version is gone, this
+    /// reads the file's current content instead, and classifies the change.
+    fn read(&self, file: &Entry, number: u64) -> Result<Block, Error> {
+        let mut bytes = buffer_of(block_length(file, number));
+        let buffer = bytes.as_mut_slice();
+        let offset = number * BLOCK_SIZE;
         let (is_read, properties) = if read_count(file) == 1 {
             let properties = self.source.read_whole(file, buffer)?;
             (properties.is_some(), properties)
@@ -255,11 +300,21 @@ impl<'a> Capture<'a> {
             }
         };
 
-        Ok(Reading { digests: Vec::new(), drift, properties: properties.map(Box::new) })
+        Ok(Block { bytes, drift, properties: properties.map(Box::new) })
     }
 
-    /// Returns the record of a file, reading it again if it has changed. Returns `None` if it has vanished.
-    fn settle(&self, mut file: Entry, mut reading: Reading) -> Result<Option<Record>, Error> {
+    /// Adds a file to the generation, reading it again if it has changed. One that has vanished is left out.
+    fn settle<'p>(&self, file: File, mut reading: Reading<'p>, packer: &mut Packer<'p>) -> Result<(), Error> {
+        let File { entry: mut file, earlier, is_moved } = file;
+
+        // Saving space is no reason to lose a file that the backup has.
+        if is_moved
+            && matches!(reading.drift, Drift::Unreadable(_))
+            && let Some(earlier) = earlier
+        {
+            return packer.add_record(earlier, false);
+        }
+
         let mut rereads = 0;
         while reading.drift == Drift::Changed && rereads < MAX_REREADS {
             rereads += 1;
@@ -267,16 +322,18 @@ impl<'a> Capture<'a> {
                 Ok(Some(current)) => current,
                 Ok(None) => {
                     self.spec.report.skipped(&file.path, "it was deleted during the backup");
-                    return Ok(None);
+                    return Ok(());
                 }
-                Err(error) => return Ok(Some(unreadable(&file, reason_of(error)?))),
+                Err(error) => return packer.add_record(unreadable(&file, reason_of(error)?), true),
             };
 
             let tolerated = if rereads < MAX_REREADS { Drift::Grown } else { Drift::Modified };
-            reading = self.reread(&file, &tolerated)?;
+            reading = self.reread(&file, &tolerated, packer)?;
         }
         if reading.drift == Drift::Changed {
-            reading = self.read_at_once(&mut file)?;
+            let block = self.read_at_once(&mut file)?;
+            reading = Reading::new(&file, packer);
+            reading.append(block, packer)?;
         }
 
         match reading.drift {
@@ -289,9 +346,9 @@ impl<'a> Capture<'a> {
             Drift::Modified => self.report_change(&file, "the stored content may be inconsistent"),
             Drift::Changed => {
                 let reason = format!("cannot read {}: it changed during every attempt", file.path);
-                return Ok(Some(unreadable(&file, reason)));
+                return packer.add_record(unreadable(&file, reason), true);
             }
-            Drift::Unreadable(reason) => return Ok(Some(unreadable(&file, reason))),
+            Drift::Unreadable(reason) => return packer.add_record(unreadable(&file, reason), true),
         }
 
         // Without a version, the next backup reads the file again.
@@ -301,15 +358,15 @@ impl<'a> Capture<'a> {
         if let Some(properties) = reading.properties {
             file.properties = *properties;
         }
-        Ok(Some(Record { entry: file, digests: reading.digests }))
+        packer.add_file(file, reading.draft, earlier.map(|earlier| earlier.content))
     }
 
-    /// Reads a file on the calling thread, up to the first piece that fails.
-    fn reread(&self, file: &Entry, tolerated: &Drift) -> Result<Reading, Error> {
-        let mut reading = Reading::default();
+    /// Reads a file on the calling thread, up to the first block that fails.
+    fn reread<'p>(&self, file: &Entry, tolerated: &Drift, packer: &Packer<'p>) -> Result<Reading<'p>, Error> {
+        let mut reading = Reading::new(file, packer);
         for number in 0..read_count(file) {
             shutdown::check()?;
-            reading.append(self.store_piece(file, number, tolerated)?);
+            reading.append(self.read_block(file, number, tolerated)?, packer)?;
             if reading.drift >= Drift::Changed {
                 break;
             }
@@ -317,24 +374,20 @@ impl<'a> Capture<'a> {
         Ok(reading)
     }
 
-    /// Stores whichever content a file has now, if one read covers it, and updates the size. This succeeds for
+    /// Reads whichever content a file has now, if one read covers it, and updates the size. This succeeds for
     /// a file that is rewritten faster than it can be listed and opened.
-    fn read_at_once(&self, file: &mut Entry) -> Result<Reading, Error> {
-        let mut buffer = buffer_of(PIECE_SIZE);
-        let mut reading = Reading::default();
-        reading.drift = match self.source.read_current(file, 0, &mut buffer) {
-            Ok(Some(current)) if current.length < PIECE_SIZE => {
+    fn read_at_once(&self, file: &mut Entry) -> Result<Block, Error> {
+        let mut bytes = buffer_of(PART_SIZE);
+        let drift = match self.source.read_current(file, 0, &mut bytes) {
+            Ok(Some(current)) if current.length < PART_SIZE => {
                 file.size = current.length;
-                buffer.truncate(usize::try_from(current.length).expect("a piece fits in memory"));
-                if file.size > 0 {
-                    reading.digests.push(self.pieces.store(&buffer)?);
-                }
+                bytes.truncate(usize::try_from(current.length).expect("a block fits in memory"));
                 Drift::Modified
             }
             Ok(_) => Drift::Changed,
             Err(error) => Drift::Unreadable(reason_of(error)?),
         };
-        Ok(reading)
+        Ok(Block { bytes, drift, properties: None })
     }
 
     /// Returns `true` if the file could be written again without getting a new version.
@@ -365,10 +418,9 @@ impl<'a> Capture<'a> {
         }
 
         if is_counted(entry) {
-            // `pieces.contains` answers from the listing made before this capture, so a file counts as copied
+            // `contains_all` answers from the listing made before this capture, so a file counts as copied
             // only if some of its content was not stored yet.
-            let is_new =
-                is_new && (entry.size == 0 || !record.pieces().all(|piece| self.pieces.contains(piece)));
+            let is_new = is_new && (entry.size == 0 || !self.pieces.contains_all(&record.content));
             tally.copied += u64::from(is_new);
             self.counts.skipped_files.fetch_add(u64::from(!is_new), Relaxed);
             self.counts.done_files.fetch_add(1, Relaxed);

@@ -1,33 +1,34 @@
 //! The manifest of a generation, in NDJSON: a header, one [`Record`] per entry in bytewise order of the paths,
-//! and a [`Trailer`]. docs/guides/file-backups.md specifies the format.
+//! and a [`Trailer`]. docs/reference/backup-format.md specifies the format.
 //!
-//! A *generation* is the result of one backup. The content of its files is stored separately, in *pieces* of
-//! up to 8 MiB, and a record lists the SHA-256 digests of its file's pieces.
+//! A *generation* is the result of one backup. The content of its files is stored separately, in *objects*, and a
+//! record names those of its file.
 //!
-//! A manifest is kept in a temporary file while it is written or read, so its size does not affect memory use.
-//! Whoever can write to the backup location controls it, so nothing in it is trusted.
+//! A manifest is kept compressed in a temporary file while it is written or read, so its size does not affect memory
+//! use. Without a key, whoever can write to the backup location controls it, so nothing in it is trusted.
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
-use std::path::PathBuf;
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
 use jiff::Timestamp;
 use percent_encoding::{percent_decode_str, percent_encode_byte};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
-use tempfile::TempDir;
+use tempfile::NamedTempFile;
+use zstd::stream::{Decoder, Encoder};
 
-use super::pieces::{Digest, PIECE_SIZE, Piece};
+use super::pieces::{COMPRESSION_LEVEL, Digest, MAX_OBJECT_SIZE, Piece};
 use crate::error::{Error, Kind};
-use crate::privacy;
 use crate::store::{Entry, EntryKind, Owner, PrivateRoot, Properties};
 
-const HEADER: &[u8] = b"{\"type\":\"header\",\"format\":\"berth-backup\",\"version\":1}\n";
+const HEADER: &[u8] = b"{\"type\":\"header\",\"format\":\"berth-backup\",\"version\":2}\n";
 /// Maximum length of the trailer in bytes.
-pub(super) const MAX_TRAILER_LEN: u64 = 4096;
-/// Maximum length of a record in bytes, which limits a file to 7 TiB.
+const MAX_TRAILER_LEN: usize = 256 << 10;
+/// Maximum length of a record in bytes, which limits a file to about 3 TiB.
 const MAX_RECORD_LEN: u64 = 64 << 20;
+/// The binary logarithm of the largest window that a manifest may ask the decompressor to allocate.
+const MAX_WINDOW_LOG: u32 = 23;
 
 /// The last line of a manifest. A truncated manifest has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,13 +67,6 @@ impl Trailer {
         let hosts_differ = self.host.is_some() && other.host.is_some() && self.host != other.host;
         self.source == other.source && !hosts_differ
     }
-
-    /// Parses the last line of `end`, and returns it with its length in bytes.
-    pub(super) fn parse(end: &[u8]) -> Option<(Trailer, u64)> {
-        let line = end.strip_suffix(b"\n")?.rsplit(|byte| *byte == b'\n').next()?;
-        let trailer = serde_json::from_slice(line).ok()?;
-        Some((trailer, line.len() as u64 + 1))
-    }
 }
 
 /// An entry of a generation.
@@ -80,17 +74,50 @@ impl Trailer {
 pub(super) struct Record {
     /// The entry as its source listed it. An empty version makes the next backup read the file again.
     pub(super) entry: Entry,
-    pub(super) digests: Vec<Digest>,
+    pub(super) content: Content,
 }
 
 impl Record {
     /// Returns the record of an entry that has no content.
     pub(super) fn of(entry: Entry) -> Record {
-        Record { entry, digests: Vec::new() }
+        Record { entry, content: Content::default() }
     }
 
-    pub(super) fn pieces(&self) -> impl Iterator<Item = Piece> + '_ {
-        (0..).zip(&self.digests).map(|(number, digest)| Piece::of_file(self.entry.size, number, *digest))
+    /// Returns the objects that the entry needs.
+    pub(super) fn objects(&self) -> impl Iterator<Item = Digest> + '_ {
+        self.content.pieces.iter().map(|piece| piece.digest)
+    }
+}
+
+/// Where the bytes of a file are stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Content {
+    /// The objects that make up a large file, or the bundle that has a small one.
+    pub(super) pieces: Vec<Piece>,
+    pub(super) slice: Option<Slice>,
+}
+
+/// The place of a small file in its bundle.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Slice {
+    pub(super) offset: u64,
+    /// The [abbreviated](Digest::abbreviated) digest of the file alone.
+    pub(super) digest: String,
+}
+
+impl Content {
+    /// Returns `true` if this can be the content of a file of `size` bytes.
+    fn has_size(&self, size: u64) -> bool {
+        let sizes = self.pieces.iter().map(|piece| u64::from(piece.size));
+        if !sizes.clone().all(|size| (1..=MAX_OBJECT_SIZE).contains(&size)) {
+            return false;
+        }
+
+        let total: u64 = sizes.sum();
+        match &self.slice {
+            Some(slice) => self.pieces.len() == 1 && size > 0 && slice.offset.saturating_add(size) <= total,
+            None => size == total,
+        }
     }
 }
 
@@ -103,7 +130,9 @@ struct Line {
     #[serde(default, skip_serializing_if = "is_default")]
     size: u64,
     #[serde(default, skip_serializing_if = "is_default")]
-    pieces: Vec<Digest>,
+    pieces: Vec<Piece>,
+    #[serde(skip_serializing_if = "is_default")]
+    slice: Option<Slice>,
     #[serde(default, skip_serializing_if = "is_default")]
     target: String,
     /// What a special file is, or why an entry is unreadable.
@@ -146,7 +175,7 @@ fn escape(bytes: &[u8]) -> String {
 }
 
 impl Line {
-    fn new(Record { entry, digests }: Record) -> Line {
+    fn new(Record { entry, content: Content { pieces, slice } }: Record) -> Line {
         let mut target = String::new();
         let mut note = String::new();
         let kind = match &entry.kind {
@@ -169,15 +198,27 @@ impl Line {
         let path = escape(entry.path_bytes());
         let mtime_ns = entry.modified.map(Timestamp::as_nanosecond);
         let Entry { size, mode, owner, version, properties, .. } = entry;
-        Line { kind, path, size, pieces: digests, target, note, mode, owner, mtime_ns, version, properties }
+        Line { kind, path, size, pieces, slice, target, note, mode, owner, mtime_ns, version, properties }
     }
 
     /// Returns `None` if the fields contradict each other.
     fn into_record(self) -> Option<Record> {
-        let Line { kind, path, size, pieces, target, note, mode, owner, mtime_ns, version, properties } =
-            self;
-        let has_all_pieces = size.div_ceil(PIECE_SIZE) == pieces.len() as u64;
-        if !has_all_pieces || (size > 0 && kind != LineKind::File) {
+        let Line {
+            kind,
+            path,
+            size,
+            pieces,
+            slice,
+            target,
+            note,
+            mode,
+            owner,
+            mtime_ns,
+            version,
+            properties,
+        } = self;
+        let content = Content { pieces, slice };
+        if !content.has_size(size) || (size > 0 && kind != LineKind::File) {
             return None;
         }
 
@@ -195,14 +236,13 @@ impl Line {
 
         let named = Entry::at(percent_decode_str(&path).collect());
         let entry = Entry { kind, size, version, modified, mode, owner, properties, ..named };
-        Some(Record { entry, digests: pieces })
+        Some(Record { entry, content })
     }
 }
 
 /// Writes a new manifest.
 pub(super) struct Writer {
-    dir: TempDir,
-    file: BufWriter<File>,
+    file: BufWriter<Encoder<'static, NamedTempFile>>,
     digest: Context,
     length: u64,
     trailer: Trailer,
@@ -211,10 +251,12 @@ pub(super) struct Writer {
 impl Writer {
     /// Starts a manifest. The writer fills in the totals, the end time and the digest of `trailer`.
     pub(super) fn new(trailer: Trailer) -> Result<Writer, Error> {
-        let (dir, file) = create().map_err(temp_error)?;
+        let mut file = Encoder::new(temp_file()?, COMPRESSION_LEVEL).map_err(temp_error)?;
+        file.include_checksum(true).map_err(temp_error)?;
+
         let trailer = Trailer { files: 0, bytes: 0, complete: true, ..trailer };
         let mut writer =
-            Writer { dir, file: BufWriter::new(file), digest: Context::new(&SHA256), length: 0, trailer };
+            Writer { file: BufWriter::new(file), digest: Context::new(&SHA256), length: 0, trailer };
         writer.write(HEADER)?;
         Ok(writer)
     }
@@ -230,7 +272,7 @@ impl Writer {
         let line = Line::new(record);
         let text = json_line(&line)?;
         if text.len() as u64 > MAX_RECORD_LEN {
-            let message = format!("cannot back up {}: it is larger than 7 TiB; exclude it", line.path);
+            let message = format!("cannot back up {}: it is larger than about 3 TiB; exclude it", line.path);
             return Err(Error::new(Kind::Rejected, message));
         }
 
@@ -246,125 +288,151 @@ impl Writer {
     pub(super) fn finish(mut self, name: &str) -> Result<Manifest, Error> {
         let finished_ms = Timestamp::now().as_millisecond();
         let trailer = Trailer { sha256: self.digest.finish().into(), finished_ms, ..self.trailer };
-        self.file.write_all(&json_line(&trailer)?).map_err(temp_error)?;
-        self.file.flush().map_err(temp_error)?;
+        let line = json_line(&trailer)?;
+        if line.len() > MAX_TRAILER_LEN {
+            return Err(Error::invalid(
+                "cannot write the manifest: its trailer is too long; use fewer filters",
+            ));
+        }
 
-        Ok(Manifest { name: name.to_owned(), trailer, dir: self.dir, length: self.length })
+        self.file.write_all(&line).map_err(temp_error)?;
+        let encoder = self.file.into_inner().map_err(|error| temp_error(error.into_error()))?;
+        let file = encoder.finish().map_err(temp_error)?;
+        Ok(Manifest { name: name.to_owned(), trailer, file, length: self.length })
     }
 }
 
-/// A local copy of a manifest whose digest is correct.
+/// A local copy of a valid manifest.
 #[derive(Debug)]
 pub(super) struct Manifest {
     /// The name of the generation.
     pub(super) name: String,
     pub(super) trailer: Trailer,
-    dir: TempDir,
-    /// The offset of the trailer.
+    /// Compressed, but not encrypted.
+    file: NamedTempFile,
+    /// The offset of the trailer in the text.
     length: u64,
 }
 
 impl Manifest {
-    /// Copies a manifest of `size` bytes, and checks it. `read` fills a buffer from an offset.
+    /// Checks every line of the compressed manifest in `file`.
     ///
     /// # Errors
     /// Returns [`Kind::Rejected`] if the manifest is damaged.
-    pub(super) fn download(
-        name: &str,
-        size: u64,
-        read: impl Fn(u64, &mut [u8]) -> Result<(), Error>,
-    ) -> Result<Manifest, Error> {
-        let mut buffer = buffer_of(size.min(MAX_TRAILER_LEN));
-        read(size - buffer.len() as u64, &mut buffer)?;
-        let (trailer, trailer_len) =
-            Trailer::parse(&buffer).ok_or_else(|| damaged(name, "it has no trailer"))?;
-
-        let (dir, mut file) = create().map_err(temp_error)?;
+    pub(super) fn check(name: &str, file: NamedTempFile) -> Result<Manifest, Error> {
+        let mut lines = Lines::open(name, &file)?;
         let mut digest = Context::new(&SHA256);
-        let mut offset = 0;
-        let length = size - trailer_len;
-        while offset < length {
-            buffer = buffer_of(PIECE_SIZE.min(length - offset));
-            read(offset, &mut buffer)?;
-            if offset == 0 && !buffer.starts_with(HEADER) {
-                return Err(damaged(name, "it has no header that this release knows"));
+        digest.update(HEADER);
+        loop {
+            lines.advance()?;
+            if lines.is_last()? {
+                break;
             }
 
-            digest.update(&buffer);
-            file.write_all(&buffer).map_err(temp_error)?;
-            offset += buffer.len() as u64;
+            digest.update(&lines.line);
+            lines.parse_record()?;
         }
 
-        if length == 0 || Digest::from(digest.finish()) != trailer.sha256 {
+        let Lines { line, end, .. } = lines;
+        let is_whole = line.len() <= MAX_TRAILER_LEN && line.ends_with(b"\n");
+        let trailer: Option<Trailer> = if is_whole { serde_json::from_slice(&line).ok() } else { None };
+        let trailer = trailer.ok_or_else(|| damaged(name, "it has no trailer"))?;
+        if Digest::from(digest.finish()) != trailer.sha256 {
             return Err(damaged(name, "it does not match its checksum"));
         }
 
-        Ok(Manifest { name: name.to_owned(), trailer, dir, length })
+        Ok(Manifest { name: name.to_owned(), trailer, file, length: end - line.len() as u64 })
     }
 
-    pub(super) fn path(&self) -> PathBuf {
-        self.dir.path().join(FILE_NAME)
+    /// Returns the compressed text.
+    pub(super) fn frame(&self) -> io::Result<impl BufRead> {
+        self.file.reopen().map(BufReader::new)
     }
 
     /// Returns the records. Nothing follows an error.
     pub(super) fn records(&self) -> impl Iterator<Item = Result<Record, Error>> + Send + '_ {
-        let open = || {
-            let mut file = File::open(self.path())?;
-            file.seek(io::SeekFrom::Start(HEADER.len() as u64))?;
-            Ok(BufReader::new(file.take(self.length - HEADER.len() as u64)))
-        };
-
         // Each step takes the reader and puts it back only on success, so an error ends the iteration.
-        let mut state = Some(open().map_err(temp_error));
-        let mut last_path = None;
+        let mut state = Some(Lines::open(&self.name, &self.file));
         std::iter::from_fn(move || {
-            let read = state.take()?.and_then(|mut reader| {
-                let record = self.read_record(&mut reader, &mut last_path)?;
-                state = Some(Ok(reader));
-                Ok(record)
+            let read = state.take()?.and_then(|mut lines| {
+                if lines.end >= self.length {
+                    return Ok(None);
+                }
+
+                lines.advance()?;
+                let record = lines.parse_record()?;
+                state = Some(Ok(lines));
+                Ok(Some(record))
             });
             read.transpose()
         })
     }
+}
 
-    fn read_record(
-        &self,
-        reader: &mut impl BufRead,
-        last_path: &mut Option<Vec<u8>>,
-    ) -> Result<Option<Record>, Error> {
-        let mut text = Vec::new();
-        let length = reader.take(MAX_RECORD_LEN).read_until(b'\n', &mut text).map_err(temp_error)?;
-        if length == 0 {
-            return Ok(None);
+/// Reads the lines of a compressed manifest, in bounded memory.
+struct Lines<'a> {
+    name: &'a str,
+    reader: BufReader<Decoder<'static, BufReader<File>>>,
+    line: Vec<u8>,
+    /// The offset in the text at which `line` ends.
+    end: u64,
+    last_path: Option<Vec<u8>>,
+}
+
+impl<'a> Lines<'a> {
+    /// Reads the header.
+    fn open(name: &'a str, file: &NamedTempFile) -> Result<Lines<'a>, Error> {
+        let mut decoder = file.reopen().and_then(Decoder::new).map_err(temp_error)?;
+        decoder.window_log_max(MAX_WINDOW_LOG).map_err(temp_error)?;
+
+        let mut lines =
+            Lines { name, reader: BufReader::new(decoder), line: Vec::new(), end: 0, last_path: None };
+        lines.advance()?;
+        if lines.line != HEADER {
+            return Err(damaged(name, "it has no header that this release knows"));
         }
+        Ok(lines)
+    }
 
-        let line: Line = serde_json::from_slice(&text).map_err(|error| damaged(&self.name, error))?;
-        let record = line.into_record().ok_or_else(|| damaged(&self.name, "a file has the wrong size"))?;
+    fn advance(&mut self) -> Result<(), Error> {
+        self.line.clear();
+        let read = self.reader.by_ref().take(MAX_RECORD_LEN).read_until(b'\n', &mut self.line);
+        self.end += read.map_err(|error| read_error(self.name, error))? as u64;
+        Ok(())
+    }
+
+    fn is_last(&mut self) -> Result<bool, Error> {
+        Ok(self.reader.fill_buf().map_err(|error| read_error(self.name, error))?.is_empty())
+    }
+
+    fn parse_record(&mut self) -> Result<Record, Error> {
+        // The parser's message could quote a whole line.
+        let line = self.line.strip_suffix(b"\n").and_then(|text| serde_json::from_slice::<Line>(text).ok());
+        let record =
+            line.and_then(Line::into_record).ok_or_else(|| damaged(self.name, "an entry is invalid"))?;
 
         let path = record.entry.path_bytes();
-        let previous_path = last_path.replace(path.to_vec());
+        let previous_path = self.last_path.replace(path.to_vec());
         if previous_path.is_some_and(|previous| *previous >= *path) {
-            return Err(damaged(&self.name, "its paths are not sorted"));
+            return Err(damaged(self.name, "its paths are not sorted"));
         }
-
-        Ok(Some(record))
+        Ok(record)
     }
 }
 
-/// The name of a manifest in its temporary directory.
-const FILE_NAME: &str = "manifest.ndjson";
-
-fn create() -> io::Result<(TempDir, File)> {
-    // Restrict the directory rather than the file. A backup to a local disk copies the file's mode to the
-    // published manifest.
-    let dir = privacy::temp_dir("berth-backup-")?;
-    let file = File::create(dir.path().join(FILE_NAME))?;
-    Ok((dir, file))
+/// Tells a failure of the local disk from one of the decompressor, which means that the manifest is damaged.
+fn read_error(name: &str, error: io::Error) -> Error {
+    if error.raw_os_error().is_some() { temp_error(error) } else { damaged(name, error) }
 }
 
-/// Returns a buffer for at most one piece.
+/// Creates a file that only its owner can read.
+pub(super) fn temp_file() -> Result<NamedTempFile, Error> {
+    NamedTempFile::with_prefix("berth-backup-").map_err(temp_error)
+}
+
+/// Returns a buffer for at most one object.
 pub(super) fn buffer_of(length: u64) -> Vec<u8> {
-    vec![0; usize::try_from(length).expect("a piece fits in memory")]
+    vec![0; usize::try_from(length).expect("an object fits in memory")]
 }
 
 fn json_line(value: &impl Serialize) -> Result<Vec<u8>, Error> {
@@ -373,7 +441,7 @@ fn json_line(value: &impl Serialize) -> Result<Vec<u8>, Error> {
     Ok(text)
 }
 
-fn damaged(name: &str, cause: impl Display) -> Error {
+pub(super) fn damaged(name: &str, cause: impl Display) -> Error {
     let message = format!("cannot read the manifest of generation {name}: {cause}; use another generation");
     Error::new(Kind::Rejected, message)
 }
@@ -391,11 +459,9 @@ mod tests {
     use super::*;
 
     fn download(bytes: &[u8]) -> Result<Vec<Record>, Error> {
-        let read = |offset: u64, buffer: &mut [u8]| {
-            buffer.copy_from_slice(&bytes[usize::try_from(offset).unwrap()..][..buffer.len()]);
-            Ok(())
-        };
-        Manifest::download("g", bytes.len() as u64, read)?.records().collect()
+        let mut file = temp_file()?;
+        file.write_all(bytes).unwrap();
+        Manifest::check("g", file)?.records().collect()
     }
 
     proptest! {
@@ -418,7 +484,7 @@ mod tests {
             let mut writer = Writer::new(Trailer::default()).unwrap();
             records.iter().for_each(|record| writer.push(record.clone()).unwrap());
             let manifest = writer.finish("g").unwrap();
-            let bytes = std::fs::read(manifest.path()).unwrap();
+            let bytes = std::fs::read(manifest.file.path()).unwrap();
             prop_assert_eq!(download(&bytes), Ok(records));
             prop_assert!(download(&bytes[..cut.index(bytes.len())]).is_err());
         }

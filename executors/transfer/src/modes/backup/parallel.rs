@@ -20,6 +20,19 @@ pub(super) fn map_in_order<J: Send, R: Send>(
     workers: usize,
     jobs: impl Iterator<Item = Result<J, Error>>,
     work: impl Fn(J) -> Result<R, Error> + Sync,
+    consume: impl FnMut(R) -> Result<(), Error>,
+) -> Result<(), Error> {
+    map_within_budget(workers, 0, |_| 0, jobs, work, consume)
+}
+
+/// Like [`map_in_order`], for large results. `size_of` tells the bytes that a job will need, and no further job
+/// starts while those that have not been consumed need more than `budget`.
+pub(super) fn map_within_budget<J: Send, R: Send>(
+    workers: usize,
+    budget: u64,
+    size_of: impl Fn(&J) -> u64,
+    jobs: impl Iterator<Item = Result<J, Error>>,
+    work: impl Fn(J) -> Result<R, Error> + Sync,
     mut consume: impl FnMut(R) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let (sender, receiver) = sync_channel::<(J, SyncSender<Result<R, Error>>)>(workers);
@@ -42,20 +55,25 @@ pub(super) fn map_in_order<J: Send, R: Send>(
 
         // Each job has its own reply channel. Reading those in turn restores the order.
         let mut pending = VecDeque::new();
+        let mut pending_size = 0;
         for job in jobs {
             shutdown::check()?;
+            let job = job?;
+            let size = size_of(&job);
             let (reply, result) = sync_channel(1);
-            sender.send((job?, reply)).map_err(|_| lost())?;
-            pending.push_back(result);
+            sender.send((job, reply)).map_err(|_| lost())?;
+            pending.push_back((result, size));
+            pending_size += size;
 
-            if pending.len() > workers * WINDOW_PER_WORKER
-                && let Some(oldest) = pending.pop_front()
+            while (pending.len() > workers * WINDOW_PER_WORKER || pending_size > budget)
+                && let Some((oldest, size)) = pending.pop_front()
             {
+                pending_size -= size;
                 consume(wait(oldest)?)?;
             }
         }
 
-        for result in pending {
+        for (result, _) in pending {
             consume(wait(result)?)?;
         }
         Ok(())

@@ -1,26 +1,32 @@
-//! Content-addressed storage: each piece of a file is an object named by its SHA-256.
+//! Content-addressed storage. An *object* holds a piece of a large file, or a bundle of small ones. It is named by a
+//! hash of its content, compressed, and encrypted if there is a key.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::FileExt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use ring::digest::SHA256;
 use serde::{Deserialize, Serialize};
 
-use super::manifest::{buffer_of, temp_error};
-use super::repository::Directory;
+use super::keys::Keys;
+use super::manifest::{Content, Manifest, buffer_of, temp_error};
+use super::repository::{Directory, OBJECTS};
 use crate::error::{Error, Kind, Origin};
 use crate::store::{Entry, WriteOutcome};
 
-/// Length in bytes of every piece of a file except the last. It is part of the format.
-pub(super) const PIECE_SIZE: u64 = 8 << 20;
+/// Maximum length of an object's content in bytes. It is part of the format.
+pub(super) const MAX_OBJECT_SIZE: u64 = 8 << 20;
+/// Maximum length of an object in the store. Compression and encryption add far less than this margin.
+const MAX_STORED_SIZE: u64 = MAX_OBJECT_SIZE + (64 << 10);
+/// The Zstandard level of objects and manifests.
+pub(super) const COMPRESSION_LEVEL: i32 = 3;
 /// Number of times that an object is read or written before the failure counts.
 const MAX_ATTEMPTS: u32 = 3;
 
-/// A SHA-256 digest, written as lowercase hexadecimal digits.
+/// A SHA-256 digest or an HMAC-SHA-256 tag, written as lowercase hexadecimal digits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(super) struct Digest([u8; 32]);
@@ -31,6 +37,15 @@ impl Digest {
 
     pub(super) fn of(bytes: &[u8]) -> Digest {
         ring::digest::digest(&SHA256, bytes).into()
+    }
+
+    pub(super) fn from_bytes(bytes: &[u8]) -> Digest {
+        Digest(bytes.try_into().expect("the algorithm is SHA-256"))
+    }
+
+    /// Returns the first half of the text form, which suffices to compare two versions of one file.
+    pub(super) fn abbreviated(self) -> String {
+        self.to_string()[..Digest::HEX_LEN / 2].to_owned()
     }
 
     pub(super) fn parse(text: &str) -> Option<Digest> {
@@ -53,7 +68,7 @@ impl Digest {
 
 impl From<ring::digest::Digest> for Digest {
     fn from(digest: ring::digest::Digest) -> Digest {
-        Digest(digest.as_ref().try_into().expect("the algorithm is SHA-256"))
+        Digest::from_bytes(digest.as_ref())
     }
 }
 
@@ -77,29 +92,37 @@ impl TryFrom<String> for Digest {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A reference to an object. A manifest has it as an array.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(Digest, u32, u32)", into = "(Digest, u32, u32)")]
 pub(super) struct Piece {
     pub(super) digest: Digest,
-    pub(super) length: u64,
+    /// Length of the content in bytes.
+    pub(super) size: u32,
+    /// Length of the object in the store, by which a listing shows that it is truncated.
+    stored_size: u32,
 }
 
-impl Piece {
-    /// Returns the piece with the given number, from 0, of a file of `size` bytes.
-    pub(super) fn of_file(size: u64, number: u64, digest: Digest) -> Piece {
-        Piece { digest, length: Piece::length(size, number) }
-    }
-
-    pub(super) fn length(size: u64, number: u64) -> u64 {
-        PIECE_SIZE.min(size.saturating_sub(number * PIECE_SIZE))
+impl From<(Digest, u32, u32)> for Piece {
+    fn from((digest, size, stored_size): (Digest, u32, u32)) -> Piece {
+        Piece { digest, size, stored_size }
     }
 }
 
-/// A listed object, in 48 bytes. The rest of its entry is needed only to read or delete it, and is on disk.
+impl From<Piece> for (Digest, u32, u32) {
+    fn from(piece: Piece) -> (Digest, u32, u32) {
+        (piece.digest, piece.size, piece.stored_size)
+    }
+}
+
+/// A listed object, in 56 bytes. The rest of its entry is needed only to read or delete it, and is on disk.
 #[derive(Debug)]
 struct Slot {
     digest: Digest,
-    /// Saturates, because no piece is that large.
-    size: u32,
+    /// Saturates, because no object is that large.
+    stored_size: u32,
+    /// Number of bytes of its content that the previous generation uses.
+    used: u32,
     entry_len: u32,
     entry_offset: u64,
 }
@@ -108,6 +131,7 @@ struct Slot {
 #[derive(Debug)]
 pub(super) struct Pieces {
     directory: Directory,
+    keys: Arc<Keys>,
     /// Sorted by digest.
     slots: Vec<Slot>,
     entries: File,
@@ -115,7 +139,7 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    pub(super) fn list(directory: Directory) -> Result<Pieces, Error> {
+    pub(super) fn list(directory: Directory, keys: Arc<Keys>) -> Result<Pieces, Error> {
         let mut entries = BufWriter::new(tempfile::tempfile().map_err(temp_error)?);
         let mut slots = Vec::new();
         let mut entry_offset = 0;
@@ -126,9 +150,9 @@ impl Pieces {
             let json = serde_json::to_vec(&file).map_err(|error| temp_error(error.into()))?;
             entries.write_all(&json).map_err(temp_error)?;
 
-            let size = u32::try_from(file.size).unwrap_or(u32::MAX);
-            let entry_len = u32::try_from(json.len()).unwrap_or(u32::MAX);
-            slots.push(Slot { digest, size, entry_len, entry_offset });
+            let stored_size = saturate(file.size);
+            let entry_len = saturate(json.len() as u64);
+            slots.push(Slot { digest, stored_size, used: 0, entry_len, entry_offset });
             entry_offset += json.len() as u64;
         }
 
@@ -137,7 +161,31 @@ impl Pieces {
         slots.dedup_by_key(|slot| slot.digest);
 
         let entries = entries.into_inner().map_err(|error| temp_error(error.into_error()))?;
-        Ok(Pieces { directory, slots, entries, added: Mutex::default() })
+        Ok(Pieces { directory, keys, slots, entries, added: Mutex::default() })
+    }
+
+    /// Notes how much of each object the previous generation uses.
+    pub(super) fn count_uses(&mut self, previous: &Manifest) -> Result<(), Error> {
+        for record in previous.records() {
+            let record = record?;
+            for piece in &record.content.pieces {
+                let Some(index) = self.index_of_intact(*piece) else { continue };
+                let used = &mut self.slots[index].used;
+                *used = used.saturating_add(piece.size.min(saturate(record.entry.size)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `true` for a file in a bundle of which the previous generation uses less than half. Such files move
+    /// to a new bundle, so that the old one is deleted in time without any compaction.
+    pub(super) fn is_in_sparse_bundle(&self, content: &Content) -> bool {
+        let (Some(_), [bundle]) = (&content.slice, content.pieces.as_slice()) else { return false };
+        self.index_of(bundle.digest).is_some_and(|index| self.slots[index].used < bundle.size.div_ceil(2))
+    }
+
+    pub(super) fn keys(&self) -> &Keys {
+        &self.keys
     }
 
     /// Returns the number of listed objects. Their indexes are below it.
@@ -150,9 +198,18 @@ impl Pieces {
         self.slots.binary_search_by_key(&digest, |slot| slot.digest).ok()
     }
 
-    /// Returns `true` if the listing has the piece, with the right length.
+    fn index_of_intact(&self, piece: Piece) -> Option<usize> {
+        self.index_of(piece.digest).filter(|index| self.slots[*index].stored_size == piece.stored_size)
+    }
+
+    /// Returns `true` if the listing has the object, with the right length.
     pub(super) fn contains(&self, piece: Piece) -> bool {
-        self.index_of(piece.digest).is_some_and(|index| u64::from(self.slots[index].size) == piece.length)
+        self.index_of_intact(piece).is_some()
+    }
+
+    /// Returns `true` if the listing has all objects of a file.
+    pub(super) fn contains_all(&self, content: &Content) -> bool {
+        content.pieces.iter().all(|piece| self.contains(*piece))
     }
 
     fn entry(&self, index: usize) -> Result<Entry, Error> {
@@ -166,27 +223,52 @@ impl Pieces {
         self.index_of(digest).map(|index| self.entry(index)).transpose()
     }
 
-    /// Stores a piece unless it is there already.
-    pub(super) fn store(&self, bytes: &[u8]) -> Result<Digest, Error> {
-        let piece = Piece { digest: Digest::of(bytes), length: bytes.len() as u64 };
-        // A thread that finds the digest need not wait for the upload, whose failure fails the whole backup.
-        if !self.contains(piece) && self.added().insert(piece.digest) {
-            self.upload(piece, bytes)?;
+    /// Stores an object unless it is there already.
+    pub(super) fn store(&self, content: Vec<u8>) -> Result<Piece, Error> {
+        let digest = self.keys.digest(&content);
+        let size = saturate(content.len() as u64);
+        let slot = self.index_of(digest).map(|index| &self.slots[index]);
+        let listed = slot.map(|slot| Piece { digest, size, stored_size: slot.stored_size });
+        if let Some(listed) = listed
+            && slot.is_some_and(|slot| slot.used > 0)
+        {
+            return Ok(listed);
         }
-        Ok(piece.digest)
+
+        // The previous generation does not vouch for the length of a listed object, so it is computed.
+        let failed = |error| Error::new(Kind::Failed, format!("cannot encode an object: {error}"));
+        let frame = zstd::bulk::compress(&content, COMPRESSION_LEVEL).map_err(failed)?;
+        drop(content);
+        let stored_size = self.keys.sealed_len(frame.len());
+        let piece = Piece { digest, size, stored_size: saturate(stored_size as u64) };
+
+        // Another release of the compressor may have written an intact object of another length.
+        if let Some(listed) = listed
+            && (listed == piece || self.read(digest).is_ok())
+        {
+            return Ok(listed);
+        }
+
+        // A thread that finds the digest need not wait for the upload, whose failure fails the whole backup.
+        let is_first = self.added.lock().unwrap_or_else(PoisonError::into_inner).insert(digest);
+        if is_first {
+            let mut stored = Vec::with_capacity(stored_size);
+            self.keys
+                .seal(&format!("{OBJECTS}{}", digest.path()), frame.as_slice(), &mut stored)
+                .map_err(failed)?;
+            drop(frame);
+            self.upload(digest, &stored)?;
+        }
+        Ok(piece)
     }
 
-    fn added(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
-        self.added.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn upload(&self, piece: Piece, bytes: &[u8]) -> Result<(), Error> {
-        let path = piece.digest.path();
-        let mut existing = self.listed(piece.digest)?;
+    fn upload(&self, digest: Digest, bytes: &[u8]) -> Result<(), Error> {
+        let path = digest.path();
+        let mut existing = self.listed(digest)?;
         let mut failure =
             Error::new(Kind::Conflict, format!("cannot write objects/{path}: it keeps changing"));
         for _ in 0..MAX_ATTEMPTS {
-            // A concurrent backup may be storing the same piece.
+            // A concurrent backup may be storing the same object.
             match self.directory.put(&path, bytes, existing.as_ref()) {
                 Ok(WriteOutcome::Done { .. }) => return Ok(()),
                 Ok(WriteOutcome::Changed) => {}
@@ -195,18 +277,18 @@ impl Pieces {
             }
 
             existing = self.directory.find(&path)?;
-            if existing.as_ref().is_some_and(|file| file.size == piece.length) {
+            if existing.as_ref().is_some_and(|file| file.size == bytes.len() as u64) {
                 return Ok(());
             }
         }
         Err(failure)
     }
 
-    /// Reads a whole piece into `buffer`, which has its length, and checks its digest.
+    /// Returns the content of an object, which is checked against its name.
     ///
     /// # Errors
     /// The origin is [`Origin::IntegrityCheck`] only if the object is missing or damaged.
-    pub(super) fn read(&self, digest: Digest, buffer: &mut [u8]) -> Result<(), Error> {
+    pub(super) fn read(&self, digest: Digest) -> Result<Vec<u8>, Error> {
         let path = digest.path();
         let fault = |cause| {
             Error::new(Kind::Rejected, format!("objects/{path} {cause} in the backup"))
@@ -221,14 +303,31 @@ impl Pieces {
                 None => self.directory.find(&path)?.ok_or_else(|| fault("is missing"))?,
             };
 
-            if file.size == buffer.len() as u64
-                && self.directory.read(&file, 0, buffer)?.is_some()
-                && Digest::of(buffer) == digest
+            if file.size > MAX_STORED_SIZE {
+                continue;
+            }
+
+            let mut stored = buffer_of(file.size);
+            if self.directory.read(&file, 0, &mut stored)?.is_some()
+                && let Some(content) = self.decode(digest, stored)
             {
-                return Ok(());
+                return Ok(content);
             }
         }
         Err(fault("is damaged"))
+    }
+
+    /// Returns `None` unless `stored` is the object with this name.
+    fn decode(&self, digest: Digest, stored: Vec<u8>) -> Option<Vec<u8>> {
+        let mut frame = Vec::with_capacity(stored.len());
+        self.keys.open(&format!("{OBJECTS}{}", digest.path()), stored.as_slice(), &mut frame).ok()?;
+        drop(stored);
+
+        // Decompression fails rather than exceed the capacity, whatever the frame claims.
+        let claimed = zstd::zstd_safe::get_frame_content_size(&frame).ok()?;
+        let capacity = usize::try_from(claimed.unwrap_or(u64::MAX).min(MAX_OBJECT_SIZE)).ok()?;
+        let content = zstd::bulk::decompress(&frame, capacity).ok()?;
+        (self.keys.digest(&content) == digest).then_some(content)
     }
 
     /// Deletes a listed object.
@@ -236,8 +335,12 @@ impl Pieces {
         self.directory.remove(&self.entry(index)?)
     }
 
-    /// Makes the stored pieces durable.
+    /// Makes the stored objects durable.
     pub(super) fn sync(&self) -> Result<(), Error> {
         self.directory.sync()
     }
+}
+
+fn saturate(length: u64) -> u32 {
+    u32::try_from(length).unwrap_or(u32::MAX)
 }

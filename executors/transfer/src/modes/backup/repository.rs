@@ -1,24 +1,38 @@
 //! The directories of a backup location, in any store of files.
+//!
+//! The file name of a manifest says which key it has. A listing thus tells a wrong key from damage, and the location
+//! needs no configuration file that two first backups could both write.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{BufReader, Seek as _, Write as _};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use jiff::Timestamp;
 
+use super::envelope;
 use super::generation::{self, Generation};
-use super::manifest::{MAX_TRAILER_LEN, Manifest, Trailer, buffer_of};
+use super::keys::Keys;
+use super::manifest::{Manifest, Trailer, buffer_of, damaged, temp_error, temp_file};
 use super::parallel::map_in_order;
-use crate::copy;
+use super::pieces::Pieces;
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::location::{self, Endpoints};
 use crate::spec::options::Options;
-use crate::store::{self, Entry, EntryKind, Prune, WriteOutcome};
+use crate::store::{self, Entry, EntryKind, PART_SIZE, Prune, WriteOutcome};
 use crate::task::progress::Counts;
+use crate::{copy, privacy};
 
-const OBJECTS: &str = "objects/";
+pub(super) const OBJECTS: &str = "objects/";
 const GENERATIONS: &str = "generations/";
 const LEASES: &str = "leases/";
-const MANIFEST_SUFFIX: &str = ".ndjson";
+/// What follows the first dot in the file name of a manifest without a key.
+const PLAIN_EXTENSION: &str = "ndjson.zst";
+/// What follows the key's ID in the file name of an encrypted manifest.
+const ENCRYPTED_SUFFIX: &str = ".enc";
+/// Maximum number of manifests that are checked at once. Each needs several megabytes.
+const MAX_CHECKS: usize = 4;
 /// The mode of the three directories on a disk, before the umask. They hold private files, but the runs of a
 /// tenant have only their group in common.
 const DIRECTORY_MODE: u32 = 0o770;
@@ -31,10 +45,14 @@ pub(super) struct Repository {
     objects: Directory,
     generations: Directory,
     leases: Directory,
+    keys: Arc<Keys>,
+    /// The manifests that have been checked, by path, so that this process checks each version once.
+    checked: Mutex<HashMap<String, Generation>>,
 }
 
 impl Repository {
     pub(super) fn open(spec: &TransferSpec, location: &str) -> Result<Repository, Error> {
+        let keys = Arc::new(Keys::load(spec)?);
         let root = super::as_directory(location);
         let Options { concurrency, memory, retry_timeout, .. } = spec.options;
         let options = Options { concurrency, memory, retry_timeout, ..Options::default() };
@@ -48,7 +66,14 @@ impl Repository {
 
         let [objects, generations, leases] =
             [OBJECTS, GENERATIONS, LEASES].map(|name| Directory::open(&spec, name));
-        Ok(Repository { objects: objects?, generations: generations?, leases: leases?, spec })
+        Ok(Repository {
+            objects: objects?,
+            generations: generations?,
+            leases: leases?,
+            spec,
+            keys,
+            checked: Mutex::default(),
+        })
     }
 
     pub(super) fn location(&self) -> &str {
@@ -69,39 +94,101 @@ impl Repository {
         Ok(())
     }
 
-    pub(super) fn objects(&self) -> Directory {
-        self.objects.clone()
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.keys.id().is_some()
+    }
+
+    pub(super) fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    /// Lists the objects.
+    pub(super) fn pieces(&self) -> Result<Pieces, Error> {
+        Pieces::list(self.objects.clone(), self.keys.clone())
     }
 
     pub(super) fn leases(&self) -> Directory {
         self.leases.clone()
     }
 
-    /// Lists the generations from the oldest to the newest. It reads only the trailers.
+    /// Lists the generations from the oldest to the newest. One counts as damaged unless all of its manifest is valid.
+    ///
+    /// # Errors
+    /// Returns [`Kind::Invalid`] if a manifest does not have this backup's key.
     pub(super) fn generations(&self) -> Result<Vec<Generation>, Error> {
+        let files = self.manifest_files()?;
+        self.ensure_own_key(&files)?;
+
         let mut generations = Vec::new();
         let add = |generation| {
             generations.extend(generation);
             Ok(())
         };
-        map_in_order(
-            self.spec.options.concurrency,
-            self.generations.files(),
-            |file| self.describe(file),
-            add,
-        )?;
+        let workers = self.spec.options.concurrency.min(MAX_CHECKS);
+        map_in_order(workers, files.into_iter().map(Ok), |file| self.describe_once(file), add)?;
 
         generation::sort(&mut generations);
         Ok(generations)
     }
 
-    /// Returns `None` for an unrelated file, and for a manifest that has been deleted since it was listed.
+    /// Lists the files that are named after a generation, whatever their key or format.
+    fn manifest_files(&self) -> Result<Vec<Entry>, Error> {
+        let is_unrelated = |file: &Entry| generation::time_of(split_file_name(file).0).is_none();
+        self.generations.files().filter(|file| !file.as_ref().is_ok_and(is_unrelated)).collect()
+    }
+
+    /// Returns what follows the first dot in the file names of this backup's manifests.
+    fn extension(&self) -> String {
+        self.keys.id().map_or_else(|| PLAIN_EXTENSION.to_owned(), |id| format!("{id}{ENCRYPTED_SUFFIX}"))
+    }
+
+    /// Fails unless all manifests have this backup's key. Passing over one would have its objects deleted, and
+    /// reading an unencrypted one despite a key would let the store forge it.
+    fn ensure_own_key(&self, files: &[Entry]) -> Result<(), Error> {
+        let extension = self.extension();
+        let is_own = |file: &Entry| split_file_name(file).1 == extension;
+        let Some(foreign) = files.iter().find(|file| !is_own(file)) else { return Ok(()) };
+
+        let (cause, remedy) = match split_file_name(foreign).1 {
+            PLAIN_EXTENSION => {
+                ("is not encrypted", "omit the key, or use a new location for encrypted backups")
+            }
+            other if !other.ends_with(ENCRYPTED_SUFFIX) => ("has an unknown format", "use a new location"),
+            _ if self.is_encrypted() => ("has another key", "use that key, or a new location for a new key"),
+            _ => ("is encrypted", "give its key in `backup.encryption_key` (`--key-file`)"),
+        };
+        let remedy = if files.iter().any(is_own) {
+            "the location has manifests of two kinds, so find out who wrote them, and move the foreign ones elsewhere"
+        } else {
+            remedy
+        };
+
+        let location = self.location();
+        let path = foreign.path.escape_debug();
+        Err(Error::invalid(format!(
+            "cannot use the backup in {location}: {GENERATIONS}{path} {cause}; {remedy}"
+        )))
+    }
+
+    fn describe_once(&self, file: Entry) -> Result<Option<Generation>, Error> {
+        let checked = || self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = checked().get(&file.path).filter(|known| known.file == file) {
+            return Ok(Some(known.clone()));
+        }
+
+        let generation = self.describe(file)?;
+        if let Some(generation) = &generation {
+            checked().insert(generation.file.path.clone(), generation.clone());
+        }
+        Ok(generation)
+    }
+
+    /// Returns `None` for a manifest that has been deleted since it was listed.
     fn describe(&self, file: Entry) -> Result<Option<Generation>, Error> {
-        let name = file.path.strip_suffix(MANIFEST_SUFFIX).unwrap_or_default().to_owned();
+        let name = split_file_name(&file).0.to_owned();
         let Some(time) = generation::time_of(&name) else { return Ok(None) };
 
-        let mut end = buffer_of(file.size.min(MAX_TRAILER_LEN));
-        if self.generations.read(&file, file.size - end.len() as u64, &mut end)?.is_none() {
+        let Some(stored) = self.download(&file)? else {
             if self.generations.find(&file.path)?.is_none() {
                 return Ok(None);
             }
@@ -109,9 +196,14 @@ impl Repository {
             // Overlooking a manifest that still exists would have its objects deleted.
             let message = format!("cannot read generation {name}: its manifest has just changed; try again");
             return Err(Error::new(Kind::Conflict, message));
-        }
+        };
 
-        let trailer = Trailer::parse(&end).map(|(trailer, _)| trailer);
+        let trailer = match self.decode(&file, stored) {
+            Ok(manifest) => Some(manifest.trailer),
+            Err(Error { kind: Kind::Rejected, .. }) => None,
+            Err(error) => return Err(error),
+        };
+
         // A damaged generation is dated by its name. Its start and sequence are taken to be the latest possible.
         let unknown = || Trailer {
             time_ms: time.as_millisecond(),
@@ -136,16 +228,64 @@ impl Repository {
     pub(super) fn manifest(&self, Generation { name, file, .. }: &Generation) -> Result<Manifest, Error> {
         let deleted =
             || Error::new(Kind::NotFound, format!("cannot read generation {name}: it has just been deleted"));
-        Manifest::download(name, file.size, |offset, buffer| {
-            self.generations.read(file, offset, buffer)?.ok_or_else(deleted)
-        })
+        self.decode(file, self.download(file)?.ok_or_else(deleted)?)
+    }
+
+    /// Copies a manifest to a temporary file. Returns `None` if it has changed or been deleted.
+    fn download(&self, file: &Entry) -> Result<Option<File>, Error> {
+        let mut stored = tempfile::tempfile().map_err(temp_error)?;
+        let mut offset = 0;
+        while offset < file.size {
+            let mut buffer = buffer_of(PART_SIZE.min(file.size - offset));
+            if self.generations.read(file, offset, &mut buffer)?.is_none() {
+                return Ok(None);
+            }
+
+            stored.write_all(&buffer).map_err(temp_error)?;
+            offset += buffer.len() as u64;
+        }
+
+        stored.rewind().map_err(temp_error)?;
+        Ok(Some(stored))
+    }
+
+    /// Authenticates all of a downloaded manifest, and only then parses it.
+    fn decode(&self, file: &Entry, stored: File) -> Result<Manifest, Error> {
+        let name = split_file_name(file).0;
+        let frame = temp_file()?;
+        match self.keys.open(&format!("{GENERATIONS}{}", file.path), BufReader::new(stored), &frame) {
+            Ok(()) => Manifest::check(name, frame),
+            Err(error @ envelope::Error::NotAuthentic) => Err(damaged(name, error)),
+            Err(envelope::Error::Io(error)) => Err(temp_error(error)),
+        }
     }
 
     /// Uploads a manifest, which makes its generation visible.
+    ///
+    /// Two first backups with different keys may overlap. Each lists the manifests after it has written its own, so
+    /// at least one sees the other's, and withdraws.
     pub(super) fn publish(&self, manifest: &Manifest) -> Result<(), Error> {
-        let to = format!("{}{GENERATIONS}{}{MANIFEST_SUFFIX}", self.location(), manifest.name);
-        let spec = TransferSpec { from: manifest.path().display().to_string(), to, ..self.spec.clone() };
-        copy::files(&spec, &Counts::default()).map(drop)
+        let file_name = format!("{}.{}", manifest.name, self.extension());
+        let path = format!("{GENERATIONS}{file_name}");
+
+        // Restrict the directory rather than the file. A backup to a local disk copies the file's mode.
+        let dir = privacy::temp_dir("berth-backup-").map_err(temp_error)?;
+        let stored = dir.path().join("manifest");
+        let seal = || self.keys.seal(&path, manifest.frame()?, File::create(&stored)?);
+        seal().map_err(temp_error)?;
+
+        self.ensure_own_key(&self.manifest_files()?)?;
+        let to = format!("{}{path}", self.location());
+        let spec = TransferSpec { from: stored.display().to_string(), to, ..self.spec.clone() };
+        copy::files(&spec, &Counts::default())?;
+
+        let files = self.manifest_files()?;
+        let Err(error) = self.ensure_own_key(&files) else { return Ok(()) };
+        if let Some(own) = files.iter().find(|file| file.path == file_name) {
+            self.generations.remove(own)?;
+            self.generations.sync()?;
+        }
+        Err(error)
     }
 
     /// Deletes the partial files that killed backups have left in a store with directories. No backup may be
@@ -178,6 +318,11 @@ impl Repository {
         }
         self.generations.sync()
     }
+}
+
+/// Splits the file name of a manifest into the name of its generation and its extension.
+fn split_file_name(file: &Entry) -> (&str, &str) {
+    file.path.split_once('.').unwrap_or((&file.path, ""))
 }
 
 /// One of the directories of a backup location. Clones share their connections.

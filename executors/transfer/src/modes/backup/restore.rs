@@ -1,7 +1,7 @@
 //! Restores a generation by presenting it as a [`Source`] to the copy engine.
 //!
-//! A *generation* is the result of one backup: a manifest that lists each file as a sequence of *pieces*,
-//! which are objects of up to 8 MiB named by their digests.
+//! A *generation* is the result of one backup: a manifest that lists each file as a sequence of *extents*,
+//! which are ranges of objects.
 //!
 //! The copy engine provides filters, resuming, mirroring, shards, dry runs and verification, and its sinks
 //! keep the paths and symlinks of a hostile manifest inside the destination.
@@ -11,10 +11,10 @@ use std::sync::Arc;
 use berth_transfer_spec::Store;
 use jiff::Timestamp;
 
+use super::extents::{self, Reader};
 use super::generation::Selector;
 use super::listing::Cursor;
-use super::manifest::{Manifest, Record, buffer_of};
-use super::pieces::{Digest, PIECE_SIZE, Piece, Pieces};
+use super::manifest::{Manifest, Record};
 use super::repository::Repository;
 use crate::error::{Error, Kind};
 use crate::spec::filter::Filter;
@@ -25,16 +25,15 @@ use crate::task::progress;
 
 /// An open generation.
 ///
-/// The `version` of each file that it lists is the hexadecimal digests of the file's pieces, concatenated,
-/// followed by a hash of its attributes. `read` thus finds a piece's digest in the entry itself, without
-/// searching the manifest. Any difference in content or attributes also gives another version, which causes a
-/// new copy.
+/// The `version` of each file that it lists is the file's extents, followed by a space and a hash of its
+/// attributes. `read` thus finds the objects in the entry itself, without searching the manifest. Any difference
+/// in content or attributes also gives another version, which causes a new copy.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     location: String,
     opened: Timestamp,
     manifest: Arc<Manifest>,
-    pieces: Arc<Pieces>,
+    reader: Arc<Reader>,
 }
 
 impl Snapshot {
@@ -54,7 +53,7 @@ impl Snapshot {
             location: repository.location().to_owned(),
             opened: Timestamp::now(),
             manifest: Arc::new(repository.manifest(generation)?),
-            pieces: Arc::new(Pieces::list(repository.objects())?),
+            reader: Arc::new(Reader::new(repository.pieces()?, spec.options.memory)),
         })
     }
 
@@ -65,7 +64,7 @@ impl Snapshot {
     /// Returns `spec` as an ordinary transfer from this generation.
     pub(crate) fn as_source_of(&self, spec: &TransferSpec) -> TransferSpec {
         let concurrency = super::workers(&spec.options);
-        let options = Options { restore: None, concurrency, ..spec.options.clone() };
+        let options = Options { restore: None, encryption_key: None, concurrency, ..spec.options.clone() };
         TransferSpec {
             from: self.location.clone(),
             options,
@@ -139,7 +138,7 @@ impl Loss {
 }
 
 /// Converts a record to the entry that a [`Snapshot`] lists.
-fn entry_of(Record { mut entry, digests }: Record) -> Entry {
+fn entry_of(Record { mut entry, content }: Record) -> Entry {
     if let EntryKind::Unreadable { reason } = &mut entry.kind {
         *reason = format!("{} is not in this incomplete generation: {reason}", entry.path);
     }
@@ -154,16 +153,10 @@ fn entry_of(Record { mut entry, digests }: Record) -> Entry {
     let modified = entry.modified.map(|time| time.to_string());
     let properties = entry.clone().without_tier().properties;
     let attributes = serde_json::json!([entry.mode, entry.owner, modified, properties]);
-    entry.version = digests.iter().map(Digest::to_string).collect();
+    entry.version = extents::encode(&content, entry.size);
+    entry.version.push(' ');
     entry.version.push_str(&super::short_hash(&attributes.to_string()));
     entry
-}
-
-/// Returns a piece of a file that a [`Snapshot`] has listed.
-fn piece_of(file: &Entry, number: u64) -> Option<Piece> {
-    let start = usize::try_from(number).ok()? * Digest::HEX_LEN;
-    let digest = Digest::parse(file.version.get(start..start + Digest::HEX_LEN)?)?;
-    Some(Piece::of_file(file.size, number, digest))
 }
 
 impl Source for Snapshot {
@@ -179,7 +172,7 @@ impl Source for Snapshot {
         Ok(self.manifest.trailer.root)
     }
 
-    fn read(&self, file: &Entry, mut offset: u64, mut buffer: &mut [u8]) -> Result<Option<()>, Error> {
+    fn read(&self, file: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         let failed = |error: Error| match error.kind {
             Kind::Rejected => {
                 let path = &file.path;
@@ -189,28 +182,7 @@ impl Source for Snapshot {
             _ => error,
         };
 
-        while !buffer.is_empty() {
-            if offset >= file.size {
-                return Ok(None);
-            }
-
-            let Some(piece) = piece_of(file, offset / PIECE_SIZE) else { return Ok(None) };
-            let start = usize::try_from(offset % PIECE_SIZE).expect("a piece fits in memory");
-            let length = usize::try_from(piece.length).expect("a piece fits in memory");
-            let (part, rest) = buffer.split_at_mut(buffer.len().min(length - start));
-
-            if part.len() == length {
-                self.pieces.read(piece.digest, part).map_err(failed)?;
-            } else {
-                // Only a whole piece can be verified.
-                let mut whole = buffer_of(piece.length);
-                self.pieces.read(piece.digest, &mut whole).map_err(failed)?;
-                part.copy_from_slice(&whole[start..start + part.len()]);
-            }
-
-            offset += part.len() as u64;
-            buffer = rest;
-        }
-        Ok(Some(()))
+        let Some((extents, _)) = file.version.rsplit_once(' ') else { return Ok(None) };
+        self.reader.read(extents, offset, buffer).map_err(failed)
     }
 }

@@ -3,7 +3,6 @@
 use super::generation;
 use super::lease::{Lease, Purpose};
 use super::parallel::map_in_order;
-use super::pieces::Pieces;
 use super::repository::Repository;
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
@@ -43,11 +42,11 @@ fn sweep(spec: &TransferSpec, repository: &Repository, lease: &Lease) -> Result<
     }
 
     // Mark the objects that any remaining generation names.
-    let pieces = Pieces::list(repository.objects())?;
+    let pieces = repository.pieces()?;
     let mut is_referenced = vec![false; pieces.count()];
     for generation in repository.generations()? {
         for record in repository.manifest(&generation)?.records() {
-            for index in record?.digests.into_iter().filter_map(|digest| pieces.index_of(digest)) {
+            for index in record?.objects().filter_map(|digest| pieces.index_of(digest)) {
                 is_referenced[index] = true;
             }
         }

@@ -1,13 +1,16 @@
 //! Checks a generation against its objects, and against its source.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jiff::ToSpan as _;
 
 use super::capture::report_omission;
 use super::generation::{Generation, Selector};
+use super::keys::Keys;
 use super::listing::{Cursor, Selection};
 use super::manifest::{Manifest, Record, buffer_of};
 use super::parallel::map_in_order;
-use super::pieces::{Digest, PIECE_SIZE, Piece, Pieces};
+use super::pieces::{Piece, Pieces};
 use crate::error::{Error, Kind, Origin, Rejections};
 use crate::spec::TransferSpec;
 use crate::store::{Entry, EntryKind, Source};
@@ -57,44 +60,47 @@ pub(super) fn check_objects(
     pieces: &Pieces,
     depth: Depth,
 ) -> Result<Faults, Error> {
-    let mut faults = Faults::default();
     let mut is_seen = vec![false; pieces.count()];
     let rate_limiter = RateLimiter::new(spec.options.rate);
 
-    // A piece that is not listed with the right size is always read, to get the error that describes its fault.
+    // An object that is not listed with the right size is always read, to get the error that describes its fault.
+    let mut unlisted = BTreeSet::new();
     let mut needs_check = |piece: &Piece| match pieces.index_of(piece.digest) {
-        Some(index) if pieces.contains(*piece) => {
-            depth == Depth::Content && !std::mem::replace(&mut is_seen[index], true)
-        }
-        _ => true,
+        Some(_) if depth == Depth::Listing && pieces.contains(*piece) => false,
+        Some(index) => !std::mem::replace(&mut is_seen[index], true),
+        None => unlisted.insert(piece.digest),
     };
     let jobs = manifest.records().flat_map(|record| match record {
-        Ok(record) => {
-            let job = |piece| Ok((record.entry.path.clone(), piece));
-            record.pieces().filter(&mut needs_check).map(job).collect()
-        }
+        Ok(record) => record.content.pieces.into_iter().filter(&mut needs_check).map(Ok).collect(),
         Err(error) => vec![Err(error)],
     });
 
-    let read = |(path, piece): (String, Piece)| {
-        rate_limiter.acquire(piece.length)?;
-        match pieces.read(piece.digest, &mut buffer_of(piece.length)) {
+    let read = |piece: Piece| {
+        rate_limiter.acquire(piece.size.into())?;
+        match pieces.read(piece.digest) {
             // An object that the store refuses to read, such as an archived one, may be intact.
-            Err(error) if error.origin == Origin::IntegrityCheck => {
-                Ok(Some((format!("{path}: {error}"), piece)))
-            }
-            read => read.map(|()| None),
+            Err(error) if error.origin == Origin::IntegrityCheck => Ok(Some((piece.digest, error))),
+            read => read.map(|_| None),
         }
     };
 
+    let mut errors = BTreeMap::new();
     map_in_order(super::workers(&spec.options), jobs, read, |fault| {
-        if let Some((message, piece)) = fault {
-            faults.files.add(message);
-            faults.damaged.extend(pieces.index_of(piece.digest));
-        }
+        errors.extend(fault);
         Ok(())
     })?;
-    Ok(faults)
+    if errors.is_empty() {
+        return Ok(Faults::default());
+    }
+
+    let mut files = Rejections::default();
+    for record in manifest.records() {
+        let record = record?;
+        if let Some(error) = record.objects().find_map(|digest| errors.get(&digest)) {
+            files.add(format!("{}: {error}", record.entry.path));
+        }
+    }
+    Ok(Faults { files, damaged: errors.keys().filter_map(|digest| pieces.index_of(*digest)).collect() })
 }
 
 /// Compares the source with a manifest, by reading every file. Returns the differences.
@@ -103,6 +109,7 @@ pub(super) fn compare_source(
     source: &dyn Source,
     selection: Selection,
     manifest: &Manifest,
+    keys: &Keys,
 ) -> Result<Rejections, Error> {
     let mut cursor = Cursor::new(Some(manifest));
     let mut differences = Rejections::default();
@@ -117,7 +124,7 @@ pub(super) fn compare_source(
             }
             (EntryKind::Unreadable { reason }, _) => Some(reason.as_str()),
             (_, None) => Some("it is not in the generation"),
-            (_, Some(record)) => difference(source, &entry, &record, &rate_limiter)?,
+            (_, Some(record)) => difference(source, &entry, &record, keys, &rate_limiter)?,
         };
         Ok(difference.map(|difference| format!("{}: {difference}", entry.path)))
     };
@@ -135,6 +142,7 @@ fn difference(
     source: &dyn Source,
     entry: &Entry,
     record: &Record,
+    keys: &Keys,
     rate_limiter: &RateLimiter,
 ) -> Result<Option<&'static str>, Error> {
     let stored = &record.entry;
@@ -142,15 +150,21 @@ fn difference(
         return Ok(Some("its type, size or target differs"));
     }
 
-    for (number, piece) in (0..).zip(record.pieces()) {
+    let mut offset = 0;
+    for piece in &record.content.pieces {
+        let slice = record.content.slice.as_ref();
+        let length = if slice.is_some() { stored.size } else { piece.size.into() };
         shutdown::check()?;
-        rate_limiter.acquire(piece.length)?;
+        rate_limiter.acquire(length)?;
 
-        let mut buffer = buffer_of(piece.length);
-        let is_read = source.read(entry, number * PIECE_SIZE, &mut buffer)?.is_some();
-        if !is_read || Digest::of(&buffer) != piece.digest {
+        let mut buffer = buffer_of(length);
+        let is_read = source.read(entry, offset, &mut buffer)?.is_some();
+        let digest = keys.digest(&buffer);
+        let is_same = slice.map_or(digest == piece.digest, |slice| digest.abbreviated() == slice.digest);
+        if !is_read || !is_same {
             return Ok(Some("its content differs"));
         }
+        offset += length;
     }
 
     if entry.mode != stored.mode || entry.owner != stored.owner {

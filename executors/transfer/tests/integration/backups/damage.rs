@@ -1,43 +1,52 @@
 //! Damaged objects, and damaged or hostile manifests.
 //!
 //! Each backup writes a *generation*: a manifest that lists the files, whose contents are stored as *objects*
-//! named by their SHA-256 hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
+//! named by a hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
 //! keeps three generations, and `RESTORE` restores the latest to `out`. `objects` returns the sorted contents
 //! of all objects. `expect(code, text)` checks a transfer's exit code, and that its stderr contains `text`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{BACKUP, RESTORE, objects, source};
-use crate::support::{Workspace, exit};
+use super::{BACKUP, RESTORE, edit_manifest, generations, keyed, objects, source};
+use crate::support::{Workspace, exit, random_bytes};
 
-/// Shell words for the object of the file `s/a`.
+/// Shell words for the object that holds the file `s/a` and nothing else.
 const OBJECT_OF_A: &str = "$(find bk/objects -name $(sha256sum < s/a | cut -c 1-64))";
 
-/// Replaces the entries of the only manifest, and gives it a valid checksum.
-fn forge(workspace: &Workspace, entries: &[Value]) -> Result<()> {
-    let path = workspace.sh("printf %s bk/generations/*")?;
-    let original = String::from_utf8(workspace.read(&path)?)?;
-    let lines: Vec<Value> = original.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
-    let header = original.lines().take(1).map(str::to_owned);
-    let body: String = header.chain(entries.iter().map(Value::to_string)).map(|line| line + "\n").collect();
-    workspace.write(&path, &body)?;
-    let mut trailer = lines[lines.len() - 1].clone();
-    trailer["sha256"] = workspace.sh(&format!("sha256sum {path}"))?[..64].into();
-    workspace.write(&path, format!("{body}{trailer}\n")).map(drop)
+/// Replaces the entries of a manifest, and gives it a valid checksum.
+fn forge(workspace: &Workspace, name: &str, entries: &[Value]) -> Result<()> {
+    edit_manifest(workspace, name, |original| {
+        let header = original.lines().take(1).map(str::to_owned);
+        let body: String =
+            header.chain(entries.iter().map(Value::to_string)).map(|line| line + "\n").collect();
+        workspace.write("body", &body)?;
+
+        let mut trailer: Value = serde_json::from_str(original.lines().last().context("it is empty")?)?;
+        trailer["sha256"] = workspace.sh("sha256sum body")?[..64].into();
+        Ok(format!("{body}{trailer}\n"))
+    })
 }
 
 #[test]
 fn hostile_manifest_changes_nothing_outside_destination() -> Result<()> {
     let workspace = source("echo 1 > a; mkdir -m 700 ../outside; echo kept > ../outside/file")?;
-    workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    let backup = workspace.run(BACKUP)?.expect(exit::OK, "")?;
 
     let outside = workspace.path("outside").display().to_string();
     let file = |path: &str| json!({ "type": "file", "path": path, "mode": 0o777 });
     let link = json!({ "type": "symlink", "path": "link", "target": outside, "mode": 0o777 });
     let dir = |path: &str| json!({ "type": "directory", "path": path, "mode": 0o777, "mtime_ns": 0 });
     let huge = json!({ "type": "file", "path": "huge", "size": u64::MAX });
-    let foreign = json!({ "type": "file", "path": "p", "size": 5, "pieces": ["../../outside/file"] });
+    let foreign = json!({ "type": "file", "path": "p", "size": 5, "pieces": [["../../outside/file", 5, 5]] });
+
+    // The object of `a` has two bytes.
+    let id = workspace.sh("sha256sum < s/a")?[..64].to_owned();
+    let piece = |size: u64| json!({ "type": "file", "path": "p", "size": size, "pieces": [[id, size, 11]] });
+    let slice = |offset: u64| {
+        let slice = json!({ "offset": offset, "digest": "" });
+        json!({ "type": "file", "path": "p", "size": 1, "pieces": [[id, 100, 11]], "slice": slice })
+    };
 
     let state = || workspace.sh("find outside -printf '%p %s %m %T@\\n'");
     let before = state()?;
@@ -53,8 +62,12 @@ fn hostile_manifest_changes_nothing_outside_destination() -> Result<()> {
         vec![file("link/file"), link.clone()],
         vec![huge],
         vec![foreign],
+        vec![piece(3)],
+        vec![piece(u32::MAX.into())],
+        vec![slice(2)],
+        vec![slice(u64::MAX)],
     ] {
-        forge(&workspace, &entries)?;
+        forge(&workspace, backup.output("generation"), &entries)?;
 
         // The second restore finds the symlink of the first.
         for options in ["", "mirror 100"] {
@@ -69,9 +82,9 @@ fn hostile_manifest_changes_nothing_outside_destination() -> Result<()> {
 
 #[test]
 fn damaged_object_is_named_and_replaced_by_reading_back() -> Result<()> {
-    let workspace = source("echo 1 > a; echo 2 > b")?;
+    let workspace = source("seq 60000 > a; echo 2 > b")?;
     workspace.run(BACKUP)?.expect(exit::OK, "")?;
-    workspace.sh(&format!("echo x > {OBJECT_OF_A}"))?;
+    workspace.sh(&format!("printf xxxx | dd of={OBJECT_OF_A} bs=1 seek=100 conv=notrunc"))?;
     workspace.run(RESTORE)?.expect(exit::REJECTED, "cannot restore a: objects/")?;
     ensure!(workspace.sh("ls -A out")? == "b\n");
     workspace.run(&format!("{BACKUP}only verify"))?.expect(exit::REJECTED, "is damaged")?;
@@ -81,25 +94,83 @@ fn damaged_object_is_named_and_replaced_by_reading_back() -> Result<()> {
 }
 
 #[test]
+fn damaged_swapped_or_forged_object_fails_only_its_own_files() -> Result<()> {
+    // `$bundle` has the files `a` and `b`, `$piece` has `c`, and `$other` has `d`.
+    let cases = [
+        ("printf xxxx | dd of=$bundle bs=1 seek=8 conv=notrunc", "a b"),
+        ("rm $bundle", "a b"),
+        ("truncate -s -1 $piece", "c"),
+        ("echo >> $piece", "c"),
+        ("mv $piece t; mv $other $piece; mv t $other", "c d"),
+        ("cp forged $bundle", "a b"),
+        ("cp bomb $piece", "c"),
+        ("truncate -s 1T $piece", "c"),
+    ];
+    let bomb = zstd::encode_all(std::io::Read::take(std::io::repeat(0), 64 << 20), 1)?;
+
+    for ((damage, affected), has_key) in cases.into_iter().flat_map(|case| [(case, false), (case, true)]) {
+        let workspace = source("echo 1 > a; echo 2 > b; : > e")?;
+        workspace.write("s/c", random_bytes(300_000))?;
+        workspace.write("s/d", random_bytes(400_000))?;
+        workspace.write("forged", zstd::encode_all(&b"3\n4\n"[..], 0)?)?;
+        workspace.write("bomb", &bomb)?;
+        let run =
+            |spec: &str| workspace.run(&if has_key { keyed(&workspace, spec)? } else { spec.to_owned() });
+        run(BACKUP)?.expect(exit::OK, "")?;
+        workspace.sh(&format!("set -- $(ls -Sr bk/objects/*/*); bundle=$1 piece=$2 other=$3; {damage}"))?;
+
+        let restore = run(RESTORE)?.expect(exit::REJECTED, "")?;
+        let verify = run(&format!("{BACKUP}only verify\n"))?.expect(exit::REJECTED, "is damaged")?;
+        for name in ["a", "b", "c", "d", "e"] {
+            let is_affected = affected.contains(name);
+            ensure!(
+                restore.stderr.contains(&format!("restore {name}: objects/")) == is_affected,
+                "{restore:?}"
+            );
+            ensure!(verify.stderr.contains(&format!(" {name}: objects/")) == is_affected, "{verify:?}");
+            let check = if is_affected {
+                format!("test ! -e out/{name}")
+            } else {
+                format!("cmp s/{name} out/{name}")
+            };
+            workspace.sh(&check).context(damage)?;
+        }
+
+        run(&format!("{BACKUP}verify read_back\n"))?.expect(exit::OK, "")?;
+        run(RESTORE)?.expect(exit::OK, "")?;
+        workspace.sh("diff -r s out")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn missing_or_truncated_object_is_stored_again() -> Result<()> {
     let workspace = source("echo 1 > a")?;
     workspace.run(BACKUP)?.expect(exit::OK, "")?;
     for damage in ["rm", "truncate -s 1"] {
         workspace.sh(&format!("{damage} {OBJECT_OF_A}"))?;
         workspace.run(BACKUP)?.expect(exit::OK, "1 copied")?;
-        ensure!(workspace.sh(&format!("cat {OBJECT_OF_A}"))? == "1\n");
+        ensure!(objects(&workspace)? == "1");
     }
     Ok(())
 }
 
 #[test]
 fn damaged_manifest_fails_restore_and_protects_objects() -> Result<()> {
-    for damage in ["truncate -s -5", "sed -i s/name-a/name-b/"] {
+    let damages: [fn(&Workspace, &str) -> Result<()>; 4] = [
+        |workspace, name| workspace.sh(&format!("truncate -s -1 bk/generations/{name}.*")).map(drop),
+        |workspace, name| edit_manifest(workspace, name, |text| Ok(text[..text.len() - 5].to_owned())),
+        |workspace, name| edit_manifest(workspace, name, |text| Ok(text.replace("name-a", "name-b"))),
+        // A few kilobytes decompress to a line that exceeds the limit.
+        |workspace, name| edit_manifest(workspace, name, |text| Ok(" ".repeat(65 << 20) + text)),
+    ];
+    for damage in damages {
         let workspace = source("echo 1 > name-a")?;
         workspace.run(BACKUP)?.expect(exit::OK, "")?;
         workspace.sh("echo 2 > s/name-a")?;
         let newest = workspace.run(BACKUP)?;
-        workspace.sh(&format!("{damage} bk/generations/{}.ndjson", newest.output("generation")))?;
+        damage(&workspace, newest.output("generation"))?;
+        ensure!(generations(&workspace, "bk/")?.iter().filter(|it| it["complete"] == true).count() == 1);
         workspace.run(RESTORE)?.expect(exit::REJECTED, "cannot read the manifest")?;
 
         // Nobody can tell which objects the damaged manifest needs, so the next backup must delete none.

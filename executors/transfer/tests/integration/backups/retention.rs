@@ -1,7 +1,7 @@
 //! Choosing and deleting generations, also next to backups that are running or have been killed.
 //!
 //! Each backup writes a *generation*: a manifest that lists the files, whose contents are stored as *objects*
-//! named by their SHA-256 hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
+//! named by a hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
 //! keeps three generations, and `RESTORE` restores the latest to `out`. `objects` returns the sorted contents
 //! of all objects. It thus shows which generations have survived.
 //!
@@ -10,29 +10,37 @@
 //! `expect(code, text)` checks the exit code and that stderr contains `text`, and `expect_output` checks one
 //! of the transfer's named outputs.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
 
-use super::{BACKUP, Background, Paused, RESTORE, generations, objects, run_on, source};
+use super::{BACKUP, Background, Paused, RESTORE, edit_manifest, generations, objects, run_on, source};
 use crate::support::{Run, Workspace, exit, wait_for};
 
 /// Changes numbers in the trailer of the generation that a backup wrote, to simulate another time.
 fn set_times(workspace: &Workspace, backup: &Run, fields: &[(&str, i64)]) -> Result<()> {
-    let manifest = format!("bk/generations/{}.ndjson", backup.output("generation"));
-    for (field, value) in fields {
-        workspace.sh(&format!(r#"sed -i -E '$s/"{field}":[0-9]+/"{field}":{value}/' {manifest}"#))?;
-    }
-    Ok(())
+    edit_manifest(workspace, backup.output("generation"), |text| {
+        let (body, trailer) = text.trim_end().rsplit_once('\n').context("the manifest has one line")?;
+        let mut trailer: Value = serde_json::from_str(trailer)?;
+        for (field, value) in fields {
+            trailer[field] = (*value).into();
+        }
+        Ok(format!("{body}\n{trailer}\n"))
+    })
 }
 
 #[test]
 fn keeps_newest_generations_and_restores_by_time_or_name() -> Result<()> {
     let workspace = source("echo shared > b")?;
+    // `b` gets an object of its own, which outlives this generation.
+    let date = "2025-12-31T03:00:00Z";
+    Run::of(workspace.command(BACKUP)?.env("BERTH_LOGICAL_DATE", date))?.expect(exit::OK, "1 file")?;
+
     for (day, content) in [(1, "1"), (2, "2"), (3, "3"), (5, "retried"), (5, "5")] {
         workspace.write("s/a", content)?;
         run_on(&workspace, day, BACKUP)?.expect(exit::OK, "2 files")?;
     }
 
-    // The two generations of day 5 count as one of the three, so only day 1 has expired.
+    // The two generations of day 5 count as one of the three, so of January only day 1 has expired.
     ensure!(objects(&workspace)? == "2 3 5 retried shared");
     let listed = generations(&workspace, "bk/")?;
 
@@ -205,8 +213,8 @@ fn simultaneous_backups_do_not_collide() -> Result<()> {
 
 #[test]
 fn objects_of_running_backup_stay_and_killed_backup_resumes() -> Result<()> {
-    let workspace = source("seq -s - 1000 > a; echo b > b; mkdir ../other; echo other > ../other/c")?;
-    // The rate limit lets the first file pass, and holds back the second for an hour.
+    let workspace = source("seq -s - 60000 > a; echo b > b; mkdir ../other; echo other > ../other/c")?;
+    // The first file is one piece. The rate limit lets it pass, and holds back the second for days.
     let stalled = Background::start(&workspace, &format!("{BACKUP}at_once 1\nmax_rate 1"))?;
     let first = || workspace.sh("stat -c '%n %i' bk/objects/*/$(sha256sum < s/a | cut -c 1-64)").ok();
     let stored = wait_for("the first object", first)?;

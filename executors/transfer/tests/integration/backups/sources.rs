@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use berth_test_support::Capability;
 
-use super::{BACKUP, Paused, RESTORE, generations, source};
+use super::{BACKUP, Paused, RESTORE, generations, objects, source};
 use crate::support::exit;
 
 #[test]
@@ -63,7 +63,8 @@ fn symlink_that_appears_after_listing_is_not_followed() -> Result<()> {
     let paused = Paused::start(&workspace, "bk", &[BACKUP])?;
     workspace.sh("rm -r s/a s/d; ln -s ../private/key s/a; ln -s ../private s/d")?;
     ensure!(paused.finish(exit::OK)?.contains("2 skipped"));
-    workspace.sh("! grep -r secret bk").map(drop)
+    ensure!(objects(&workspace)? == "1");
+    Ok(())
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! What a backup keeps, in each store.
 //!
 //! Each backup writes a *generation*: a manifest that lists the files, whose contents are stored as *objects*
-//! named by their SHA-256 hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
+//! named by a hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
 //! keeps three generations, and `RESTORE` restores the latest to `out`. `Paused` holds backups after they
 //! have listed their source, until `finish`. `expect(code, text)` checks the exit code and that stderr
 //! contains `text`, and `expect_output` checks one of the transfer's named outputs.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write as _;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
@@ -13,11 +14,11 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
 
-use super::{BACKUP, Paused, RESTORE, describe, ensure_tree, generations, source};
+use super::{BACKUP, Paused, RESTORE, decompress, describe, ensure_tree, generations, source};
 use crate::support::{Azurite, ObjectStore, SeaweedFs, Sshd, Workspace, exit, random_bytes};
 
-const GUIDE: &str = include_str!("../../../../../docs/guides/file-backups.md");
 const TREE: &str = r#"
     mkdir -p releases/3 pg_tblspc private; echo app > releases/3/app; ln -s releases/3 current
     ln -s /nowhere dangling; mkfifo fifo; echo part > x.berth-part; : > empty
@@ -27,7 +28,7 @@ const TREE: &str = r#"
     touch -h -d '2001-02-03 04:05:06.123456789' private/key private current; touch -d 1969-07-20 tool
 "#;
 
-/// Backs up an awkward tree twice, and restores it with and without Berth. `download` copies the location to
+/// Backs up an awkward tree twice, and restores it. `download` copies the location to
 /// the directory `copy`.
 fn check_location(workspace: &Workspace, location: &str, download: impl Fn() -> Result<()>) -> Result<()> {
     workspace.write("s/large", random_bytes((8 << 20) + 1))?;
@@ -53,14 +54,20 @@ fn check_location(workspace: &Workspace, location: &str, download: impl Fn() -> 
     ensure_tree(workspace, "out", &expected)?;
 
     download()?;
-    let count = workspace.sh("find copy -type f | wc -l")?;
-    ensure!(count.trim() == "10", "expected one manifest and nine objects, but found {count} files");
 
-    // The user guide has a script that restores a backup without Berth. Run exactly that script.
-    let script = GUIDE.split("```python\n").nth(1).and_then(|rest| rest.split("```").next());
-    workspace.write("restore.py", script.context("the guide has no script")?)?;
-    workspace.sh(&format!("python3 restore.py copy/generations/{name}.ndjson by-hand"))?;
-    ensure_tree(workspace, "by-hand", &expected)
+    // Only the manifest and the objects that it names remain.
+    let manifest = format!("copy/generations/{name}.ndjson.zst");
+    let mut needed = BTreeSet::from([manifest.clone()]);
+    for line in decompress(workspace, &manifest)?.lines() {
+        let entry: Value = serde_json::from_str(line)?;
+        for piece in entry["pieces"].as_array().into_iter().flatten() {
+            let id = piece[0].as_str().context("a piece has no ID")?;
+            needed.insert(format!("copy/objects/{}/{id}", &id[..2]));
+        }
+    }
+    let found: BTreeSet<String> = workspace.sh("find copy -type f")?.lines().map(str::to_owned).collect();
+    ensure!(found == needed, "{found:?} instead of {needed:?}");
+    Ok(())
 }
 
 fn check_object_store(store: &dyn ObjectStore, scheme: &str) -> Result<()> {
