@@ -72,6 +72,7 @@ impl Sections for Settings {
         ("server.grpc_key", Kind::String),
         ("server.backup.to", Kind::String),
         ("server.backup.connection_file", Kind::String),
+        ("server.backup.key_file", Kind::String),
         ("server.backup.interval", Kind::String),
         ("server.backup.generations", Kind::Integer),
         ("server.sso.issuer", Kind::String),

@@ -7,7 +7,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use berth_durable::write_private_file;
 use berth_transfer_spec::Store;
 use berth_transfer_spec::azure::SasUrl;
-use berth_transfer_spec::document::{Document, Mode, Transfer};
+use berth_transfer_spec::document::{Document, ENCRYPTION_KEY_FILE, Mode, Transfer, Value as OptionValue};
 use berth_transfer_spec::secrets;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -52,10 +52,25 @@ pub(crate) fn map_exit_status(status: ExitStatus) -> Result<Exit, Failure> {
     Err(Failure::silent(exit))
 }
 
-/// Creates a private temporary directory with the transfer spec and the connections that `locations` refer
-/// to.
-pub(crate) fn create_spec_dir(transfer: Transfer, locations: &[&str]) -> Result<TempDir, Failure> {
+/// Creates a private temporary directory with the transfer spec, the connections that `locations` refer to, and the
+/// key of a backup.
+pub(crate) fn create_spec_dir(
+    mut transfer: Transfer,
+    locations: &[&str],
+    key_file: Option<&Path>,
+) -> Result<TempDir, Failure> {
     let dir = tempfile::Builder::new().prefix("berth-cp-").tempdir()?;
+    if let Some(path) = key_file {
+        let name = OptionValue::Text(ENCRYPTION_KEY_FILE.to_owned());
+        transfer.options.merge("backup", OptionValue::entry("encryption_key", name));
+
+        // The message omits the argument, which may be the key itself by mistake.
+        let unreadable =
+            |error| Failure::usage(format!("cannot read the file that --key-file names: {error}"));
+        let target = fs::canonicalize(path).map_err(unreadable)?;
+        std::os::unix::fs::symlink(target, dir.path().join(ENCRYPTION_KEY_FILE))?;
+    }
+
     write_private_file(&dir.path().join(Document::FILE), Document::Transfer(transfer).to_json().as_bytes())?;
     link_connections(locations, dir.path())?;
     Ok(dir)
@@ -72,13 +87,13 @@ pub(crate) fn transfer_command(dir: &TempDir) -> Result<Command, Failure> {
 }
 
 /// Lists a location, as one JSON object per item. `mode` selects files or backup generations.
-pub(crate) fn list(location: &str, mode: Mode) -> Result<Vec<Value>, Failure> {
+pub(crate) fn list(location: &str, mode: Mode, key_file: Option<&Path>) -> Result<Vec<Value>, Failure> {
     // A missing program is reported first, because creating a missing connection would not help.
     require()?;
 
     let mut transfer = Transfer::new(&resolve_location(location), "");
     transfer.attempt.mode = mode;
-    let dir = create_spec_dir(transfer, &[location])?;
+    let dir = create_spec_dir(transfer, &[location], key_file)?;
     let output = transfer_command(&dir)?.env_remove("BERTH_SOCK").stderr(Stdio::inherit()).output()?;
     map_exit_status(output.status)?;
 

@@ -24,6 +24,9 @@ pub(crate) struct Backup {
     pub(crate) to: Option<String>,
     /// File with the connection that `to` names, as written by `berth connection set --local`.
     pub(crate) connection_file: Option<PathBuf>,
+    /// File with the key that encrypts the backups, as written by `berth transfer keygen`. Use the same key on all
+    /// servers, and keep a copy outside the cluster.
+    pub(crate) key_file: Option<PathBuf>,
     /// Time between backups, from 1s to 7d. Defaults to 1h.
     pub(crate) interval: Option<DurationArg>,
     /// Number of backups to retain, from 1 to 1000. Defaults to 48.
@@ -75,21 +78,26 @@ impl Backup {
         if let Some((_, name)) = connection_of(to)
             && let Some(path) = &self.connection_file
         {
-            let file = File::open(path).and_then(|_| path::absolute(path)).map_err(|error| {
-                let path = path.display();
-                Failure::usage(format!("server.backup.connection_file: cannot read {path}: {error}"))
-            })?;
+            let file = readable("connection_file", path)?;
             connection = Some(Connection { name: name.to_owned(), file });
         }
 
         Ok(Some(Config {
             to: to.clone(),
             connection,
+            key_file: self.key_file.as_deref().map(|path| readable("key_file", path)).transpose()?,
             interval: self.interval.unwrap_or(DEFAULT_INTERVAL).millis(),
             generations: self.generations.unwrap_or(DEFAULT_GENERATIONS),
             program: transfer_program::require()?,
         }))
     }
+}
+
+/// Returns the absolute path of the file that a setting names, if it can be opened.
+fn readable(setting: &str, path: &Path) -> Result<PathBuf, Failure> {
+    File::open(path).and_then(|_| path::absolute(path)).map_err(|error| {
+        Failure::usage(format!("server.backup.{setting}: cannot read {}: {error}", path.display()))
+    })
 }
 
 #[cfg(test)]
@@ -104,6 +112,7 @@ mod tests {
             ("to = 's3://c/b/'\nconnection_file = 'c'", None),
             ("interval = '1h'", Some("to")),
             ("generations = 48", Some("to")),
+            ("key_file = 'k'", Some("to")),
             ("to = 'b/'", Some("to")),
             ("to = '/mnt/b'", Some("to")),
             ("to = 'pg://c/t/'\nconnection_file = 'c'", Some("to")),

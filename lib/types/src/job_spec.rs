@@ -569,14 +569,14 @@ impl TaskSpec {
             | ProgramSpec::Python { .. }
             | ProgramSpec::Remote(_) => Vec::new(),
         };
-        let mask_key = match &self.program {
-            ProgramSpec::Transfer(transfer) => transfer.mask_key(),
-            _ => None,
+        let keys: Vec<String> = match &self.program {
+            ProgramSpec::Transfer(transfer) => transfer.keys().map(|(_, secret)| secret).collect(),
+            _ => Vec::new(),
         };
 
         let connections = connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"));
         let index_secret = self.python().and_then(Python::index_secret).cloned();
-        named.chain(connections).chain(mask_key).chain(index_secret).chain(self.container.pull_secret.clone())
+        named.chain(connections).chain(keys).chain(index_secret).chain(self.container.pull_secret.clone())
     }
 
     /// Returns an error message if the task uses a secret where it could leak.

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::{Gauge, Registry};
 use berth_daemon::tasks::{OnFailure, Tasks};
-use berth_transfer_spec::document::{Document, Transfer, Tree, Value};
+use berth_transfer_spec::document::{Document, ENCRYPTION_KEY_FILE, Transfer, Tree, Value};
 use berth_types::command::Command;
 use berth_types::model::BackupSeries;
 use berth_types::time::{Millis, Timestamp};
@@ -51,6 +51,8 @@ pub struct Config {
     pub to: String,
     /// The connection that `to` names.
     pub connection: Option<Connection>,
+    /// The absolute path of the key that encrypts the backups.
+    pub key_file: Option<PathBuf>,
     pub interval: Millis,
     /// The number of backups to retain.
     pub generations: u32,
@@ -297,10 +299,15 @@ fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Resul
     fs::rename(path, dir.join(&from).join(FILE_NAME))?;
 
     let generations = if backup.missing_blobs() == 0 { config.generations } else { GENERATIONS_MAX };
-    let options = Tree::from_iter([
+    let mut options = Tree::from_iter([
         ("verify", Value::Text("read_back".to_owned())),
         ("backup", Value::entry("generations", Value::Number(generations.into()))),
     ]);
+    if let Some(file) = &config.key_file {
+        options.merge("backup", Value::entry("encryption_key", Value::Text(ENCRYPTION_KEY_FILE.to_owned())));
+        symlink(file, dir.join(ENCRYPTION_KEY_FILE))?;
+    }
+
     let document = Document::Transfer(Transfer { options, ..Transfer::new(&from, &config.to) });
     fs::write(dir.join(Document::FILE), document.to_json())?;
     if let Some(Connection { name, file }) = &config.connection {

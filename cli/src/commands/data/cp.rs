@@ -52,6 +52,9 @@ pub(crate) struct Cp {
     verify: bool,
     #[command(flatten)]
     settings: Settings,
+    /// File with the key of an encrypted backup, from `berth transfer keygen`
+    #[arg(long, value_name = "FILE", help_heading = "Backups")]
+    key_file: Option<PathBuf>,
     /// File with the key for --mask
     #[arg(long, value_name = "FILE", requires = "mask")]
     mask_key_file: Option<PathBuf>,
@@ -76,7 +79,7 @@ impl Cp {
     }
 
     pub(crate) fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let dir = create_spec_dir(self.transfer()?, &[&self.from, &self.to])?;
+        let dir = create_spec_dir(self.transfer()?, &[&self.from, &self.to], self.key_file.as_deref())?;
         if let Some(path) = &self.mask_key_file {
             let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
             let target = fs::canonicalize(path).map_err(unreadable)?;

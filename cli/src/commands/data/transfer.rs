@@ -1,10 +1,15 @@
 //! `berth transfer plan | verify | ls | generations`: read-only inspection of a job's transfers and of stores.
+//! `berth transfer keygen` creates the key of a backup.
 //!
 //! A *transfer* is a task that copies data between stores. `ls` and `generations` run `berth-transfer` on
 //! this host. `plan` and `verify` need the tenant's credentials, so they run on the cluster, as a derived job
 //! that has only the transfer tasks and their groups, in a read-only mode.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
 
 use berth_client::api::{RunView, StepState, TaskView};
 use berth_client::{Client, TaskFilter, time};
@@ -55,6 +60,17 @@ pub(crate) enum Transfer {
     Generations {
         /// The backup's location: the destination of a transfer with `generations`
         location: String,
+        /// File with the key of an encrypted backup
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<PathBuf>,
+    },
+    /// Create a key that encrypts backups
+    ///
+    /// Keep a copy outside the cluster, because nothing can be restored without it. Give it to `berth cp` with
+    /// `--key-file`, or to a job as the secret that `backup.encryption_key` names.
+    Keygen {
+        /// File to write the key to, which must not exist
+        file: PathBuf,
     },
 }
 
@@ -62,7 +78,10 @@ impl Transfer {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         match self {
             Transfer::Ls { location } => list(session, &location),
-            Transfer::Generations { location } => generations(session, &location),
+            Transfer::Generations { location, key_file } => {
+                generations(session, &location, key_file.as_deref())
+            }
+            Transfer::Keygen { file } => generate_key(session, &file),
             Transfer::Plan { what } => {
                 let client = session.client()?;
                 let spec = match what.load(session, UploadArgs::default()).await? {
@@ -117,7 +136,7 @@ impl Transfer {
 
 /// Lists a store, using the local user's connections.
 fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
-    let files = transfer_program::list(location, Mode::List)?;
+    let files = transfer_program::list(location, Mode::List, None)?;
     let number = |file: &Value, name: &str| file[name].as_u64();
     let bytes = files.iter().filter_map(|file| number(file, "size")).sum::<u64>();
 
@@ -134,8 +153,8 @@ fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
 }
 
 /// Lists the generations of a backup, using the local user's connections.
-fn generations(session: &Session, location: &str) -> Result<Exit, Failure> {
-    let generations = transfer_program::list(location, Mode::Generations)?;
+fn generations(session: &Session, location: &str, key_file: Option<&Path>) -> Result<Exit, Failure> {
+    let generations = transfer_program::list(location, Mode::Generations, key_file)?;
     let table = || {
         let mut table = Table::new(["GENERATION", "TIME", "FILES", "SIZE", "STATE"]).right([2, 3]);
         for generation in &generations {
@@ -151,6 +170,27 @@ fn generations(session: &Session, location: &str) -> Result<Exit, Failure> {
         table.render()
     };
     session.output.data(table, || json!({ "generations": generations }))
+}
+
+/// Writes 32 random bytes in hexadecimal to a new private file. Replacing a key would lose its backups.
+fn generate_key(session: &Session, path: &Path) -> Result<Exit, Failure> {
+    let mut key = [0_u8; 32];
+    getrandom::fill(&mut key).map_err(|error| Failure::other(format!("cannot generate a key: {error}")))?;
+    let digits = key.map(|byte| format!("{byte:02x}")).concat();
+
+    let write = || -> io::Result<()> {
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+        writeln!(file, "{digits}")?;
+        file.sync_all()
+    };
+    write().map_err(|error| Failure::cannot_write(path, &error))?;
+
+    let file = path.display().to_string();
+    let advice = "Keep a copy outside the cluster, such as in a password manager. Without it, no backup can be restored.";
+    session.output.data(
+        || format!("Wrote a new backup key to {file}.\n{advice}\n"),
+        || json!({ "file": file, "advice": advice }),
+    )
 }
 
 async fn fetch_spec(client: &Client, tenant: &str, name: &str) -> Result<JobSpec, Failure> {

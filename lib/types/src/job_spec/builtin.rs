@@ -128,9 +128,14 @@ impl Transfer {
         mode.and_then(Template::to_literal).as_deref() == Some("append")
     }
 
-    /// Returns the name of the secret that keys the hashes of masked columns.
-    pub fn mask_key(&self) -> Option<String> {
-        self.rows_option("mask_key")?.as_text().map(Template::to_string)
+    /// Returns the secrets that the options name, each after the name of the file in which `berth-transfer` expects
+    /// it.
+    pub fn keys(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let mask_key = self.rows_option("mask_key");
+        let encryption_key = self.options.get("backup").and_then(|backup| backup.get("encryption_key"));
+        [("mask_key", mask_key), (berth_transfer_spec::document::ENCRYPTION_KEY_FILE, encryption_key)]
+            .into_iter()
+            .filter_map(|(file, secret)| Some((file, secret?.as_text()?.to_string())))
     }
 
     fn rows_option(&self, name: &str) -> Option<&OptionValue> {

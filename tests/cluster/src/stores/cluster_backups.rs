@@ -53,14 +53,23 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
         check_output(&command.output()?, exit::OK, &[])?;
 
         run(&server, "job apply code/check.yaml --upload")?;
+
+        let keygen = ["transfer", "keygen", "backup.key"];
+        check_output(&server.local(&keygen)?, exit::OK, &["outside the cluster"])?;
+        ensure!(!server.local(&keygen)?.status.success(), "the key was replaced");
         server.daemon.stop().await?;
 
         // Restart with backups enabled. After the first one, lose everything but the keys.
         let connection = dir.join(".config/berth/connections/lake").display().to_string();
-        let mut settings =
-            vec![("BERTH_SERVER_BACKUP_TO", LOCATION), ("BERTH_SERVER_BACKUP_CONNECTION_FILE", &*connection)];
+        let key = dir.join("backup.key").display().to_string();
+        let mut settings = vec![
+            ("BERTH_SERVER_BACKUP_TO", LOCATION),
+            ("BERTH_SERVER_BACKUP_CONNECTION_FILE", &*connection),
+            ("BERTH_SERVER_BACKUP_KEY_FILE", &*key),
+        ];
         let generations = |server: &SecureServer| -> Result<usize> {
-            let output = server.local(&["transfer", "generations", LOCATION, "-o", "json"])?;
+            let output =
+                server.local(&["transfer", "generations", LOCATION, "--key-file", &key, "-o", "json"])?;
             Ok(serde_json::from_slice::<Value>(&output.stdout)?["generations"].as_array().map_or(0, Vec::len))
         };
         let mut server = SecureServer::start_with(cluster, &settings).await?;
@@ -71,7 +80,12 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
         fs::remove_dir_all(dir.join("code"))?;
 
         // A restored cluster takes no backups until the operator resumes it.
-        run(&server, &format!("cp --restore {LOCATION} fetched/"))?;
+        check_output(
+            &server.local(&["cp", "--restore", LOCATION, "fetched/"])?,
+            exit::USAGE,
+            &["is encrypted"],
+        )?;
+        run(&server, &format!("cp --restore --key-file backup.key {LOCATION} fetched/"))?;
         let flags = format!("--keys keys --data-dir server --peer-listen {} --yes", ports::free());
         run(&server, &format!("operator snapshot restore fetched/berth.backup {flags}"))?;
 
@@ -205,7 +219,7 @@ fn start_all(cluster: &mut Cluster, to: &Path, interval: &str) -> Result<()> {
 
 fn manifests(location: &Path) -> Result<BTreeSet<PathBuf>> {
     let paths = fs::read_dir(location.join("generations"))?.flatten().map(|entry| entry.path());
-    Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == "ndjson")).collect())
+    Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == "zst")).collect())
 }
 
 async fn wait_until_expired(location: &Path, older: &BTreeSet<PathBuf>) -> Result<()> {

@@ -49,8 +49,8 @@ impl LaunchContext<'_> {
         });
 
         let mut files = self.transfer_dir(&document, transfer.connections())?;
-        if let Some(name) = transfer.mask_key() {
-            files.push(file("mask_key", FileSource::SecretText(vec![Part::Secret(name)])));
+        for (name, secret) in transfer.keys() {
+            files.push(file(name, FileSource::SecretText(vec![Part::Secret(secret)])));
         }
         Ok(files)
     }
