@@ -33,7 +33,7 @@ use crate::task::shutdown;
 /// the whole object applies.
 const BLOCK_SIZE: u64 = 4 << 20;
 /// The blocks that are read ahead may take the memory limit divided by this.
-const READ_AHEAD_DIVISOR: u64 = 8;
+const READ_AHEAD_DIVISOR: u64 = 10;
 /// Number of times that a changed file is read again. The last time, further changes are tolerated.
 const MAX_REREADS: u32 = 3;
 /// The coarsest granularity of file times. A write within it may leave a file's version unchanged.
@@ -62,8 +62,9 @@ pub(super) struct Tally {
 enum Job {
     /// An entry without content, or an unchanged file.
     Known { record: Box<Record>, is_new: bool },
-    /// Reads the block of `file` with this number.
-    Read { file: Arc<File>, number: u64 },
+    /// Reads the block of `file` with this number into `buffer`. All buffers are allocated by one thread, because
+    /// the allocator keeps what each thread has needed at its peak.
+    Read { file: Arc<File>, number: u64, buffer: Vec<u8> },
 }
 
 enum Output {
@@ -136,8 +137,8 @@ fn read_count(file: &Entry) -> u64 {
     if file.size <= PART_SIZE { 1 } else { file.size.div_ceil(BLOCK_SIZE) }
 }
 
-fn block_length(file: &Entry, number: u64) -> u64 {
-    if read_count(file) == 1 { file.size } else { BLOCK_SIZE.min(file.size - number * BLOCK_SIZE) }
+fn block_buffer(file: &Entry, number: u64) -> Vec<u8> {
+    buffer_of(if read_count(file) == 1 { file.size } else { BLOCK_SIZE.min(file.size - number * BLOCK_SIZE) })
 }
 
 impl<'a> Capture<'a> {
@@ -193,7 +194,7 @@ impl<'a> Capture<'a> {
 
             let size_of = |job: &Job| match job {
                 Job::Known { .. } => 0,
-                Job::Read { file, number } => block_length(&file.entry, *number),
+                Job::Read { buffer, .. } => buffer.len() as u64,
             };
             let readers = if self.source.is_sequential() { 1 } else { options.concurrency };
             let budget = options.memory / READ_AHEAD_DIVISOR;
@@ -229,7 +230,10 @@ impl<'a> Capture<'a> {
                     earlier.filter(|it| it.content.slice.is_some() && self.pieces.contains_all(&it.content));
                 let count = read_count(&entry);
                 let file = Arc::new(File { entry, earlier, is_moved });
-                Box::new((0..count).map(move |number| Job::Read { file: file.clone(), number }))
+                Box::new((0..count).map(move |number| {
+                    let buffer = block_buffer(&file.entry, number);
+                    Job::Read { file: file.clone(), number, buffer }
+                }))
             }
         }
     }
@@ -249,9 +253,10 @@ impl<'a> Capture<'a> {
                 self.counts.done_bytes.fetch_add(record.entry.size, Relaxed);
                 Ok(Output::Known { record, is_new })
             }
-            Job::Read { file, number } => {
-                let block = self.read_block(&file.entry, number, &Drift::Grown)?;
-                self.counts.done_bytes.fetch_add(block_length(&file.entry, number), Relaxed);
+            Job::Read { file, number, buffer } => {
+                let length = buffer.len() as u64;
+                let block = self.read_block(&file.entry, number, buffer, &Drift::Grown)?;
+                self.counts.done_bytes.fetch_add(length, Relaxed);
                 Ok(Output::Read { file, number, block })
             }
         }
@@ -259,9 +264,15 @@ impl<'a> Capture<'a> {
 
     /// Reads one block. If the file has drifted further than `tolerated`, its drift is at least `Changed`, so that
     /// `settle` does not accept it.
-    fn read_block(&self, file: &Entry, number: u64, tolerated: &Drift) -> Result<Block, Error> {
-        self.rate_limiter.acquire(block_length(file, number))?;
-        let mut block = match self.read(file, number) {
+    fn read_block(
+        &self,
+        file: &Entry,
+        number: u64,
+        buffer: Vec<u8>,
+        tolerated: &Drift,
+    ) -> Result<Block, Error> {
+        self.rate_limiter.acquire(buffer.len() as u64)?;
+        let mut block = match self.read(file, number, buffer) {
             Ok(block) => block,
             Err(error) => Block { drift: Drift::Unreadable(reason_of(error)?), ..Block::default() },
         };
@@ -274,8 +285,7 @@ impl<'a> Capture<'a> {
 
     /// Reads one block, along with the file's properties if it is the first. If the listed version is gone, this
     /// reads the file's current content instead, and classifies the change.
-    fn read(&self, file: &Entry, number: u64) -> Result<Block, Error> {
-        let mut bytes = buffer_of(block_length(file, number));
+    fn read(&self, file: &Entry, number: u64, mut bytes: Vec<u8>) -> Result<Block, Error> {
         let buffer = bytes.as_mut_slice();
         let offset = number * BLOCK_SIZE;
         let (is_read, properties) = if read_count(file) == 1 {
@@ -366,7 +376,8 @@ impl<'a> Capture<'a> {
         let mut reading = Reading::new(file, packer);
         for number in 0..read_count(file) {
             shutdown::check()?;
-            reading.append(self.read_block(file, number, tolerated)?, packer)?;
+            let block = self.read_block(file, number, block_buffer(file, number), tolerated)?;
+            reading.append(block, packer)?;
             if reading.drift >= Drift::Changed {
                 break;
             }

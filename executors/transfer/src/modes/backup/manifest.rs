@@ -302,7 +302,7 @@ impl Writer {
     }
 }
 
-/// A local copy of a valid manifest.
+/// A local copy of a manifest whose checksum is correct.
 #[derive(Debug)]
 pub(super) struct Manifest {
     /// The name of the generation.
@@ -315,7 +315,7 @@ pub(super) struct Manifest {
 }
 
 impl Manifest {
-    /// Checks every line of the compressed manifest in `file`.
+    /// Checks the header, the trailer and the checksum of the compressed manifest in `file`.
     ///
     /// # Errors
     /// Returns [`Kind::Rejected`] if the manifest is damaged.
@@ -330,7 +330,6 @@ impl Manifest {
             }
 
             digest.update(&lines.line);
-            lines.parse_record()?;
         }
 
         let Lines { line, end, .. } = lines;

@@ -13,7 +13,7 @@ use std::{mem, thread};
 
 use super::chunker::Chunker;
 use super::manifest::{Content, Record, Slice};
-use super::pieces::{Piece, Pieces};
+use super::pieces::{NewObject, Piece, Pieces};
 use crate::error::{Error, Kind};
 use crate::store::Entry;
 
@@ -60,7 +60,7 @@ struct Bundle {
 pub(super) struct Packer<'a> {
     pieces: &'a Pieces,
     /// Has no capacity, so that only the workers hold objects.
-    sender: SyncSender<(Vec<u8>, Upload)>,
+    sender: SyncSender<(NewObject, Upload)>,
     /// The first error of a worker.
     failure: Arc<OnceLock<Error>>,
     bundle: Bundle,
@@ -78,7 +78,7 @@ impl<'a> Packer<'a> {
         write: &'a mut dyn FnMut(Record, bool) -> Result<(), Error>,
         fill: impl FnOnce(&mut Packer<'a>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let (sender, receiver) = sync_channel::<(Vec<u8>, Upload)>(0);
+        let (sender, receiver) = sync_channel::<(NewObject, Upload)>(0);
         let receiver = Mutex::new(receiver);
         let next_object = || receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let failure = Arc::new(OnceLock::new());
@@ -86,8 +86,8 @@ impl<'a> Packer<'a> {
         thread::scope(|scope| {
             for _ in 0..workers {
                 scope.spawn(|| {
-                    while let Ok((content, upload)) = next_object() {
-                        if let Err(error) = upload.get_or_init(|| pieces.store(content)) {
+                    while let Ok((object, upload)) = next_object() {
+                        if let Err(error) = upload.get_or_init(|| pieces.store(object)) {
                             failure.get_or_init(|| error.clone());
                         }
                     }
@@ -213,7 +213,7 @@ impl<'a> Packer<'a> {
         }
 
         let lost = |_| Error::new(Kind::Failed, "cannot continue: a worker thread has failed");
-        self.sender.send((content, upload.clone())).map_err(lost)?;
+        self.sender.send((NewObject::new(content), upload.clone())).map_err(lost)?;
         Ok(upload)
     }
 

@@ -115,6 +115,20 @@ impl From<Piece> for (Digest, u32, u32) {
     }
 }
 
+/// An object that is yet to be stored.
+pub(super) struct NewObject {
+    content: Vec<u8>,
+    /// Room for the compressed content. It is not allocated by the worker that stores the object, because the
+    /// allocator keeps what each thread has needed at its peak.
+    frame: Vec<u8>,
+}
+
+impl NewObject {
+    pub(super) fn new(content: Vec<u8>) -> NewObject {
+        NewObject { frame: Vec::with_capacity(zstd::zstd_safe::compress_bound(content.len())), content }
+    }
+}
+
 /// A listed object, in 56 bytes. The rest of its entry is needed only to read or delete it, and is on disk.
 #[derive(Debug)]
 struct Slot {
@@ -224,7 +238,7 @@ impl Pieces {
     }
 
     /// Stores an object unless it is there already.
-    pub(super) fn store(&self, content: Vec<u8>) -> Result<Piece, Error> {
+    pub(super) fn store(&self, NewObject { content, mut frame }: NewObject) -> Result<Piece, Error> {
         let digest = self.keys.digest(&content);
         let size = saturate(content.len() as u64);
         let slot = self.index_of(digest).map(|index| &self.slots[index]);
@@ -237,8 +251,10 @@ impl Pieces {
 
         // The previous generation does not vouch for the length of a listed object, so it is computed.
         let failed = |error| Error::new(Kind::Failed, format!("cannot encode an object: {error}"));
-        let frame = zstd::bulk::compress(&content, COMPRESSION_LEVEL).map_err(failed)?;
-        drop(content);
+        let mut compressor = zstd::bulk::Compressor::new(COMPRESSION_LEVEL).map_err(failed)?;
+        compressor.compress_to_buffer(&content, &mut frame).map_err(failed)?;
+        drop(compressor);
+
         let stored_size = self.keys.sealed_len(frame.len());
         let piece = Piece { digest, size, stored_size: saturate(stored_size as u64) };
 
@@ -252,7 +268,9 @@ impl Pieces {
         // A thread that finds the digest need not wait for the upload, whose failure fails the whole backup.
         let is_first = self.added.lock().unwrap_or_else(PoisonError::into_inner).insert(digest);
         if is_first {
-            let mut stored = Vec::with_capacity(stored_size);
+            let mut stored = content;
+            stored.clear();
+            stored.reserve_exact(stored_size);
             self.keys
                 .seal(&format!("{OBJECTS}{}", digest.path()), frame.as_slice(), &mut stored)
                 .map_err(failed)?;

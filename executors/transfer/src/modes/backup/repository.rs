@@ -198,8 +198,12 @@ impl Repository {
             return Err(Error::new(Kind::Conflict, message));
         };
 
-        let trailer = match self.decode(&file, stored) {
-            Ok(manifest) => Some(manifest.trailer),
+        let checked = self.decode(&file, stored).and_then(|manifest| {
+            manifest.records().try_for_each(|record| record.map(drop))?;
+            Ok(manifest.trailer)
+        });
+        let trailer = match checked {
+            Ok(trailer) => Some(trailer),
             Err(Error { kind: Kind::Rejected, .. }) => None,
             Err(error) => return Err(error),
         };

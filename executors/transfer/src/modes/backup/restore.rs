@@ -23,6 +23,10 @@ use crate::spec::{Overlay, TransferSpec, location};
 use crate::store::{Entries, Entry, EntryKind, PrivateRoot, Prune, Source, sort};
 use crate::task::progress;
 
+/// The share of the memory limit for each worker. It holds a part of a file and an object in several forms, which
+/// takes less than half of this. The rest is for the listings and the cached bundles.
+const MEMORY_PER_WORKER: u64 = 48 << 20;
+
 /// An open generation.
 ///
 /// The `version` of each file that it lists is the file's extents, followed by a space and a hash of its
@@ -63,7 +67,8 @@ impl Snapshot {
 
     /// Returns `spec` as an ordinary transfer from this generation.
     pub(crate) fn as_source_of(&self, spec: &TransferSpec) -> TransferSpec {
-        let concurrency = super::workers(&spec.options);
+        let affordable = usize::try_from(spec.options.memory / MEMORY_PER_WORKER).unwrap_or(usize::MAX);
+        let concurrency = spec.options.concurrency.min(affordable).max(1);
         let options = Options { restore: None, encryption_key: None, concurrency, ..spec.options.clone() };
         TransferSpec {
             from: self.location.clone(),

@@ -72,6 +72,7 @@ pub(super) fn tier_is_set_with_the_content(fixture: &Fixture<'_>) -> Result<()> 
 pub(super) fn backup_survives_archiving_or_names_what_to_exclude(fixture: &Fixture<'_>) -> Result<()> {
     let back_up = |options: &str| fixture.run("$RAW/kept/", "$RAW/bk/", &format!("generations 2\n{options}"));
     fixture.store.put("raw/kept/x", &[], b"1")?;
+    fixture.store.put("raw/kept/y", &[], b"most of the bundle")?;
     back_up("")?.expect(exit::OK, "complete")?;
 
     // The restore fails only if reading back has not replaced the object as a damaged one.
@@ -80,9 +81,13 @@ pub(super) fn backup_survives_archiving_or_names_what_to_exclude(fixture: &Fixtu
     back_up("verify read_back")?.expect(exit::REJECTED, advice)?;
     fixture.run("$RAW/bk/", "restored/", "restore latest")?.expect(exit::REJECTED, advice)?;
 
-    // An archived source is harmless, because the backup need not read an unchanged file.
+    // An archived source is harmless, because the backup need not read an unchanged file. That also holds
+    // once its bundle is mostly unused.
+    fixture.store.request("DELETE", "raw/kept/y", &[], &[])?;
     archive_all(fixture, "raw/kept")?;
-    back_up("")?.expect(exit::OK, "complete")?.expect_output("copied", 0)?;
+    for _ in 0..2 {
+        back_up("")?.expect(exit::OK, "complete: 1 file")?.expect_output("copied", 0)?;
+    }
 
     // A backup does have to read the manifest of an earlier generation.
     archive_all(fixture, "raw/bk/generations")?;
