@@ -15,4 +15,4 @@ tasks:
     files:
       load.sh: |
         mariadb-admin --no-defaults --host=maria --user=app create "$1"
-        gzip -cd "$2"/* | mariadb --no-defaults --host=maria --user=app --database="$1"
+        cat "$2"/* | mariadb --no-defaults --host=maria --user=app --database="$1"

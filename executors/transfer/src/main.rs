@@ -305,10 +305,17 @@ fn list(files: Entries<'_>) -> Result<u64, Error> {
 /// Prints one JSON line per backup generation.
 fn list_generations(generations: &[Generation]) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    generations.iter().try_for_each(|Generation { name, trailer, .. }| {
-        let Trailer { time_ms, files, bytes, complete, .. } = trailer;
-        let line =
-            json!({ "name": name, "time_ms": time_ms, "files": files, "bytes": bytes, "complete": complete });
+    generations.iter().try_for_each(|Generation { name, trailer, is_damaged, .. }| {
+        let Trailer { time_ms, files, bytes, complete, series, .. } = trailer;
+        let line = json!({
+            "name": name,
+            "time_ms": time_ms,
+            "files": files,
+            "bytes": bytes,
+            "complete": *complete && !is_damaged,
+            "damaged": is_damaged,
+            "series": series,
+        });
         writeln!(out, "{line}")
     })
 }

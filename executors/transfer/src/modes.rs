@@ -77,6 +77,7 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
     }
 
     let outcome = match &spec.options.restore {
+        _ if spec.options.mode == Mode::Check => execute(&part, plan.work)?,
         Some(selector) => restore(&part, plan, selector)?,
         None => start(&part, plan)?,
     };
@@ -136,6 +137,7 @@ fn execute(spec: &TransferSpec, work: Work) -> Result<Outcome, Error> {
         (Mode::Copy, _) => Outcome::Copied(transfer(spec, work)?),
         (Mode::List, _) => Outcome::Listed(list(spec)?),
         (Mode::Generations, _) => Outcome::Generations(backup::generations(spec)?),
+        (Mode::Check, _) => Outcome::Verified(backup::check(spec)?),
         (Mode::Plan, Work::Backup(retain)) => Outcome::Planned(backup::plan(spec, retain)?),
         (Mode::Plan, Work::Stream) => Outcome::PlannedRows(stream::plan(spec)?),
         (Mode::Plan, Work::Schema) => Outcome::PlannedRows(schema::sum(spec, rows::plan)?),
@@ -177,6 +179,9 @@ fn transfer(spec: &TransferSpec, work: Work) -> Result<Summary, Error> {
 fn list(spec: &TransferSpec) -> Result<Entries<'static>, Error> {
     if location::is_table(&spec.from) || pipe::command(&spec.from).is_some() {
         return Err(Error::invalid(format!("cannot list {}: it has no files", spec.from)));
+    }
+    if spec.snapshot.is_some() {
+        return backup::files_of_generation(spec);
     }
     Ok(Filter::new(&spec.options)?.list_finished(&*location::source(spec)?, &spec.report))
 }

@@ -1,7 +1,8 @@
 //! Everything that a transfer skipped or altered without failing.
 //!
 //! Exit code 0 means that the destination matches the source, except for what is recorded here. The report
-//! reaches the summary line, the task's outputs and the web UI. With `exact`, any entry fails the transfer.
+//! reaches the summary line, the task's outputs and the web UI. With `exact`, any entry but a notice fails the
+//! transfer.
 
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -32,6 +33,8 @@ struct Entries {
     totals: Totals,
     /// Hashes of the messages so far. A transfer lists its source more than once.
     seen: HashSet<u128>,
+    /// The messages that do not concern the copied data.
+    notices: Vec<String>,
 }
 
 /// The content of a report.
@@ -82,6 +85,11 @@ impl Report {
         self.add(&text.to_string(), |_| {});
     }
 
+    /// Records a warning that does not concern the copied data, and therefore does not fail an `exact` transfer.
+    pub fn notice(&self, text: impl Display) {
+        self.entries().notices.push(printable(&text.to_string()));
+    }
+
     /// Adds the content of another report, with a prefix before each message.
     pub fn include(&self, prefix: &str, other: &Totals) {
         let totals = &mut self.entries().totals;
@@ -103,10 +111,12 @@ impl Report {
     }
 
     pub fn totals(&self) -> Totals {
-        self.entries().totals.clone()
+        let Entries { totals, notices, .. } = &*self.entries();
+        let messages = totals.messages.iter().chain(notices).take(MAX_MESSAGES).cloned().collect();
+        Totals { messages, warnings: totals.warnings + notices.len() as u64, ..*totals }
     }
 
-    /// Fails if the spec is `exact` and anything has been reported. Call it before a commit.
+    /// Fails if the spec is `exact` and anything but a notice has been reported. Call it before a commit.
     pub fn ensure_exact(&self) -> Result<(), Error> {
         if !self.is_exact {
             return Ok(());
@@ -125,7 +135,7 @@ impl Report {
         blake3::Hasher::new().update(message.as_bytes()).finalize_xof().fill(&mut hash);
         let hash = u128::from_le_bytes(hash);
 
-        let Entries { totals, seen } = &mut *self.entries();
+        let Entries { totals, seen, .. } = &mut *self.entries();
         if seen.contains(&hash) {
             return;
         }

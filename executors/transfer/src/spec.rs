@@ -17,8 +17,8 @@ pub use connection::Connection;
 use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::options::{Options, RowsMode};
-use crate::store::Source;
 use crate::store::rows::connector::Batch;
+use crate::store::{Entry, Source};
 use crate::task;
 
 #[derive(Debug, Clone, Default)]
@@ -46,6 +46,9 @@ pub struct TransferSpec {
 pub trait Overlay: Debug + Send + Sync {
     /// Returns `None` for any other location.
     fn source_at(&self, location: &str) -> Option<Box<dyn Source>>;
+
+    /// Returns `true` if these files may lack an entry only because a filter has left it out.
+    fn may_omit(&self, entry: &Entry, report: &Report) -> bool;
 }
 
 impl TransferSpec {

@@ -44,6 +44,12 @@ pub(crate) fn attempt() -> Option<u32> {
     std::env::var("BERTH_ATTEMPT").ok()?.parse().ok()
 }
 
+/// Returns the name of this node, or outside a task that of the machine. A sandbox has a hostname of its own.
+pub(crate) fn host_name() -> std::io::Result<Option<String>> {
+    let name = std::env::var("BERTH_NODE").or_else(|_| fs::read_to_string("/proc/sys/kernel/hostname"));
+    Ok(if_visible(name)?.map(|name| name.trim().to_owned()))
+}
+
 /// Returns the sandbox mount point that contains a local path. Returns `None` if the process is not in a
 /// sandbox or the location is a store URL. The `/` and `/tmp` mounts are private to the task and expose none
 /// of the node's files.

@@ -24,6 +24,9 @@ pub use crate::tree::{Tree, Value};
 
 /// The file next to the document with the key that `backup.encryption_key` names.
 pub const ENCRYPTION_KEY_FILE: &str = "encryption_key";
+/// The variable in which `berth transfer plan` passes the name of the job that it runs a copy of. The series of a
+/// backup depends on that name.
+pub const PLANNED_JOB_VARIABLE: &str = "PLANNED_BERTH_JOB";
 
 /// The work of one built-in task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

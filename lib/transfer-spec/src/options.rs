@@ -78,6 +78,12 @@ pub struct Options {
     pub data_version: Option<String>,
     /// If set, each transfer writes a new backup directory, and this many are retained.
     pub generations: Option<u64>,
+    /// The numbers of days, weeks and months whose last generation is retained in addition.
+    pub keep_daily: u64,
+    pub keep_weekly: u64,
+    pub keep_monthly: u64,
+    /// The name of the series that a backup belongs to, if the user has chosen one.
+    pub series: Option<String>,
     /// Restore the newest backup generation that is no later than this time.
     pub restore: Option<String>,
     /// The name of the secret with the key of a backup.
@@ -121,6 +127,8 @@ pub enum Mode {
     List,
     /// Only list the generations of the backup in the source.
     Generations,
+    /// Only verify the objects of a generation of the backup in the source.
+    Check,
 }
 
 /// What to do with a source column that the destination table lacks.
@@ -208,6 +216,10 @@ impl Default for Options {
             mode: Mode::default(),
             data_version: None,
             generations: None,
+            keep_daily: 0,
+            keep_weekly: 0,
+            keep_monthly: 0,
+            series: None,
             restore: None,
             encryption_key: None,
             concurrency: 16,
@@ -295,6 +307,10 @@ impl Options {
 
             "index.data_stream" => self.data_stream = setting.flag()?,
             "backup.generations" => self.generations = Some(setting.number()?),
+            "backup.keep_daily" => self.keep_daily = setting.number()?,
+            "backup.keep_weekly" => self.keep_weekly = setting.number()?,
+            "backup.keep_monthly" => self.keep_monthly = setting.number()?,
+            "backup.series" => self.series = Some(setting.text()?),
             "backup.restore" => self.restore = Some(setting.text()?),
             "backup.encryption_key" => self.encryption_key = Some(setting.text()?),
             path => return Err(Error::new(path, format!("`{path}` is defined but not implemented"))),

@@ -140,6 +140,10 @@ const RULES: &[Rule] = &[
     // Backups.
     rule("generations", |o| o.generations.is_some(), |t| t.copies_files() && t.options.restore.is_none(),
         "files on both sides (for a database, a `pipe:` source that dumps it), and no `restore`"),
+    rule("keep_daily", |o| o.keep_daily > 0, |t| t.options.generations.is_some(), "`generations`"),
+    rule("keep_weekly", |o| o.keep_weekly > 0, |t| t.options.generations.is_some(), "`generations`"),
+    rule("keep_monthly", |o| o.keep_monthly > 0, |t| t.options.generations.is_some(), "`generations`"),
+    rule("series", |o| o.series.is_some(), |t| t.options.generations.is_some(), "`generations`"),
     rule("restore", |o| o.restore.is_some(), |t| t.from.has_files(), "a backup directory as the source"),
     rule("encryption_key", |o| o.encryption_key.is_some(), |t| t.is_backup_or_restore() || t.options.mode == Mode::Generations,
         "`generations` or `restore`, because only backups are encrypted"),
@@ -412,6 +416,8 @@ mod tests {
             ("/in.csv", "solr://b/c", "rows.mode", "append"),
             ("pg://a/t", "solr://b/c", "extract", "html"),
             ("es://a/i", "/out/", "generations", "3"),
+            ("/in/", "/out/", "keep_weekly", "3"),
+            ("/in/", "/out/", "series", "files"),
             ("solr://a/c", "/out.ndjson", "drop", "a"),
             ("solr://a/c", "pg://b/t", "include", "*.csv"),
         ] {

@@ -2,7 +2,7 @@
 //! verifies it. `berth-transfer` then stores it as a generation, and deletes the expired ones.
 //!
 //! `berth-transfer` is Berth's program for copying data to other stores. A *generation* is one dated copy at
-//! the destination, and a *series* is the set of generations to which the retention applies. The series and
+//! the destination, which belongs to one *series* of generations and refuses others. The series and
 //! the time of its newest backup are in the replicated state, so a new leader continues the schedule. A
 //! backup is *incomplete* if it lacks uploaded files or large outputs that no server could provide.
 
@@ -244,6 +244,8 @@ impl ScheduledBackups {
 
         // Date the generation by its state, so that a former leader's late backup does not become the latest.
         command.env("BERTH_LOGICAL_DATE", as_of.rfc3339());
+        // The staged file is the same source in every server's directory.
+        command.env("BERTH_RUN_DIR", &dir);
 
         let Ok(output) = timeout(TRANSFER_TIMEOUT, command.output()).await else {
             return Err(Error::Transfer("the transfer timed out".to_owned()));
@@ -278,10 +280,11 @@ fn alarm_text(problem: Option<String>, overdue: Option<String>) -> Option<String
 
 /// Writes a verified backup and the spec of its transfer to `dir`. Returns a warning if the backup is incomplete.
 fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Result<Option<String>> {
-    // `berth-transfer` expires only generations that were copied from the same source path. Use a relative
-    // path that names the cluster and the series, so that it is the same whichever server is the leader.
-    let series = view.state.tables().header.backups.map_or(0, |series| series.id);
-    let from = format!("{}-{series}/", source.log.node().identity().cluster);
+    // The series is the same whichever server is the leader, and after a restore. A trial restore has another
+    // cluster ID, and a cluster that has started empty another series ID.
+    let id = view.state.tables().header.backups.map_or(0, |series| series.id);
+    let series = format!("{}-{id}", source.log.node().identity().cluster);
+    let from = format!("{series}/");
     fs::create_dir_all(dir.join(&from))?;
 
     let path = dir.join(FILE_NAME);
@@ -303,6 +306,7 @@ fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Resul
         ("verify", Value::Text("read_back".to_owned())),
         ("backup", Value::entry("generations", Value::Number(generations.into()))),
     ]);
+    options.merge("backup", Value::entry("series", Value::Text(series)));
     if let Some(file) = &config.key_file {
         options.merge("backup", Value::entry("encryption_key", Value::Text(ENCRYPTION_KEY_FILE.to_owned())));
         symlink(file, dir.join(ENCRYPTION_KEY_FILE))?;

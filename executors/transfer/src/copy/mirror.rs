@@ -47,6 +47,9 @@ impl Transfer<'_> {
             return Ok(());
         }
 
+        if self.is_omitted_from_source(entry) {
+            return Ok(());
+        }
         if is_unreadable(entry) {
             return match obstruction(entry) {
                 Some(error) if self.filter.matches(entry)? => pass.work.reject(entry, &error),
@@ -61,6 +64,12 @@ impl Transfer<'_> {
         found.surplus.total += files;
         found.surplus.files += files;
         found.surplus.entries.push(entry)
+    }
+
+    /// Returns `true` for an entry that the backup which is being restored may have left out on purpose.
+    pub(super) fn is_omitted_from_source(&self, entry: &Entry) -> bool {
+        let Some(snapshot) = &self.spec.snapshot else { return false };
+        self.filter.matches_path(&entry.path) && snapshot.may_omit(entry, self.report)
     }
 
     /// Returns the error for a deletion that the options do not allow.

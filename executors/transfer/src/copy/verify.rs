@@ -175,7 +175,9 @@ impl Transfer<'_> {
             // no error, but the data version would not cover it, and is therefore withheld.
             let unchecked = match pair {
                 Pair::Surplus(existing)
-                    if self.options.mirror.is_some() && self.is_in_data_version(&existing) =>
+                    if self.options.mirror.is_some()
+                        && self.is_in_data_version(&existing)
+                        && !self.is_omitted_from_source(&existing) =>
                 {
                     results.reject(&existing, "not in the source");
                     None

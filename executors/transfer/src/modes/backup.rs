@@ -9,7 +9,8 @@
 //!
 //! `run` makes a backup in four steps:
 //!
-//! 1. List the source, and take a *lease*, which keeps other backups from deleting objects meanwhile.
+//! 1. Check that the location belongs to this backup's *series*. List the source, and take a *lease*, which keeps
+//!    other backups from deleting objects meanwhile.
 //! 2. *Capture* the files: upload the pieces that the location lacks, and build the manifest. Files that are
 //!    unchanged since the previous generation need not be read.
 //! 3. Verify the objects, and publish the manifest. Its last line, the *trailer*, describes the generation.
@@ -27,20 +28,25 @@ use crate::store::Source;
 use crate::task;
 use crate::task::progress::Counts;
 use capture::{Capture, Tally};
+use expiry::{Ordinals, Policy};
 pub use generation::Generation;
-use lease::{Lease, Purpose};
+use generation::Selector;
+use lease::{Held, Lease, Purpose};
+pub(crate) use listing::files_of_generation;
 use listing::{Cursor, Selection};
 pub use manifest::Trailer;
 use manifest::{Manifest, Writer};
 use pieces::MAX_OBJECT_SIZE;
 use repository::Repository;
 pub use restore::Snapshot;
+use series::Scope;
 use verify::Depth;
 
 mod capture;
 mod chunker;
 mod envelope;
 mod extents;
+mod expiry;
 mod generation;
 mod keys;
 mod lease;
@@ -52,12 +58,13 @@ mod pieces;
 mod repository;
 mod restore;
 mod retention;
+mod series;
 mod verify;
 
 /// Maximum number of files that a dry run names.
 const MAX_PLANNED: u64 = 100;
 
-/// Writes a generation, and then deletes all but the newest `retain`.
+/// Writes a generation, and then applies retention, which keeps at least the newest `retain`.
 ///
 /// # Errors
 /// Returns [`Kind::Rejected`] if an entry was unreadable; the generation is then kept, marked incomplete. An
@@ -71,20 +78,23 @@ pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<S
         task::progress::warn("this backup is not encrypted; see `berth transfer keygen --help`");
     }
 
-    let (manifest, tally) = Lease::hold(&backup.repository, Purpose::Backup, |lease| {
-        lease.wait_for_sweeps()?;
-        let (manifest, tally) = backup.store(selection, counts)?;
-        spec.report.ensure_exact()?;
-        backup.publish(&manifest, lease)?;
-        Ok((manifest, tally))
-    })?;
+    let Held { value: (manifest, tally), released } =
+        Lease::hold(&backup.repository, Purpose::Backup, |lease| {
+            lease.wait_for_sweeps()?;
+            let (manifest, tally) = backup.store(selection, counts)?;
+            spec.report.ensure_exact()?;
+            backup.publish(&manifest, lease)?;
+            Ok((manifest, tally))
+        })?;
 
-    let deleted = retention::apply(spec, &backup.repository, retain, &backup.name).map_err(|error| {
-        Error::new(
-            error.kind,
-            format!("generation {} was written, but retention failed: {error}", backup.name),
-        )
-    })?;
+    let policy = Policy::new(retain, &spec.options);
+    let deleted =
+        retention::apply(spec, &backup.repository, policy, &backup.name, released).map_err(|error| {
+            Error::new(
+                error.kind,
+                format!("generation {} was written, but retention failed: {error}", backup.name),
+            )
+        })?;
 
     if !manifest.trailer.complete {
         let subject = format!(
@@ -110,18 +120,15 @@ pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<S
 /// Reports which files [`run`] would read, and which generations it would delete.
 pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
     let backup = Backup::new(spec)?;
-    let mut generations = backup.repository.generations()?;
+    let generations = backup.repository.generations()?;
     let previous = backup.previous(&generations)?;
     let pieces = backup.repository.pieces()?;
 
     // Add the generation that a real run would write, to see which ones it would displace.
-    generations.push(Generation {
-        name: backup.name.clone(),
-        trailer: backup.trailer,
-        ..Generation::default()
-    });
-    generation::sort(&mut generations);
-    let expired = generation::expired(&generations, retain, &backup.name);
+    let generations = backup.add_to(generations);
+    let decision = expiry::decide(&generations, Policy::new(retain, &spec.options), &backup.name);
+    retention::report(spec, &backup.repository, &generations, &decision);
+    let expired = decision.expired;
     let lines = expired.iter().map(|generation| format!("delete  generation {}", generation.name)).collect();
     let surplus = expired.len() as u64;
     let mut plan = Plan { files: 0, missing: 0, bytes: 0, surplus, rejection: None, lines, rate: None };
@@ -156,13 +163,7 @@ pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
 pub(crate) fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
     let repository = Repository::open(spec, &spec.to)?;
     let manifest = repository.manifest(verify::select(spec, &repository.generations()?)?)?;
-    let faults = verify::check_objects(spec, &manifest, &repository.pieces()?, Depth::Content)?;
-    if !faults.files.is_empty() {
-        let remedy = "a backup with `verify: read_back` stores these objects again";
-        return Err(rejection(&format!("generation {} is damaged; {remedy}", manifest.name), &faults.files));
-    }
-
-    let verification = Verification::of(manifest.trailer.files, manifest.trailer.bytes);
+    let verification = check_objects(spec, &repository, &manifest)?;
     if spec.options.data_version.is_some() {
         return Ok(verification);
     }
@@ -175,6 +176,37 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
         return Err(rejection(&subject, &differences));
     }
     Ok(verification)
+}
+
+/// Reads all objects of the generation of `spec.from` that `restore` selects, or else of the latest.
+pub(crate) fn check(spec: &TransferSpec) -> Result<Verification, Error> {
+    let selector = Selector::parse(spec.options.restore.as_deref().unwrap_or("latest"))?;
+    let repository = Repository::open(spec, &spec.from)?;
+    let generations = repository.generations()?;
+    let generation = selector.select(&generations, &spec.from)?;
+    task::progress::warn(&format!("checking generation {}", generation.name));
+
+    for caveat in selector.caveats(&generations, generation) {
+        spec.report.warn(caveat);
+    }
+    let manifest = repository.manifest(generation)?;
+    if !manifest.trailer.complete {
+        spec.report.warn(format_args!("generation {} is incomplete", manifest.name));
+    }
+    check_objects(spec, &repository, &manifest)
+}
+
+fn check_objects(
+    spec: &TransferSpec,
+    repository: &Repository,
+    manifest: &Manifest,
+) -> Result<Verification, Error> {
+    let faults = verify::check_objects(spec, manifest, &repository.pieces()?, Depth::Content)?;
+    if !faults.files.is_empty() {
+        let remedy = "a backup with `verify: read_back` stores these objects again";
+        return Err(rejection(&format!("generation {} is damaged; {remedy}", manifest.name), &faults.files));
+    }
+    Ok(Verification::of(manifest.trailer.files, manifest.trailer.bytes))
 }
 
 /// Lists the generations in `spec.from`, from the oldest to the newest.
@@ -219,16 +251,15 @@ impl<'a> Backup<'a> {
         let started = Timestamp::now();
         let id = random_id();
 
-        // The host is part of a local source's identity. That does not apply to a temporary file with the
-        // output of a command, such as a database dump, which is the same source on whichever node it runs.
-        let host = if spec.staged_from.is_none() { source.host()? } else { None };
+        let series = series::name(spec)?;
+        series::ensure_owns(&series, &earlier, repository.location())?;
+
         let mut trailer = Trailer {
             started_ns: started.as_nanosecond().try_into().unwrap_or(i64::MAX),
             sequence: last.unwrap_or(0).saturating_add(1),
             // A backup that was started from a shell is a run of its own.
             run: short_hash(&task::run_key().unwrap_or_else(|| id.clone())),
-            source: short_hash(spec.staged_from.as_ref().unwrap_or(&spec.from)),
-            host: host.as_deref().map(short_hash),
+            series,
             root: source.private_root()?,
             complete: true,
             ..Trailer::default()
@@ -242,14 +273,25 @@ impl<'a> Backup<'a> {
             time = started;
         }
         trailer.time_ms = time.as_second() * 1000;
+        trailer.scope = Scope::new(spec, &*source, time)?;
 
-        let backup = Backup { spec, source, repository, started, name: generation::name(time, &id), trailer };
-        backup.warn_about(&earlier);
+        let mut backup =
+            Backup { spec, source, repository, started, name: generation::name(time, &id), trailer };
+        backup.warn_about_later(&earlier);
+        backup.trailer.ordinals = Ordinals::of(&backup.name, &backup.add_to(earlier));
         Ok(backup)
     }
 
-    /// Warns about existing generations that have a later date, or are from another source or host.
-    fn warn_about(&self, earlier: &[Generation]) {
+    /// Adds the generation that this backup will write to a sorted list.
+    fn add_to(&self, mut generations: Vec<Generation>) -> Vec<Generation> {
+        let trailer = self.trailer.clone();
+        generations.push(Generation { name: self.name.clone(), trailer, ..Generation::default() });
+        generation::sort(&mut generations);
+        generations
+    }
+
+    /// Warns if an existing generation has a later date.
+    fn warn_about_later(&self, earlier: &[Generation]) {
         let is_later = |Generation { trailer, .. }: &&Generation| {
             trailer.complete
                 && trailer.time_ms > self.trailer.time_ms
@@ -263,32 +305,13 @@ impl<'a> Backup<'a> {
                  expires first"
             ));
         }
-
-        let foreign = earlier.iter().rfind(|it| !it.is_damaged && it.trailer.source != self.trailer.source);
-        if let Some(Generation { name, .. }) = foreign {
-            self.spec.report.warn(format_args!(
-                "generation {name} is from another source, so this backup never deletes it; give each source \
-                 a location of its own"
-            ));
-        }
-
-        // Compare hosts only with the newest generation of this path, so that a permanent move causes just
-        // one warning.
-        if let Some(newest) = earlier.iter().rfind(|it| it.trailer.source == self.trailer.source)
-            && !newest.trailer.has_same_source(&self.trailer)
-        {
-            self.spec.report.warn(format_args!(
-                "generation {} is from the same path on another host, so this backup never deletes it; run \
-                 the backup on one node, or give each node a location of its own; if only the host's name \
-                 changes, use a relative `from` or set BERTH_NODE to a fixed name",
-                newest.name
-            ));
-        }
     }
 
     /// Downloads the manifest that was last written for this source. Without one, all files are read.
     fn previous(&self, generations: &[Generation]) -> Result<Option<Manifest>, Error> {
-        let own = generations.iter().filter(|generation| generation.trailer.has_same_source(&self.trailer));
+        let own = generations
+            .iter()
+            .filter(|it| !it.is_damaged && it.trailer.scope.source == self.trailer.scope.source);
         let Some(last) = own.max_by_key(|it| (it.trailer.sequence, it.trailer.started_ns)) else {
             return Ok(None);
         };
@@ -369,15 +392,32 @@ impl<'a> Backup<'a> {
 
     /// Writes the manifest, which makes the generation visible.
     ///
-    /// Until then, only the lease protects the generation's objects from a sweep. If the lease turns out to
-    /// have been broken during the write, objects may be missing, so the manifest is deleted again.
+    /// Until then, only the lease protects the generation's objects from a sweep, and nothing shows other
+    /// series that the location is taken. So both are checked before and after the write, and the manifest is
+    /// deleted again if the second check fails. Of two series that race, at least one sees the other.
     fn publish(&self, manifest: &Manifest, lease: &Lease) -> Result<(), Error> {
-        lease.ensure_unbroken()?;
-        self.repository.publish(manifest)?;
+        let check = || {
+            lease.ensure_unbroken()?;
+            series::ensure_owns(&self.trailer.series, &self.other_generations()?, self.repository.location())
+        };
 
-        let Err(error) = lease.ensure_unbroken() else { return Ok(()) };
-        self.repository.delete(self.repository.generations()?.iter().filter(|it| it.name == self.name))?;
-        Err(error)
+        check()?;
+        self.repository.publish(manifest)?;
+        let Err(error) = check() else { return Ok(()) };
+
+        match self.repository.withdraw(&self.name) {
+            Ok(()) => Err(error),
+            Err(cause) => {
+                let remedy = format!("delete the manifest of generation {}, which is still there", self.name);
+                Err(Error { message: format!("{error}; {remedy} ({cause})"), ..error })
+            }
+        }
+    }
+
+    fn other_generations(&self) -> Result<Vec<Generation>, Error> {
+        let mut generations = self.repository.generations()?;
+        generations.retain(|generation| generation.name != self.name);
+        Ok(generations)
     }
 }
 

@@ -43,8 +43,18 @@ impl Filter {
     /// # Errors
     /// Returns an error if a pattern is invalid.
     pub(crate) fn new(options: &Options) -> Result<Filter, Error> {
-        let selection = Arc::new(Selection::new(&options.include, &options.exclude)?);
-        Ok(Filter { selection, limits: options.limits.clone(), now: Timestamp::now() })
+        let selection = Selection::new(&options.include, &options.exclude)?;
+        Ok(Filter::as_of(selection, options.limits.clone(), Timestamp::now()))
+    }
+
+    /// Creates a filter that measures ages against `now`.
+    pub(crate) fn as_of(selection: Selection, limits: Limits, now: Timestamp) -> Filter {
+        Filter { selection: Arc::new(selection), limits, now }
+    }
+
+    /// Returns `true` if files are selected by size or age.
+    pub(crate) fn has_limits(&self) -> bool {
+        self.limits != Limits::default()
     }
 
     pub(crate) fn prune(&self) -> Prune {
@@ -57,6 +67,10 @@ impl Filter {
         let entries = store::without_root(source.list(self.prune()));
         if spec.options.allow_empty {
             return store::empty_if_missing(entries);
+        }
+        // A generation is empty only if its backup has allowed that.
+        if spec.snapshot.is_some() {
+            return entries;
         }
 
         let mut entries = entries.peekable();
@@ -129,7 +143,7 @@ impl Filter {
             _ if !self.matches_path(&entry.path) => Ok(false),
             EntryKind::Unreadable { .. } => Ok(true),
             // Size and age limits select files, so directories are created only for those files.
-            EntryKind::Directory => Ok(self.limits == Limits::default()),
+            EntryKind::Directory => Ok(!self.has_limits()),
             EntryKind::File | EntryKind::Symlink { .. } | EntryKind::Special { .. } => {
                 self.matches_limits(entry)
             }

@@ -223,6 +223,11 @@ pub(crate) fn masked(location: &str) -> String {
     }
 }
 
+/// Returns a form of the source that does not depend on how it is spelled, if it has one.
+pub(crate) fn canonical_source(spec: &TransferSpec) -> Option<String> {
+    Location::parse(&spec.from).ok()?.canonical(spec)
+}
+
 /// Rejects a transfer that would copy its own output or delete its own source.
 pub(crate) fn ensure_separate(spec: &TransferSpec, prune: &Prune) -> Result<(), Error> {
     let from = Location::parse(&spec.from)?;

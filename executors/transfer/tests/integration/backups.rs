@@ -9,6 +9,7 @@
 mod damage;
 mod format;
 mod keys;
+mod policy;
 mod retention;
 mod sources;
 mod stores;

@@ -306,6 +306,24 @@ const BACKUP: &[Definition] = &[
         )
         .aka(&["retention", "versions"])
         .flags(&[Flag::value("generations", "N")]),
+    Definition::new("keep_daily", Kind::Integer { min: 1, max: 10_000 })
+        .help("Also retains the last generation of each of this many days, in UTC.")
+        .aka(&["daily"])
+        .flags(&[Flag::value("keep-daily", "N")]),
+    Definition::new("keep_weekly", Kind::Integer { min: 1, max: 10_000 })
+        .help("Also retains the last generation of each of this many weeks, in UTC.")
+        .aka(&["weekly"])
+        .flags(&[Flag::value("keep-weekly", "N")]),
+    Definition::new("keep_monthly", Kind::Integer { min: 1, max: 10_000 })
+        .help("Also retains the last generation of each of this many months, in UTC.")
+        .aka(&["monthly"])
+        .flags(&[Flag::value("keep-monthly", "N")]),
+    Definition::new("series", Kind::Template)
+        .help(
+            "Names the series of backups that the destination belongs to, so that it can continue after the \
+             job, the host or the source has changed.",
+        )
+        .flags(&[Flag::value("series", "NAME")]),
     Definition::new("restore", Kind::Template)
         .help(
             "Restores a backup generation: `latest`, a generation's name, or the newest one as of a point \

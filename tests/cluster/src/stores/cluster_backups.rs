@@ -155,9 +155,8 @@ fn schedule_and_retention_survive_failures() {
         kill_all(cluster).await?;
         cluster.servers.iter().try_for_each(|server| fs::remove_dir_all(&server.data_dir))?;
         start_all(cluster, &to, "1s")?;
-        eventually("a backup of the empty cluster", || Ok(!manifests(&to)?.is_subset(&kept))).await?;
-        wait_until_expired(&to, &(&manifests(&to)? - &kept)).await?;
-        ensure!(kept.is_subset(&manifests(&to)?), "an empty cluster deleted its predecessor's backups");
+        eventually("the refusal of the empty cluster", || has_alarm(cluster, "belongs to series")).await?;
+        ensure!(manifests(&to)? == kept, "an empty cluster changed its predecessor's backups");
         Ok(())
     });
 }

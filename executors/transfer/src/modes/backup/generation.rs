@@ -1,4 +1,4 @@
-//! The identity of a generation, and the rules that select generations for a restore and for deletion.
+//! The identity of a generation, and the rules that order generations and select one for a restore.
 //!
 //! A *generation* is the result of one backup, and its `Trailer` holds its metadata. Three values in it
 //! matter here:
@@ -9,15 +9,14 @@
 //! - `sequence` orders backups by their start without relying on clocks.
 //!
 //! A generation is *incomplete* if some entry was unreadable, and *damaged* if its trailer cannot be read. A
-//! run that is retried can write several generations, and several sources can share one backup location.
-
-use std::collections::HashSet;
+//! run that is retried can write several generations.
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
 
 use super::manifest::Trailer;
+use super::series;
 use crate::error::{Error, Kind};
 use crate::store::Entry;
 
@@ -35,7 +34,7 @@ pub struct Generation {
     pub name: String,
     pub trailer: Trailer,
     /// True if the manifest has no valid trailer. Only the time is then known, from the name.
-    pub(super) is_damaged: bool,
+    pub is_damaged: bool,
     /// The manifest, as the store lists it.
     pub(super) file: Entry,
 }
@@ -78,21 +77,6 @@ pub(super) fn sort(generations: &mut [Generation]) {
         let time_ms = observers.map(|later| later.time_ms).fold(trailer.time_ms, i64::min);
         (time_ms, trailer.sequence, trailer.started_ns)
     });
-}
-
-/// Returns a generation of another source or host that a restore could mean instead of `selected`. A host whose
-/// backups all precede those of the selected host does not count, because it was renamed or replaced.
-fn find_alternative<'a>(generations: &'a [Generation], selected: &Trailer) -> Option<&'a Generation> {
-    let (own, foreign): (Vec<&Generation>, Vec<&Generation>) =
-        generations.iter().filter(|it| !it.is_damaged).partition(|it| it.trailer.has_same_source(selected));
-    let oldest = own.iter().map(|it| it.trailer.sequence).min()?;
-
-    foreign.into_iter().rfind(|it| it.trailer.source != selected.source || it.trailer.sequence >= oldest)
-}
-
-/// Returns a generation that is known to be from another source than `own`.
-fn find_foreign<'a>(generations: &'a [Generation], own: &Trailer) -> Option<&'a Generation> {
-    generations.iter().rfind(|generation| !generation.is_damaged && !generation.trailer.has_same_source(own))
 }
 
 /// The value of the `restore` option.
@@ -161,11 +145,8 @@ impl Selector {
         }
 
         let is_ambiguous = !selected.is_damaged && !matches!(self, Selector::Name(_));
-        if is_ambiguous && let Some(other) = find_alternative(generations, &selected.trailer) {
-            caveats.push(format!(
-                "generation {} is from another source or host; restore it by its name",
-                other.name
-            ));
+        if is_ambiguous && let Some(other) = series::find_foreign(&selected.trailer.series, generations) {
+            caveats.push(format!("generation {} is of another series; restore it by its name", other.name));
         }
         caveats
     }
@@ -218,75 +199,9 @@ fn end_of(text: &str) -> Option<Timestamp> {
     TimeZone::UTC.to_timestamp(start.checked_add(period).ok()?).ok()
 }
 
-/// Returns the generations of a sorted list that retention deletes.
-///
-/// - All complete generations of the newest `retain` runs stay. Runs are counted instead of generations, so
-///   that the retries of one run cannot push out older backups.
-/// - Up to `retain` incomplete generations stay in addition: the newest one of each run without a complete
-///   one.
-/// - The generation named `own`, which was just written, always stays, and so do those of other sources.
-pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str) -> Vec<&'a Generation> {
-    let Some(own) = generations.iter().find(|generation| generation.name == own) else { return Vec::new() };
-
-    // The source of a damaged generation is unknown, so it expires only if no other source uses this location.
-    let is_shared = find_foreign(generations, &own.trailer).is_some();
-    let has_own_source =
-        |it: &Generation| if it.is_damaged { !is_shared } else { it.trailer.has_same_source(&own.trailer) };
-
-    let mut kept_runs: HashSet<&String> = HashSet::new();
-    let mut expired = Vec::new();
-    // Go from the newest to the oldest twice, first over the complete generations. If that finds `retain`
-    // runs, `horizon` becomes the position of the last, and all incomplete generations before it expire.
-    let mut horizon = 0;
-    for complete in [true, false] {
-        let mut kept = 0;
-        for (position, generation) in generations.iter().enumerate().rev() {
-            if generation.trailer.complete != complete || !has_own_source(generation) {
-                continue;
-            }
-
-            let run = &generation.trailer.run;
-            let has_room = kept < retain && position >= horizon;
-            if has_room && !kept_runs.contains(run) {
-                kept_runs.insert(run);
-                kept += 1;
-                if kept == retain {
-                    horizon = position;
-                }
-                continue;
-            }
-
-            let is_attempt_of_kept_run = complete && kept_runs.contains(run);
-            if generation.name != own.name && !is_attempt_of_kept_run {
-                expired.push(generation);
-            }
-        }
-    }
-    expired
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Applies retention to generations written as letters, from the oldest to the newest. Each letter is a
-    /// run, in lowercase if the attempt is incomplete. Returns the generations that stay.
-    fn retained(history: &str, retain: u64, own: usize) -> String {
-        let generation = |(time_ms, run): (i64, char)| Generation {
-            name: time_ms.to_string(),
-            trailer: Trailer {
-                time_ms,
-                run: run.to_ascii_lowercase().to_string(),
-                complete: run.is_ascii_uppercase(),
-                ..Trailer::default()
-            },
-            ..Generation::default()
-        };
-        let generations: Vec<Generation> = (0..).zip(history.chars()).map(generation).collect();
-        let expired = expired(&generations, retain, &own.to_string());
-        let stays = |index: &usize| expired.iter().all(|generation| generation.name != index.to_string());
-        history.char_indices().filter(|(index, _)| stays(index)).map(|(_, run)| run).collect()
-    }
 
     #[test]
     fn time_selects_until_end_of_its_period() {
@@ -304,28 +219,5 @@ mod tests {
         }
         let name = name(Timestamp::UNIX_EPOCH, "5f0c2a91d3e7");
         assert_eq!(Selector::parse(&name), Ok(Selector::Name(name)));
-    }
-
-    #[test]
-    fn keeps_newest_generations_and_own() {
-        assert_eq!(retained("ABCD", 2, 3), "CD");
-        assert_eq!(retained("ABCD", 2, 0), "ACD");
-    }
-
-    #[test]
-    fn incomplete_generations_displace_no_complete_one() {
-        assert_eq!(retained("Abcd", 1, 3), "Ad");
-        assert_eq!(retained("aBcD", 2, 3), "BcD");
-        assert_eq!(retained("AbC", 1, 2), "C");
-    }
-
-    #[test]
-    fn attempts_of_one_run_count_once() {
-        assert_eq!(retained("ABB", 2, 2), "ABB");
-        assert_eq!(retained("AAB", 2, 1), "AAB");
-        assert_eq!(retained("AABC", 2, 3), "BC");
-        assert_eq!(retained("AbB", 3, 2), "AB");
-        assert_eq!(retained("Abb", 3, 2), "Ab");
-        assert_eq!(retained("ABb", 3, 2), "ABb");
     }
 }

@@ -6,14 +6,16 @@
 //! the sweep, whereas a sweep is skipped.
 //!
 //! ```text
-//! leases/backup.HOST.PID.ID         never changes; another process breaks the lease by deleting it
-//! leases/backup.HOST.PID.ID.alive   rewritten while the process works
+//! leases/backup.HOST.PID.ID           the lease; another process breaks it by deleting this file
+//! leases/backup.HOST.PID.ID_alive-N   its Nth renewal
+//! leases/backup.HOST.PID.ID_done      written by a holder that has finished, but may not delete
 //! ```
 //!
-//! A lease may be broken if its holder has exited, or has not renewed it for five minutes. Renewals go to the
-//! second file, so a holder that was only paused cannot recreate a broken lease, and finds out that it has
-//! lost it.
+//! A lease may be broken if its holder is done, has exited, or has not renewed it for five minutes. Renewals go
+//! to other files, so a holder that was only paused cannot recreate a broken lease, and finds out that it has
+//! lost it. No file is ever overwritten, and a backup needs to delete none (ADR 255).
 
+use std::collections::HashMap;
 use std::fs;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Mutex, PoisonError};
@@ -29,7 +31,9 @@ use crate::error::{Error, Kind};
 use crate::store::Entry;
 use crate::task::{progress, shutdown};
 
-const HEARTBEAT_SUFFIX: &str = ".alive";
+/// Separates the name of a lease from the suffix of its other files.
+const SEPARATOR: char = '_';
+const DONE_SUFFIX: &str = "_done";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 /// Time after the last renewal at which others may break a lease.
 const EXPIRY: SignedDuration = SignedDuration::from_mins(5);
@@ -55,10 +59,18 @@ impl Purpose {
     }
 }
 
-/// A lease, which is released on drop.
+/// The result of an operation under a lease.
+#[derive(Debug)]
+pub(super) struct Held<T> {
+    pub(super) value: T,
+    /// The result of deleting the lease afterwards.
+    pub(super) released: Result<(), Error>,
+}
+
 #[derive(Debug)]
 pub(super) struct Lease {
     directory: Directory,
+    purpose: Purpose,
     name: String,
     /// When the lease was taken or last renewed. This is wall-clock time, because the monotonic clock stops
     /// while the machine is suspended.
@@ -71,41 +83,71 @@ impl Lease {
         repository: &Repository,
         purpose: Purpose,
         operation: impl FnOnce(&Lease) -> Result<T, Error>,
-    ) -> Result<T, Error> {
+    ) -> Result<Held<T>, Error> {
         let name = format!("{}{}.{}.{}", purpose.prefix(), host(), std::process::id(), super::random_id());
-        let lease = &Lease { directory: repository.leases(), name, renewed: Mutex::new(Timestamp::now()) };
+        let lease =
+            &Lease { directory: repository.leases(), purpose, name, renewed: Mutex::new(Timestamp::now()) };
         lease.directory.touch(&lease.name, None)?;
 
         let (stop, stopped) = sync_channel::<()>(0);
-        thread::scope(|scope| {
+        let result = thread::scope(|scope| {
             // Dropping the sender ends the renewals, before the scope waits for their thread.
             let _stop = stop;
             scope.spawn(move || {
+                let mut number = 0;
                 while stopped.recv_timeout(RENEWAL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                     // A failed renewal is not fatal here. The holder calls `ensure_unbroken` or
                     // `ensure_fresh` before it relies on the lease.
-                    if let Err(error) = lease.renew() {
+                    number += 1;
+                    if let Err(error) = lease.renew(number) {
                         tracing::debug!(kind = ?error.kind, "cannot renew the backup's lease");
                     }
                 }
             });
             operation(lease)
-        })
+        });
+
+        let released = lease.release();
+        Ok(Held { value: result?, released })
     }
 
     fn files(&self) -> Result<Vec<Entry>, Error> {
         self.directory.files().collect()
     }
 
-    fn renew(&self) -> Result<(), Error> {
+    fn renew(&self, number: u64) -> Result<(), Error> {
         let now = Timestamp::now();
-        let heartbeat = format!("{}{HEARTBEAT_SUFFIX}", self.name);
-        let existing = self.files()?.into_iter().find(|file| file.path == heartbeat);
-        self.directory.touch(&heartbeat, existing.as_ref())?;
+        let heartbeat = format!("{}{SEPARATOR}alive-{number}", self.name);
+        self.directory.touch(&heartbeat, None)?;
 
-        self.ensure_unbroken()?;
+        let files = self.files()?;
+        if files.iter().all(|file| file.path != self.name) {
+            return Err(lost());
+        }
+        // A backup that may not delete ignores a sweep's expired lease, so a late renewal must not revive it.
+        if self.purpose == Purpose::Sweep {
+            self.ensure_fresh()?;
+        }
         *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = now;
-        Ok(())
+
+        let is_superseded =
+            |file: &&Entry| lease_of(file) == self.name && file.path != self.name && file.path != heartbeat;
+        files.iter().filter(is_superseded).try_for_each(|file| self.directory.remove(file))
+    }
+
+    /// Deletes the lease. If that fails, marks it as done, so that it holds up nobody until it expires.
+    fn release(&self) -> Result<(), Error> {
+        let released = self.files().and_then(|files| {
+            let mut own = files.iter().filter(|file| lease_of(file) == self.name);
+            own.try_for_each(|file| self.directory.remove(file))
+        });
+
+        if released.is_err()
+            && let Err(error) = self.directory.touch(&format!("{}{DONE_SUFFIX}", self.name), None)
+        {
+            tracing::debug!(kind = ?error.kind, "cannot mark the backup's lease as done");
+        }
+        released
     }
 
     /// Asks the store whether the lease has been held without interruption.
@@ -123,22 +165,32 @@ impl Lease {
     /// Returns `true` if another process holds a lease for `purpose`. Breaks the abandoned ones.
     pub(super) fn has_other_holder(&self, purpose: Purpose) -> Result<bool, Error> {
         let files = self.files()?;
-        let renewed = |name: &str| {
-            files.iter().filter(|file| lease_of(file) == name).filter_map(|file| file.modified).max()
-        };
+        let mut leases: HashMap<&str, Vec<&Entry>> = HashMap::new();
+        for file in &files {
+            leases.entry(lease_of(file)).or_default().push(file);
+        }
+        let renewed = |files: &[&Entry]| files.iter().filter_map(|file| file.modified).max();
 
         // Use the modification time of this process's own lease as the current time. All times then come from
         // the store's clock, so the holders' clocks need not agree.
-        let now = renewed(&self.name).ok_or_else(lost)?;
+        let now = leases.remove(self.name.as_str()).and_then(|own| renewed(&own)).ok_or_else(lost)?;
 
         let mut has_other_holder = false;
-        for file in files.iter().filter(|file| file.path.starts_with(purpose.prefix())) {
-            let name = lease_of(file);
-            let has_expired = || renewed(name).is_some_and(|time| now.duration_since(time) > EXPIRY);
-            if has_exited(name) || has_expired() {
-                self.directory.remove(file)?;
-            } else {
+        for (name, files) in leases.iter().filter(|(name, _)| name.starts_with(purpose.prefix())) {
+            let is_done = files.iter().any(|file| file.path.ends_with(DONE_SUFFIX));
+            let has_expired = renewed(files).is_some_and(|time| now.duration_since(time) > EXPIRY);
+            if !is_done && !has_expired && !has_exited(name) {
                 has_other_holder = true;
+                continue;
+            }
+
+            // A backup finds out that it has lost its lease only from the deletion, whereas a sweep has stopped
+            // by itself.
+            match files.iter().try_for_each(|file| self.directory.remove(file)) {
+                Err(error) if purpose == Purpose::Sweep => {
+                    tracing::debug!(kind = ?error.kind, "cannot delete an abandoned lease");
+                }
+                removed => removed?,
             }
         }
         Ok(has_other_holder)
@@ -154,24 +206,8 @@ impl Lease {
     }
 }
 
-impl Drop for Lease {
-    fn drop(&mut self) {
-        // A lease that cannot be deleted expires.
-        let files = self.files().unwrap_or_else(|error| {
-            tracing::debug!(kind = ?error.kind, "cannot list the backup's leases");
-            Vec::new()
-        });
-
-        for file in files.iter().filter(|file| lease_of(file) == self.name) {
-            if let Err(error) = self.directory.remove(file) {
-                tracing::debug!(kind = ?error.kind, "cannot delete the backup's lease");
-            }
-        }
-    }
-}
-
 fn lease_of(file: &Entry) -> &str {
-    file.path.strip_suffix(HEARTBEAT_SUFFIX).unwrap_or(&file.path)
+    file.path.split_once(SEPARATOR).map_or(&file.path, |(name, _)| name)
 }
 
 fn lost() -> Error {

@@ -1,4 +1,5 @@
-//! Lists what a backup selects, and pairs it with the records of an earlier generation.
+//! Lists what a backup selects, and pairs it with the records of an earlier generation. It also compares
+//! the filters of a restore with those of the backup.
 //!
 //! A *generation* is the result of one backup, and its manifest has one record per entry, sorted by path.
 //! `select` yields the source's entries in the same order, so a `Cursor` can find each entry's previous
@@ -7,9 +8,14 @@
 use std::iter::Peekable;
 use std::sync::atomic::Ordering::Relaxed;
 
+use berth_transfer_spec::selection;
+use jiff::Timestamp;
+
 use super::manifest::{Manifest, Record};
 use crate::error::{Error, Kind};
+use crate::report::Report;
 use crate::spec::filter::Filter;
+use crate::spec::options::Options;
 use crate::spec::{TransferSpec, location};
 use crate::store::sort::Sorter;
 use crate::store::{Entries, Entry, EntryKind, Source};
@@ -72,6 +78,102 @@ pub(super) fn accept_empty(spec: &TransferSpec) -> Result<(), Error> {
         Kind::NotFound,
         format!("cannot back up {}: {cause}; {remedy}", location::masked(&spec.from)),
     ))
+}
+
+/// Lists the selected files and symlinks of the generation that `spec` has as its source.
+pub(crate) fn files_of_generation(spec: &TransferSpec) -> Result<Entries<'static>, Error> {
+    let filter = Filter::new(&spec.options)?;
+    let source = location::source(spec)?;
+
+    let mut files = Sorter::default();
+    for entry in source.list(filter.prune()) {
+        let entry = entry?;
+        if !filter.matches(&entry)? {
+            continue;
+        }
+
+        super::capture::report_omission(&spec.report, &entry);
+        if is_counted(&entry) {
+            files.push(&entry)?;
+        }
+    }
+    files.finish()
+}
+
+/// Fails if the filters of a restore match nothing in a generation that has files, and warns of each `include`
+/// pattern that matches nothing. It looks at the files of all shards, because one shard may well have none.
+pub(super) fn ensure_matches(spec: &TransferSpec, manifest: &Manifest) -> Result<(), Error> {
+    let Options { include, exclude, allow_empty, .. } = &spec.options;
+    let filter = Filter::new(&spec.options)?;
+    let has_filters = !include.is_empty() || !exclude.is_empty() || filter.has_limits();
+    if !has_filters || *allow_empty || manifest.trailer.files == 0 {
+        return Ok(());
+    }
+
+    let mut unmatched = Vec::new();
+    for pattern in include {
+        unmatched.push((pattern, selection::Selection::new(std::slice::from_ref(pattern), &[])?));
+    }
+
+    let mut has_match = false;
+    for record in manifest.records() {
+        let entry = record?.entry;
+        // A directory is a match only if the user has asked for it, not if it is all that `exclude` has left.
+        has_match |= filter.matches(&entry)? && (!entry.is_dir() || !include.is_empty());
+        unmatched.retain(|(_, pattern)| !pattern.contains(&entry.path));
+        if has_match && unmatched.is_empty() {
+            return Ok(());
+        }
+    }
+
+    let name = &manifest.name;
+    if !has_match {
+        let remedy = format!("list its files with `berth transfer ls --generation={name} {}`", spec.from);
+        let message = format!("cannot restore generation {name}: the filters match nothing in it; {remedy}");
+        return Err(Error::new(Kind::NotFound, message));
+    }
+    for (pattern, _) in unmatched {
+        spec.report.warn(format_args!("`{pattern}` matches nothing in generation {name}"));
+    }
+    Ok(())
+}
+
+/// Tells which entries the backup of a generation has left out on purpose, so that a mirror keeps them.
+#[derive(Debug)]
+pub(super) struct Omissions {
+    filter: Filter,
+    started: Timestamp,
+}
+
+impl Omissions {
+    pub(super) fn of(manifest: &Manifest) -> Result<Omissions, Error> {
+        let started = Timestamp::from_nanosecond(manifest.trailer.started_ns.into()).unwrap_or_default();
+        let filter = manifest.trailer.scope.filter(started)?;
+        Ok(Omissions { filter, started })
+    }
+
+    /// Returns `true` if the backup may have left out an entry of the destination.
+    pub(super) fn may_contain(&self, entry: &Entry, report: &Report) -> bool {
+        if !self.filter.matches_path(&entry.path) {
+            return true;
+        }
+        if !self.filter.has_limits() {
+            return false;
+        }
+        if self.filter.matches(entry) != Ok(true) {
+            return true;
+        }
+
+        // The size and the age that a file had at the time are unknown if it has been modified since.
+        let is_modified = entry.modified.is_none_or(|modified| modified >= self.started);
+        if is_modified {
+            report.warn(format_args!(
+                "{} was not deleted: it has changed since the backup, whose size or age limits may have left it out",
+                entry.path
+            ));
+        }
+        is_modified
+    }
 }
 
 /// Returns `true` for the entries that summaries count as files.

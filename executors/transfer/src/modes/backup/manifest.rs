@@ -18,7 +18,9 @@ use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 use zstd::stream::{Decoder, Encoder};
 
+use super::expiry::Ordinals;
 use super::pieces::{COMPRESSION_LEVEL, Digest, MAX_OBJECT_SIZE, Piece};
+use super::series::Scope;
 use crate::error::{Error, Kind};
 use crate::store::{Entry, EntryKind, Owner, PrivateRoot, Properties};
 
@@ -44,11 +46,10 @@ pub struct Trailer {
     pub(super) sequence: u64,
     /// Equal for all attempts of a run.
     pub(super) run: String,
-    /// A hash of the source location. The versions of files are comparable only within one source.
-    pub(super) source: String,
-    /// A hash of the host's name, if the source is on its own disk.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) host: Option<String>,
+    /// The name that all generations of a location share.
+    pub series: String,
+    pub(super) scope: Scope,
+    pub(super) ordinals: Ordinals,
     /// The source directory itself, if it is closed to other users.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) root: Option<PrivateRoot>,
@@ -59,14 +60,6 @@ pub struct Trailer {
     pub complete: bool,
     /// The digest of all preceding lines.
     pub(super) sha256: Digest,
-}
-
-impl Trailer {
-    /// Returns `true` if both backups read the same location. A path on two hosts' own disks is two sources.
-    pub(super) fn has_same_source(&self, other: &Trailer) -> bool {
-        let hosts_differ = self.host.is_some() && other.host.is_some() && self.host != other.host;
-        self.source == other.source && !hosts_differ
-    }
 }
 
 /// An entry of a generation.

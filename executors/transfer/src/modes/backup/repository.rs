@@ -292,6 +292,15 @@ impl Repository {
         Err(error)
     }
 
+    /// Deletes the manifest of the generation `name`, without reading any manifest.
+    pub(super) fn withdraw(&self, name: &str) -> Result<(), Error> {
+        let files: Vec<Entry> = self.generations.files().collect::<Result<_, _>>()?;
+        for file in files.iter().filter(|file| file.path.starts_with(name)) {
+            self.generations.remove(file)?;
+        }
+        self.generations.sync()
+    }
+
     /// Deletes the partial files that killed backups have left in a store with directories. No backup may be
     /// running. `guard` is called before each deletion.
     pub(super) fn remove_partial_files(&self, guard: impl Fn() -> Result<(), Error>) -> Result<(), Error> {

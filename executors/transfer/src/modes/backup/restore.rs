@@ -13,10 +13,11 @@ use jiff::Timestamp;
 
 use super::extents::{self, Reader};
 use super::generation::Selector;
-use super::listing::Cursor;
+use super::listing::{self, Cursor, Omissions};
 use super::manifest::{Manifest, Record};
 use super::repository::Repository;
 use crate::error::{Error, Kind};
+use crate::report::Report;
 use crate::spec::filter::Filter;
 use crate::spec::options::Options;
 use crate::spec::{Overlay, TransferSpec, location};
@@ -37,6 +38,7 @@ pub struct Snapshot {
     location: String,
     opened: Timestamp,
     manifest: Arc<Manifest>,
+    omissions: Arc<Omissions>,
     reader: Arc<Reader>,
 }
 
@@ -53,10 +55,14 @@ impl Snapshot {
         }
         progress::note(&format!("from generation {}", generation.name));
 
+        let manifest = repository.manifest(generation)?;
+        listing::ensure_matches(spec, &manifest)?;
+
         Ok(Snapshot {
             location: repository.location().to_owned(),
             opened: Timestamp::now(),
-            manifest: Arc::new(repository.manifest(generation)?),
+            omissions: Arc::new(Omissions::of(&manifest)?),
+            manifest: Arc::new(manifest),
             reader: Arc::new(Reader::new(repository.pieces()?, spec.options.memory)),
         })
     }
@@ -115,6 +121,10 @@ impl Snapshot {
 impl Overlay for Snapshot {
     fn source_at(&self, location: &str) -> Option<Box<dyn Source>> {
         if self.location == location { Some(Box::new(self.clone())) } else { None }
+    }
+
+    fn may_omit(&self, entry: &Entry, report: &Report) -> bool {
+        self.omissions.may_contain(entry, report)
     }
 }
 

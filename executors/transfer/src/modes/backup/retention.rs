@@ -1,38 +1,100 @@
 //! Deletes expired generations, and then the objects that no generation names, by mark and sweep.
 
-use super::generation;
+use super::expiry::{self, Decision, Policy};
+use super::generation::Generation;
 use super::lease::{Lease, Purpose};
 use super::parallel::map_in_order;
 use super::repository::Repository;
+use super::series;
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 
-/// Applies retention after the generation `own` has been written. Returns the number of deleted generations.
+/// Applies retention after the generation `own` has been written. `released` is the result of deleting the
+/// backup's lease. Returns the number of deleted generations.
+///
+/// Nothing that this reports fails an `exact` backup, because the generation is as it should be.
 pub(super) fn apply(
     spec: &TransferSpec,
     repository: &Repository,
-    retain: u64,
+    policy: Policy,
     own: &str,
+    released: Result<(), Error>,
 ) -> Result<u64, Error> {
+    let skip = |cause: &Error| spec.report.notice(format_args!("retention was skipped: {cause}"));
+
     let generations = repository.generations()?;
-    if generations.iter().all(|generation| generation.name != own) {
+    let Some(written) = generations.iter().find(|generation| generation.name == own) else {
         let cause = "a concurrent backup with a later time has already deleted it";
         spec.report.warn(format_args!("generation {own} is not retained: {cause}"));
         return Ok(0);
+    };
+    if written.is_damaged {
+        return Err(Error::new(Kind::Rejected, "its manifest is damaged in the store; run the backup again"));
     }
 
-    let expired = generation::expired(&generations, retain, own);
-    repository.delete(expired.iter().copied())?;
+    let decision = expiry::decide(&generations, policy, own);
+    report(spec, repository, &generations, &decision);
+
+    // A process that cannot delete must not take a sweep's lease, which would stay and delay other backups.
+    let series = &written.trailer.series;
+    if let Err(cause) =
+        released.and_then(|()| series::ensure_owns(series, &generations, repository.location()))
+    {
+        skip(&cause);
+        return Ok(0);
+    }
+
+    match repository.delete(decision.expired.iter().copied()) {
+        Err(cause) if is_refusal(&cause) => {
+            skip(&cause);
+            return Ok(0);
+        }
+        deleted => deleted?,
+    }
+
+    let deleted = decision.expired.len() as u64;
+    if generations.iter().any(|generation| generation.is_damaged) {
+        return Ok(deleted);
+    }
 
     match Lease::hold(repository, Purpose::Sweep, |lease| sweep(spec, repository, lease)) {
         // A concurrent backup has deleted a generation while it was being read. That backup sweeps instead.
-        Ok(()) | Err(Error { kind: Kind::NotFound, .. }) => {}
-        Err(error @ Error { kind: Kind::Rejected, .. }) => {
-            spec.report.warn(format_args!("unreferenced objects were not deleted: {error}"));
+        Ok(_) | Err(Error { kind: Kind::NotFound, .. }) => {}
+        Err(error) if is_refusal(&error) => {
+            spec.report.notice(format_args!("unreferenced objects were not deleted: {error}"));
         }
         Err(error) => return Err(error),
     }
-    Ok(expired.len() as u64)
+    Ok(deleted)
+}
+
+/// Reports the generations that stay although the policy alone would not keep them.
+pub(super) fn report(
+    spec: &TransferSpec,
+    repository: &Repository,
+    generations: &[Generation],
+    decision: &Decision<'_>,
+) {
+    for Generation { name, file, .. } in generations.iter().filter(|generation| generation.is_damaged) {
+        spec.report.notice(format_args!(
+            "the manifest of generation {name} is damaged, so no objects are deleted while it remains; put \
+             back an intact copy, or delete {}generations/{}",
+            repository.location(),
+            file.path
+        ));
+    }
+
+    for (Generation { name, .. }, remaining) in &decision.pinned {
+        spec.report.notice(format_args!(
+            "generation {name} is the last with an earlier source or wider filters; it expires after {remaining}"
+        ));
+    }
+}
+
+/// Returns `true` for the errors with which stores refuse a deletion: for lack of permission, or because of a
+/// rule that makes objects immutable.
+fn is_refusal(error: &Error) -> bool {
+    matches!(error.kind, Kind::AccessDenied | Kind::Conflict | Kind::Rejected)
 }
 
 fn sweep(spec: &TransferSpec, repository: &Repository, lease: &Lease) -> Result<(), Error> {

@@ -329,8 +329,7 @@ impl Source for Files {
     }
 
     fn host(&self) -> Result<Option<String>, Error> {
-        // A relative path is not tied to one host. For example, the servers back themselves up from a
-        // relative path, on whichever of them is the leader at the time.
+        // A task's relative path is in a working directory that Berth has chosen.
         if self.is_temporary() || self.dir.is_relative() {
             return Ok(None);
         }

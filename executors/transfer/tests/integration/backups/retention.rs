@@ -111,68 +111,6 @@ fn generation_from_the_future_is_superseded_and_expires() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn generations_of_another_source_never_expire() -> Result<()> {
-    let workspace = source("mkdir ../other; echo other > ../other/a")?;
-    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(exit::OK, "")?;
-    for content in ["1", "2"] {
-        workspace.write("s/a", content)?;
-        workspace.run("from s/\nto bk/\ngenerations 1")?.expect(exit::OK, "is from another source")?;
-    }
-    ensure!(objects(&workspace)? == "2 other");
-    workspace.run(RESTORE)?.expect(exit::OK, "is from another source").map(drop)
-}
-
-#[test]
-fn same_path_on_another_node_causes_a_warning() -> Result<()> {
-    let workspace = source("echo 1 > a")?;
-    workspace.write("run/a", "1")?;
-
-    // `is_bound` says whether the source is tied to its node, as an absolute path outside the run's directory
-    // is. Only the first backup after a change of node warns.
-    for (from, is_bound) in [("$DIR/s/", true), ("$DIR/run/", false), ("s/", false), ("pipe:cat s/a", false)]
-    {
-        workspace.sh("rm -rf bk")?;
-        for (node, warns) in [("n1", false), ("n2", is_bound), ("n2", false)] {
-            let mut command = workspace.command(&format!("from {from}\nto bk/\ngenerations 3"))?;
-            command.env("BERTH_NODE", node).env("BERTH_RUN_DIR", workspace.path("run"));
-
-            let run = Run::of(&mut command)?.expect(exit::OK, "")?;
-            ensure!(run.stderr.contains("on another host") == warns, "{from} on {node}: {run:?}");
-        }
-    }
-    Ok(())
-}
-
-#[test]
-fn each_node_expires_only_the_generations_of_its_own_disk() -> Result<()> {
-    for (from, kept) in [("$DIR/s/", "1 3"), ("pipe:cat s/a", "3")] {
-        let workspace = source("")?;
-        for (node, content) in [("n1", "1"), ("n2", "22"), ("n2", "3")] {
-            workspace.write("s/a", content)?;
-            let mut command = workspace.command(&format!("from {from}\nto bk/\ngenerations 1"))?;
-            Run::of(command.env("BERTH_NODE", node))?.expect(exit::OK, "")?;
-        }
-        ensure!(objects(&workspace)? == kept, "{from}");
-    }
-    Ok(())
-}
-
-#[test]
-fn restore_warns_of_alternating_hosts_but_not_of_a_renamed_one() -> Result<()> {
-    for (nodes, is_ambiguous) in [(["n1", "n2", "n2"], false), (["n1", "n2", "n1"], true)] {
-        let workspace = source("echo 1 > a")?;
-        for node in nodes {
-            let mut command = workspace.command("from $DIR/s/\nto bk/\ngenerations 3")?;
-            Run::of(command.env("BERTH_NODE", node))?.expect(exit::OK, "")?;
-        }
-
-        let restore = workspace.run(RESTORE)?.expect(exit::OK, "")?;
-        ensure!(restore.stderr.contains("another source or host") == is_ambiguous, "{nodes:?}: {restore:?}");
-    }
-    Ok(())
-}
-
 /// Two tasks share a restore. They split the files only if the generation is named. `latest` could mean
 /// another one for each task, so the first task then restores everything.
 #[test]
@@ -215,16 +153,16 @@ fn simultaneous_backups_do_not_collide() -> Result<()> {
 fn objects_of_running_backup_stay_and_killed_backup_resumes() -> Result<()> {
     let workspace = source("seq -s - 60000 > a; echo b > b; mkdir ../other; echo other > ../other/c")?;
     // The first file is one piece. The rate limit lets it pass, and holds back the second for days.
-    let stalled = Background::start(&workspace, &format!("{BACKUP}at_once 1\nmax_rate 1"))?;
+    let stalled = Background::start(&workspace, &format!("{BACKUP}series one\nat_once 1\nmax_rate 1"))?;
     let first = || workspace.sh("stat -c '%n %i' bk/objects/*/$(sha256sum < s/a | cut -c 1-64)").ok();
     let stored = wait_for("the first object", first)?;
-    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(exit::OK, "1 file")?;
+    workspace.run("from other/\nto bk/\ngenerations 1\nseries one")?.expect(exit::OK, "1 file")?;
     drop(stalled);
     ensure!(generations(&workspace, "bk/")?.len() == 1);
 
     workspace.write("bk/objects/00/.0123456789abcdef.berth-part", "interrupted")?;
     workspace
-        .run("from s/\nto bk/\ngenerations 1")?
+        .run("from s/\nto bk/\ngenerations 1\nseries one")?
         .expect(exit::OK, "2 files")?
         .expect_output("copied", 1)?;
     ensure!(first() == Some(stored), "the first object was stored again");

@@ -102,7 +102,5 @@ pub(super) fn find_host(dir: &Path) -> io::Result<Option<String>> {
         return Ok(None);
     }
 
-    // A sandbox has a hostname of its own.
-    let name = env::var("BERTH_NODE").or_else(|_| fs::read_to_string("/proc/sys/kernel/hostname"));
-    Ok(if_visible(name)?.map(|name| name.trim().to_owned()))
+    crate::task::host_name()
 }

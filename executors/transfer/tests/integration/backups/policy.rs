@@ -1,0 +1,433 @@
+//! Series, narrowed selections, retention by the calendar, credentials that cannot delete, and the filters of a
+//! restore.
+//!
+//! `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and keeps three generations, and
+//! `RESTORE` restores the latest to `out`. `expect(code, text)` checks the exit code and that stderr contains
+//! `text`.
+
+use anyhow::{Context as _, Result, ensure};
+use berth_transfer_spec::document::PLANNED_JOB_VARIABLE;
+
+use super::{BACKUP, Paused, RESTORE, generations, run_on, source};
+use crate::support::{Azurite, ObjectStore as _, Run, Workspace, exit};
+
+const TREE: &str = "mkdir db logs; echo 1 > db/a; echo 22 > logs/b.log; echo 333 > c";
+const KEEP_TWO: &str = "from s/\nto bk/\ngenerations 2\nexact true\n";
+
+/// Runs a spec with further environment variables.
+fn run_with(workspace: &Workspace, variables: &[(&str, &str)], spec: &str) -> Result<Run> {
+    Run::of(workspace.command(spec)?.envs(variables.iter().copied()))
+}
+
+/// Runs a spec as the run of the job `acme/nightly` for a date, with some of its variables replaced.
+fn run_job(workspace: &Workspace, date: &str, changes: &[(&str, &str)], spec: &str) -> Result<Run> {
+    let time = format!("{date}T03:00:00Z");
+    let run = [("BERTH_RUN_ID", date), ("BERTH_LOGICAL_DATE", &time), ("BERTH_NODE", "n1")];
+    let task = [("BERTH_TENANT", "acme"), ("BERTH_JOB", "nightly"), ("BERTH_TASK", "files")];
+    run_with(workspace, &[&run[..], &task, changes].concat(), spec)
+}
+
+fn names(workspace: &Workspace, location: &str) -> Result<Vec<String>> {
+    let name = |generation: &serde_json::Value| generation["name"].as_str().unwrap_or_default().to_owned();
+    Ok(generations(workspace, location)?.iter().map(name).collect())
+}
+
+/// Describes every file and directory of the location, so that any write shows.
+fn state(workspace: &Workspace) -> Result<String> {
+    workspace.sh("find bk -printf '%p %C@\\n' | sort")
+}
+
+/// Returns the series that a refusal offers to continue.
+fn offered_series(refusal: &Run) -> Result<&str> {
+    refusal.stderr.split("--series '").nth(1).and_then(|rest| rest.split('\'').next()).context("no remedy")
+}
+
+fn files_in(workspace: &Workspace, dir: &str) -> Result<String> {
+    Ok(workspace.sh(&format!("cd {dir}; find * ! -type d | LC_ALL=C sort | xargs"))?.trim().to_owned())
+}
+
+#[test]
+fn backup_from_a_shell_is_refused_in_another_directory_or_on_another_host() -> Result<()> {
+    let workspace =
+        source("echo 1 > a; mkdir -p ../elsewhere/s; echo 2 > ../elsewhere/s/a; ln -s s ../link")?;
+    let backup = |dir: &str, host: &str, spec: &str| {
+        let mut command = workspace.command(&format!("to $DIR/bk/\ngenerations 1\n{spec}"))?;
+        Run::of(command.current_dir(workspace.path(dir)).env("BERTH_NODE", host))
+    };
+    for (dir, from) in [(".", "s/"), (".", "$DIR/s"), (".", "link/"), ("elsewhere", "../s/")] {
+        backup(dir, "h1", &format!("from {from}"))?.expect(exit::OK, "")?.expect_output("warnings", "")?;
+    }
+
+    let before = state(&workspace)?;
+    backup("elsewhere", "h1", "from s/")?.expect(exit::INVALID, "belongs to series")?;
+    backup(".", "h1", "from s/\nseries other")?.expect(exit::INVALID, "belongs to series")?;
+    backup(".", "h2", "from s/\nonly plan")?.expect(exit::INVALID, "belongs to series")?;
+    let refusal = backup(".", "h2", "from s/")?.expect(exit::INVALID, "belongs to series `h1/")?;
+    ensure!(state(&workspace)? == before, "a refused backup wrote to the location");
+
+    let continued = format!("from s/\nseries {}", offered_series(&refusal)?);
+    backup(".", "h2", &continued)?.expect(exit::OK, "expires after 1 more backup")?;
+    backup(".", "h2", &continued)?.expect_output("deleted", 2)?;
+
+    workspace.sh("rm -r bk")?;
+    backup(".", "h1", "from pipe:echo dump")?.expect(exit::OK, "")?;
+    backup(".", "h1", "from pipe:echo other")?.expect(exit::INVALID, "belongs to series")?;
+    backup(".", "h2", "from pipe:echo dump")?.expect(exit::INVALID, "belongs to series")?;
+    backup("elsewhere", "h1", "from pipe:echo dump")?.expect(exit::OK, "expires after").map(drop)
+}
+
+#[test]
+fn job_has_its_own_series_and_continues_it_after_a_rename() -> Result<()> {
+    let workspace = source("echo 1 > a; cp -r . ../other")?;
+    let spec = "from $DIR/s/\nto bk/\ngenerations 1\n";
+    run_job(&workspace, "2026-01-01", &[], spec)?.expect(exit::OK, "")?;
+
+    let before = state(&workspace)?;
+    for change in [("BERTH_TENANT", "globex"), ("BERTH_JOB", "renamed"), ("BERTH_TASK", "more")] {
+        run_job(&workspace, "2026-01-02", &[change], spec)?.expect(exit::INVALID, "`acme/nightly/files/")?;
+    }
+    let refusal = run_job(&workspace, "2026-01-02", &[], &format!("{spec}from $DIR/other/"))?;
+    let refusal = refusal.expect(exit::INVALID, "belongs to series")?;
+
+    // A plan runs as a copy of the job, and only the first task of an array does anything.
+    let copy = [("BERTH_JOB", "nightly-plan"), (PLANNED_JOB_VARIABLE, "nightly")];
+    run_job(&workspace, "2026-01-02", &copy, &format!("{spec}only plan"))?
+        .expect(exit::OK, "1 would be deleted")?;
+    run_job(&workspace, "2026-01-02", &[], &format!("{spec}share 1/2"))?.expect(exit::OK, "")?;
+    ensure!(state(&workspace)? == before);
+    run_job(&workspace, "2026-01-02", &[], &format!("{spec}share 0/2"))?.expect_output("deleted", 1)?;
+
+    let continued = format!("{spec}series {}", offered_series(&refusal)?);
+    let renamed = run_job(&workspace, "2026-01-03", &[("BERTH_JOB", "renamed")], &continued)?;
+    renamed.expect_output("deleted", 1)?.expect_output("warnings", "").map(drop)
+}
+
+/// Only a node's own disk has other files on another node. The last generation from the first node then stays.
+#[test]
+fn job_continues_on_another_node_and_with_the_paths_of_another_run() -> Result<()> {
+    for (from, is_pinned) in [
+        ("$DIR/s/", true),
+        ("s/", false),
+        ("pipe:cat s/a", false),
+        ("$DIR/run-NODE/", false),
+        ("pipe:cat $DIR/run-NODE/a", false),
+        ("pipe:echo since DATE", false),
+        ("DATE/", false),
+    ] {
+        let workspace =
+            source("echo 1 > a; for dir in run-n1 run-n2 2026-01-01 2026-01-02; do cp -r . ../$dir; done")?;
+        for (date, node) in [("2026-01-01", "n1"), ("2026-01-02", "n2")] {
+            let run_dir = workspace.path(format!("run-{node}")).display().to_string();
+            let spec =
+                format!("from {}\nto bk/\ngenerations 1", from.replace("NODE", node).replace("DATE", date));
+            run_job(&workspace, date, &[("BERTH_NODE", node), ("BERTH_RUN_DIR", &run_dir)], &spec)?
+                .expect(exit::OK, "")?;
+        }
+        ensure!((names(&workspace, "bk/")?.len() == 2) == is_pinned, "{from}");
+    }
+    Ok(())
+}
+
+/// Each server stages its backups in its own data directory.
+#[test]
+fn new_leader_continues_the_series_of_the_servers() -> Result<()> {
+    let workspace = source(
+        "mkdir -p one/cluster two/cluster; echo 1 | tee one/cluster/a two/cluster/a; ln -s s ../link",
+    )?;
+    for server in ["one", "two"] {
+        let dir = workspace.path("link").join(server);
+        let mut command = workspace.command("from cluster/\nto $DIR/bk/\ngenerations 1\nseries cluster")?;
+        Run::of(command.current_dir(&dir).env("BERTH_RUN_DIR", &dir).env("BERTH_NODE", server))?
+            .expect(exit::OK, "")?;
+    }
+    ensure!(names(&workspace, "bk/")?.len() == 1);
+    Ok(())
+}
+
+#[test]
+fn only_one_of_two_first_backups_takes_the_location() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let specs = ["one", "two"].map(|series| format!("{BACKUP}series {series}"));
+    let paused = Paused::start(&workspace, "bk", &[&specs[0], &specs[1]])?;
+    std::fs::remove_file(&paused.lease)?;
+
+    let mut winners = 0;
+    for mut backup in paused.backups {
+        let code = backup.0.wait()?.code();
+        ensure!(matches!(code, Some(exit::OK | exit::INVALID)), "{code:?}");
+        winners += usize::from(code == Some(exit::OK));
+    }
+    ensure!(winners <= 1 && names(&workspace, "bk/")?.len() == winners, "{winners}");
+    Ok(())
+}
+
+/// A backup that loses the race may be killed before it has withdrawn its manifest.
+#[test]
+fn location_with_two_series_names_the_manifest_to_delete() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let own = format!("{BACKUP}series one");
+    workspace.run(&own)?.expect(exit::OK, "")?;
+    workspace.run(&format!("{BACKUP}to other/\nseries two"))?.expect(exit::OK, "")?;
+    let foreign =
+        workspace.sh("cp other/generations/* bk/generations/; cd other; printf %s generations/*")?;
+
+    workspace.run(&own)?.expect(exit::INVALID, &foreign)?;
+    workspace.run(RESTORE)?.expect(exit::OK, "is of another series")?;
+    workspace.sh(&format!("rm bk/{foreign}"))?;
+    workspace.run(&own)?.expect(exit::OK, "").map(drop)
+}
+
+#[test]
+fn last_generation_before_any_narrowing_stays_for_a_further_period() -> Result<()> {
+    for narrowing in [
+        "include db/**",
+        "exclude *.log",
+        "min_size 3",
+        "max_size 3",
+        "newer_than 3600000",
+        "older_than 3600000",
+        "from s/db/",
+    ] {
+        let workspace = source(&format!("{TREE}; touch -d '1 day ago' c"))?;
+        let backup = |options: &str| workspace.run(&format!("{KEEP_TWO}series files\n{options}"));
+        let full = backup("")?.expect(exit::OK, "")?;
+        let full = full.output("generation");
+
+        for remaining in ["3 more backups", "2 more backups", "1 more backup"] {
+            let run = backup(narrowing)?.expect(exit::OK, &format!("expires after {remaining}"))?;
+            ensure!(run.output("warnings").contains(full), "{narrowing}: {run:?}");
+        }
+        workspace.run(&format!("from bk/\nto out/\nrestore {full}"))?.expect(exit::OK, "")?;
+        workspace.sh("diff -r s out")?;
+
+        backup(narrowing)?.expect_output("warnings", "")?.expect_output("deleted", 2)?;
+        ensure!(names(&workspace, "bk/")?.len() == 2, "{narrowing}");
+    }
+    Ok(())
+}
+
+#[test]
+fn widening_and_reordering_keep_nothing_longer() -> Result<()> {
+    let workspace = source(TREE)?;
+    for options in [
+        "include db/\ninclude c\nexclude x\nexclude y\nmax_size 9",
+        "include c\ninclude db/\nexclude y\nexclude x\nmax_size 9",
+        "include c\ninclude db/\ninclude logs/\nexclude y\nmax_size 10",
+        "",
+    ] {
+        workspace
+            .run(&format!("from s/\nto bk/\ngenerations 1\n{options}"))?
+            .expect_output("warnings", "")?;
+        ensure!(names(&workspace, "bk/")?.len() == 1, "{options}");
+    }
+    Ok(())
+}
+
+#[test]
+fn each_of_several_narrowings_has_its_own_period() -> Result<()> {
+    let workspace = source(TREE)?;
+    let mut written = Vec::new();
+    for (options, kept) in [
+        ("", &[0][..]),
+        ("exclude c", &[0, 1]),
+        ("exclude c\nexclude logs/", &[0, 1, 2]),
+        ("exclude c\nexclude logs/", &[0, 1, 2, 3]),
+        ("exclude c\nexclude logs/", &[1, 3, 4]),
+        ("", &[4, 5]),
+    ] {
+        let run = workspace.run(&format!("{KEEP_TWO}{options}"))?.expect(exit::OK, "")?;
+        written.push(run.output("generation").to_owned());
+        let expected: Vec<String> = kept.iter().map(|index| written[*index].clone()).collect();
+        ensure!(names(&workspace, "bk/")? == expected, "{kept:?} of {written:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn keeps_last_generations_of_days_weeks_and_months() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let spec = "from s/\nto bk/\ngenerations 1\nkeep_daily 2\nkeep_weekly 3\nkeep_monthly 4";
+    // The 11th and the 18th of January are Sundays.
+    for date in "2025-09-30 2025-10-30 2025-10-31 2025-12-01 2025-12-02 2026-01-04 2026-01-10 2026-01-11 \
+                 2026-01-12 2026-01-18 2026-01-19 2026-01-20 2026-01-22"
+        .split(' ')
+    {
+        run_job(&workspace, date, &[], spec)?.expect(exit::OK, "")?;
+    }
+
+    let dates: Vec<String> = names(&workspace, "bk/")?.iter().map(|name| name[..10].to_owned()).collect();
+    ensure!(
+        dates.join(" ") == "2025-09-30 2025-10-31 2025-12-02 2026-01-11 2026-01-18 2026-01-20 2026-01-22",
+        "{dates:?}"
+    );
+
+    let remaining = "after 1 more backup and backups on 3 more days and backups in 6 more weeks and backups in 8 more months";
+    run_job(&workspace, "2026-01-23", &[], &format!("{spec}\nexclude b"))?
+        .expect(exit::OK, remaining)
+        .map(drop)
+}
+
+#[test]
+fn retries_and_late_runs_do_not_use_up_the_further_period() -> Result<()> {
+    let workspace = source(TREE)?;
+    run_on(&workspace, 10, "from s/\nto bk/\ngenerations 1")?.expect(exit::OK, "")?;
+    for day in [11, 11, 11, 1, 2] {
+        run_on(&workspace, day, "from s/\nto bk/\ngenerations 1\ninclude db/")?
+            .expect(exit::OK, "expires after 1 more backup")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn damaged_manifest_neither_counts_nor_expires_until_it_is_removed_as_advised() -> Result<()> {
+    let workspace = source("")?;
+    let backup = |content: &str| {
+        workspace.write("s/a", content)?;
+        workspace.run(KEEP_TWO)?.expect(exit::OK, "")
+    };
+    let stored = || anyhow::Ok(workspace.sh("find bk/objects -type f")?.lines().count());
+    let first = backup("1")?;
+    let second = backup("22")?;
+    workspace.sh(&format!("truncate -s -5 bk/generations/{}*", second.output("generation")))?;
+
+    backup("333")?.expect_output("deleted", 0)?;
+    ensure!(names(&workspace, "bk/")?[0] == first.output("generation"));
+    let warned = backup("4444")?.expect_output("deleted", 1)?;
+    let listed = generations(&workspace, "bk/")?;
+    ensure!(
+        listed.len() == 3 && listed.iter().any(|it| it["damaged"] == true) && stored()? == 4,
+        "{listed:?}"
+    );
+
+    let path = warned.output("warnings").split("or delete ").nth(1).context("no remedy")?;
+    workspace.sh(&format!("rm {path}"))?;
+    backup("4444")?.expect_output("warnings", "")?;
+    ensure!(stored()? == 1);
+    Ok(())
+}
+
+#[test]
+fn credentials_that_cannot_delete_still_back_up() -> Result<()> {
+    let Some(azurite) = Azurite::start()? else { return Ok(()) };
+    let account = azurite.account();
+    let workspace = source("")?;
+    let backup = |permissions: &str, content: &str| {
+        workspace.connect("lake", &account.connection_with(&account.container_sas("raw", permissions)))?;
+        workspace.write("s/a", content)?;
+        workspace.run("from s/\nto az://lake/raw/bk/\ngenerations 1\nexact true")?.expect(exit::OK, "")
+    };
+    let stored = |dir: &str| {
+        let listing = account.rclone(&["lsf", "-R", "--files-only", &format!("store:raw/bk/{dir}")])?;
+        anyhow::Ok(listing.lines().map(str::to_owned).collect::<Vec<_>>())
+    };
+
+    // A process that could delete has finished, but has failed to release its lease.
+    account.put("raw/bk/leases/sweep.elsewhere.1.0", &[], b"\n")?;
+    account.put("raw/bk/leases/sweep.elsewhere.1.0_done", &[], b"\n")?;
+
+    // Without `w`, a SAS cannot overwrite either.
+    for (permissions, content) in [("racwl", "1"), ("racwl", "22"), ("rcl", "333")] {
+        let run = backup(permissions, content)?.expect_output("deleted", 0)?;
+        ensure!(run.output("warnings").starts_with("retention was skipped"), "{run:?}");
+    }
+    ensure!(stored("leases")?.iter().filter(|name| name.starts_with("sweep.")).count() == 2);
+    workspace.run("from az://lake/raw/bk/\nto out/\nrestore latest")?.expect(exit::OK, "")?;
+    ensure!(workspace.read("out/a")? == b"333");
+
+    backup("racwdl", "4444")?.expect_output("deleted", 3)?.expect_output("warnings", "")?;
+    ensure!(stored("objects")?.len() == 1 && stored("leases")?.is_empty());
+    Ok(())
+}
+
+/// The leases of other hosts, whose process IDs say nothing.
+#[test]
+fn lease_protects_objects_while_it_is_renewed_and_not_done() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let backup = || workspace.run("from s/\nto bk/\ngenerations 1")?.expect(exit::OK, "");
+    let stored = || anyhow::Ok(workspace.sh("find bk/objects -type f")?.lines().count());
+    backup()?;
+    workspace.sh(
+        "echo 22 > s/a; cd bk/leases; touch -d '1 hour ago' backup.far.1.0; touch backup.far.1.0_alive-7",
+    )?;
+    backup()?;
+    ensure!(stored()? == 2);
+
+    workspace.sh("touch bk/leases/backup.far.1.0_done")?;
+    backup()?;
+    ensure!(stored()? == 1 && workspace.sh("ls bk/leases")?.is_empty());
+    Ok(())
+}
+
+#[test]
+fn restore_fails_if_its_filters_match_nothing() -> Result<()> {
+    let workspace = source(TREE)?;
+    let backup = workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    let restore = |options: &str| workspace.run(&format!("{RESTORE}{options}"));
+    for filter in ["include db/typo.txt", "min_size 100", "exclude a\nexclude b.log\nexclude c"] {
+        restore(filter)?.expect(exit::NOT_FOUND, "the filters match nothing")?;
+    }
+    restore("include typo\nallow_empty true")?.expect(exit::OK, "0 files")?;
+    restore("include db")?.expect(exit::OK, "1 file")?.expect_output("warnings", "")?;
+    restore("include c\ninclude typo")?.expect(exit::OK, "`typo` matches nothing")?;
+    ensure!(files_in(&workspace, "out")? == "c db/a");
+
+    // One of the shards has no file.
+    for index in 0..2 {
+        let name = backup.output("generation");
+        workspace
+            .run(&format!("from bk/\nto shared/\nrestore {name}\ninclude c\nshare {index}/2"))?
+            .expect(exit::OK, "")?;
+    }
+    ensure!(files_in(&workspace, "shared")? == "c");
+
+    workspace.sh("rm -r s/*")?;
+    workspace.run(&format!("{BACKUP}allow_empty true"))?.expect(exit::OK, "")?;
+    restore("")?.expect(exit::OK, "0 files")?;
+    restore("include db")?.expect(exit::OK, "0 files")?;
+    restore("mirror 100")?.expect(exit::NOT_FOUND, "it has no files")?;
+    ensure!(files_in(&workspace, "out")? == "c db/a");
+    Ok(())
+}
+
+#[test]
+fn mirroring_restore_keeps_what_the_backup_left_out() -> Result<()> {
+    // `c` changes after the backup, so nobody can tell whether it was too large or too old then.
+    for filter in ["exclude logs/", "exclude *.log", "include db/", "max_size 2", "newer_than 3600000"] {
+        let workspace = source(&format!("{TREE}; touch -d '1 day ago' c logs/b.log"))?;
+        workspace.run(&format!("{BACKUP}{filter}"))?.expect(exit::OK, "")?;
+        workspace.sh(
+            "echo > s/c; touch -d '1 minute' s/c; echo > s/db/stray; touch -d '1 minute ago' s/db/stray",
+        )?;
+
+        let restore = workspace.run("from bk/\nto s/\nrestore latest\nmirror 100\nverify read_back")?;
+        restore.expect(exit::OK, "")?.expect_output("deleted", 1)?;
+        ensure!(files_in(&workspace, "s")? == "c db/a logs/b.log", "{filter}");
+    }
+    Ok(())
+}
+
+#[test]
+fn generation_is_listed_and_checked_without_its_source() -> Result<()> {
+    let workspace = source("echo 1 > a; ln -s a link; mkdir d")?;
+    let first = workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    let object = workspace.sh("find bk/objects -type f")?;
+    workspace.sh("rm s/a s/link; echo 22 > s/d/b")?;
+    workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    workspace.sh("rm -r s")?;
+
+    let inspect = |mode: &str, selector: &str| {
+        workspace.run(&format!("from bk/\nto \nonly {mode}\nrestore {selector}"))
+    };
+    for (selector, expected) in [(first.output("generation"), ["a", "link"].as_slice()), ("latest", &["d/b"])]
+    {
+        let listing = inspect("list", selector)?.expect(exit::OK, "")?.stdout;
+        let files: Vec<serde_json::Value> =
+            listing.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+        ensure!(files.iter().map(|file| &file["path"]).eq(expected), "{listing}");
+        inspect("check", selector)?.expect(exit::OK, "verified")?;
+    }
+
+    workspace.sh(&format!("printf x | dd conv=notrunc status=none of={object}"))?;
+    inspect("check", first.output("generation"))?.expect(exit::REJECTED, "a: ")?;
+    inspect("check", "latest")?.expect(exit::OK, "verified: 1 file").map(drop)
+}
