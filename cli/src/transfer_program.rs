@@ -86,13 +86,25 @@ pub(crate) fn transfer_command(dir: &TempDir) -> Result<Command, Failure> {
     Ok(command)
 }
 
-/// Lists a location, as one JSON object per item. `mode` selects files or backup generations.
-pub(crate) fn list(location: &str, mode: Mode, key_file: Option<&Path>) -> Result<Vec<Value>, Failure> {
+/// Lists a location, as one JSON object per item. `mode` selects files or backup generations, or checks a backup and
+/// lists nothing. With `generation`, the files are those of that generation of a backup.
+pub(crate) fn list(
+    location: &str,
+    mode: Mode,
+    generation: Option<&str>,
+    key_file: Option<&Path>,
+) -> Result<Vec<Value>, Failure> {
     // A missing program is reported first, because creating a missing connection would not help.
     require()?;
 
     let mut transfer = Transfer::new(&resolve_location(location), "");
     transfer.attempt.mode = mode;
+    if let Some(generation) = generation {
+        transfer
+            .options
+            .merge("backup", OptionValue::entry("restore", OptionValue::Text(generation.to_owned())));
+    }
+
     let dir = create_spec_dir(transfer, &[location], key_file)?;
     let output = transfer_command(&dir)?.env_remove("BERTH_SOCK").stderr(Stdio::inherit()).output()?;
     map_exit_status(output.status)?;

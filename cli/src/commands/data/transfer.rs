@@ -1,8 +1,8 @@
-//! `berth transfer plan | verify | ls | generations`: read-only inspection of a job's transfers and of stores.
+//! `berth transfer plan | verify | ls | generations | check`: read-only inspection of transfers and of stores.
 //! `berth transfer keygen` creates the key of a backup.
 //!
-//! A *transfer* is a task that copies data between stores. `ls` and `generations` run `berth-transfer` on
-//! this host. `plan` and `verify` need the tenant's credentials, so they run on the cluster, as a derived job
+//! A *transfer* is a task that copies data between stores. `ls`, `generations` and `check` run `berth-transfer`
+//! on this host. `plan` and `verify` need the tenant's credentials, so they run on the cluster, as a derived job
 //! that has only the transfer tasks and their groups, in a read-only mode.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use berth_client::api::{RunView, StepState, TaskView};
 use berth_client::{Client, TaskFilter, time};
-use berth_transfer_spec::document::Mode;
+use berth_transfer_spec::document::{Mode, PLANNED_JOB_VARIABLE};
 use berth_types::job_spec::template::{Piece, Template, Variable};
 use berth_types::job_spec::{
     Count, Data, FileContent, Inspection, JobSpec, ProgramSpec, TaskRole, TaskSpec, Trigger, link_groups,
@@ -55,11 +55,28 @@ pub(crate) enum Transfer {
     Ls {
         /// Path or URI (e.g. az://CONNECTION/CONTAINER/PATH); a trailing slash lists a directory recursively
         location: String,
+        /// Lists the files in a generation of the backup at this location: `latest`, a name or a time
+        #[arg(long, value_name = "TIME")]
+        generation: Option<String>,
+        /// File with the key of an encrypted backup
+        #[arg(long, value_name = "FILE", requires = "generation")]
+        key_file: Option<PathBuf>,
     },
     /// List the generations of a backup, without a server
     Generations {
         /// The backup's location: the destination of a transfer with `generations`
         location: String,
+        /// File with the key of an encrypted backup
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<PathBuf>,
+    },
+    /// Verify the objects of a backup generation, without its source or a server
+    Check {
+        /// The backup's location: the destination of a transfer with `generations`
+        location: String,
+        /// The generation to verify: `latest`, a name or a time
+        #[arg(long, value_name = "TIME", default_value = "latest")]
+        generation: String,
         /// File with the key of an encrypted backup
         #[arg(long, value_name = "FILE")]
         key_file: Option<PathBuf>,
@@ -77,7 +94,13 @@ pub(crate) enum Transfer {
 impl Transfer {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         match self {
-            Transfer::Ls { location } => list(session, &location),
+            Transfer::Ls { location, generation, key_file } => {
+                list(session, &location, generation.as_deref(), key_file.as_deref())
+            }
+            Transfer::Check { location, generation, key_file } => {
+                transfer_program::list(&location, Mode::Check, Some(&generation), key_file.as_deref())?;
+                session.output.data(String::new, || json!({ "verified": true }))
+            }
             Transfer::Generations { location, key_file } => {
                 generations(session, &location, key_file.as_deref())
             }
@@ -135,8 +158,13 @@ impl Transfer {
 }
 
 /// Lists a store, using the local user's connections.
-fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
-    let files = transfer_program::list(location, Mode::List, None)?;
+fn list(
+    session: &Session,
+    location: &str,
+    generation: Option<&str>,
+    key_file: Option<&Path>,
+) -> Result<Exit, Failure> {
+    let files = transfer_program::list(location, Mode::List, generation, key_file)?;
     let number = |file: &Value, name: &str| file[name].as_u64();
     let bytes = files.iter().filter_map(|file| number(file, "size")).sum::<u64>();
 
@@ -154,17 +182,24 @@ fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
 
 /// Lists the generations of a backup, using the local user's connections.
 fn generations(session: &Session, location: &str, key_file: Option<&Path>) -> Result<Exit, Failure> {
-    let generations = transfer_program::list(location, Mode::Generations, key_file)?;
+    let generations = transfer_program::list(location, Mode::Generations, None, key_file)?;
     let table = || {
         let mut table = Table::new(["GENERATION", "TIME", "FILES", "SIZE", "STATE"]).right([2, 3]);
         for generation in &generations {
             let number = |name: &str| generation[name].as_u64().unwrap_or_default();
+            let state = if generation["damaged"] == true {
+                "damaged"
+            } else if generation["complete"] == true {
+                "complete"
+            } else {
+                "incomplete"
+            };
             table.row([
                 generation["name"].as_str().unwrap_or_default().to_owned(),
                 units::timestamp(number("time_ms")),
                 number("files").to_string(),
                 units::bytes(number("bytes")),
-                if generation["complete"] == true { "complete" } else { "incomplete" }.to_owned(),
+                state.to_owned(),
             ]);
         }
         table.render()
@@ -237,6 +272,9 @@ fn read_only_transfers(
         if let Err(error) = transfer.check_options() {
             session.output.warn(&format!("skipping task `{}`: {error}", task.name));
             continue;
+        }
+        if run.is_none() {
+            task.env.push((PLANNED_JOB_VARIABLE.to_owned(), Template::literal(spec.name.clone())));
         }
         used_groups.extend(scopes_of(&task.name).map(str::to_owned));
         tasks.push(task);

@@ -392,13 +392,18 @@ impl<'a> Backup<'a> {
 
     /// Writes the manifest, which makes the generation visible.
     ///
-    /// Until then, only the lease protects the generation's objects from a sweep, and nothing shows other
-    /// series that the location is taken. So both are checked before and after the write, and the manifest is
-    /// deleted again if the second check fails. Of two series that race, at least one sees the other.
+    /// Until then, only the lease protects the generation's objects from a sweep, and nothing shows a backup of
+    /// another series, or with another key, that the location is taken. So all this is checked before and after
+    /// the write, and the manifest is deleted again if the second check fails. Of two first backups that race, at
+    /// least one sees the other.
     fn publish(&self, manifest: &Manifest, lease: &Lease) -> Result<(), Error> {
         let check = || {
             lease.ensure_unbroken()?;
-            series::ensure_owns(&self.trailer.series, &self.other_generations()?, self.repository.location())
+            series::ensure_owns(
+                &self.trailer.series,
+                &self.repository.generations()?,
+                self.repository.location(),
+            )
         };
 
         check()?;
@@ -412,12 +417,6 @@ impl<'a> Backup<'a> {
                 Err(Error { message: format!("{error}; {remedy} ({cause})"), ..error })
             }
         }
-    }
-
-    fn other_generations(&self) -> Result<Vec<Generation>, Error> {
-        let mut generations = self.repository.generations()?;
-        generations.retain(|generation| generation.name != self.name);
-        Ok(generations)
     }
 }
 

@@ -128,7 +128,7 @@ pub(super) fn ensure_matches(spec: &TransferSpec, manifest: &Manifest) -> Result
 
     let name = &manifest.name;
     if !has_match {
-        let remedy = format!("list its files with `berth transfer ls --generation={name} {}`", spec.from);
+        let remedy = format!("list its files with `berth transfer ls --generation {name} {}`", spec.from);
         let message = format!("cannot restore generation {name}: the filters match nothing in it; {remedy}");
         return Err(Error::new(Kind::NotFound, message));
     }

@@ -265,12 +265,8 @@ impl Repository {
     }
 
     /// Uploads a manifest, which makes its generation visible.
-    ///
-    /// Two first backups with different keys may overlap. Each lists the manifests after it has written its own, so
-    /// at least one sees the other's, and withdraws.
     pub(super) fn publish(&self, manifest: &Manifest) -> Result<(), Error> {
-        let file_name = format!("{}.{}", manifest.name, self.extension());
-        let path = format!("{GENERATIONS}{file_name}");
+        let path = format!("{GENERATIONS}{}.{}", manifest.name, self.extension());
 
         // Restrict the directory rather than the file. A backup to a local disk copies the file's mode.
         let dir = privacy::temp_dir("berth-backup-").map_err(temp_error)?;
@@ -278,24 +274,14 @@ impl Repository {
         let seal = || self.keys.seal(&path, manifest.frame()?, File::create(&stored)?);
         seal().map_err(temp_error)?;
 
-        self.ensure_own_key(&self.manifest_files()?)?;
         let to = format!("{}{path}", self.location());
         let spec = TransferSpec { from: stored.display().to_string(), to, ..self.spec.clone() };
-        copy::files(&spec, &Counts::default())?;
-
-        let files = self.manifest_files()?;
-        let Err(error) = self.ensure_own_key(&files) else { return Ok(()) };
-        if let Some(own) = files.iter().find(|file| file.path == file_name) {
-            self.generations.remove(own)?;
-            self.generations.sync()?;
-        }
-        Err(error)
+        copy::files(&spec, &Counts::default()).map(drop)
     }
 
     /// Deletes the manifest of the generation `name`, without reading any manifest.
     pub(super) fn withdraw(&self, name: &str) -> Result<(), Error> {
-        let files: Vec<Entry> = self.generations.files().collect::<Result<_, _>>()?;
-        for file in files.iter().filter(|file| file.path.starts_with(name)) {
+        for file in self.manifest_files()?.iter().filter(|file| split_file_name(file).0 == name) {
             self.generations.remove(file)?;
         }
         self.generations.sync()
