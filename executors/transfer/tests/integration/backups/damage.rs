@@ -175,7 +175,7 @@ fn damaged_manifest_fails_restore_and_protects_objects() -> Result<()> {
 
         // Nobody can tell which objects the damaged manifest needs, so the next backup must delete none.
         workspace.sh("echo 3 > s/name-a")?;
-        workspace.run(BACKUP)?.expect(exit::OK, "unreferenced objects were not deleted")?;
+        workspace.run(BACKUP)?.expect(exit::OK, "no objects are deleted while it remains")?;
         ensure!(objects(&workspace)? == "1 2 3");
     }
     Ok(())

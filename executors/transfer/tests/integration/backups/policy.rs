@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use berth_transfer_spec::document::PLANNED_JOB_VARIABLE;
 
 use super::{BACKUP, Paused, RESTORE, generations, run_on, source};
-use crate::support::{Azurite, ObjectStore as _, Run, Workspace, exit};
+use crate::support::{Azurite, ObjectStore as _, Run, Workspace, exit, wait_for};
 
 const TREE: &str = "mkdir db logs; echo 1 > db/a; echo 22 > logs/b.log; echo 333 > c";
 const KEEP_TWO: &str = "from s/\nto bk/\ngenerations 2\nexact true\n";
@@ -310,6 +310,7 @@ fn damaged_manifest_neither_counts_nor_expires_until_it_is_removed_as_advised() 
 fn credentials_that_cannot_delete_still_back_up() -> Result<()> {
     let Some(azurite) = Azurite::start()? else { return Ok(()) };
     let account = azurite.account();
+    account.create("raw")?;
     let workspace = source("")?;
     let backup = |permissions: &str, content: &str| {
         workspace.connect("lake", &account.connection_with(&account.container_sas("raw", permissions)))?;
@@ -336,6 +337,17 @@ fn credentials_that_cannot_delete_still_back_up() -> Result<()> {
 
     backup("racwdl", "4444")?.expect_output("deleted", 3)?.expect_output("warnings", "")?;
     ensure!(stored("objects")?.len() == 1 && stored("leases")?.is_empty());
+    Ok(())
+}
+
+/// Credentials that cannot overwrite must be able to renew a lease. This waits for the first renewal.
+#[test]
+fn renewal_is_a_new_file_that_goes_with_its_lease() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let paused = Paused::start(&workspace, "bk", &[BACKUP])?;
+    wait_for("a renewal", || workspace.sh("ls bk/leases/backup.*_alive-1").ok())?;
+    paused.finish(exit::OK)?;
+    ensure!(workspace.sh("ls bk/leases")?.is_empty());
     Ok(())
 }
 

@@ -33,7 +33,8 @@ fn keeps_newest_generations_and_restores_by_time_or_name() -> Result<()> {
     let workspace = source("echo shared > b")?;
     // `b` gets an object of its own, which outlives this generation.
     let date = "2025-12-31T03:00:00Z";
-    Run::of(workspace.command(BACKUP)?.env("BERTH_LOGICAL_DATE", date))?.expect(exit::OK, "1 file")?;
+    Run::of(workspace.command(BACKUP)?.env("BERTH_RUN_ID", date).env("BERTH_LOGICAL_DATE", date))?
+        .expect(exit::OK, "1 file")?;
 
     for (day, content) in [(1, "1"), (2, "2"), (3, "3"), (5, "retried"), (5, "5")] {
         workspace.write("s/a", content)?;
