@@ -5,7 +5,7 @@
 //! change within a series, and retention then treats the last generation of the earlier scope specially.
 
 use std::env;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use berth_transfer_spec::selection::Selection;
@@ -24,6 +24,8 @@ use crate::store::Source;
 use crate::task;
 
 const SECONDS_PER_DAY: i64 = 86_400;
+/// Stands for the path of the run's directory, which differs between runs.
+const RUN_DIR: &str = "${run.dir}";
 /// The shape of the dates that [`replace_dates`] finds.
 const DATE_SHAPE: &[u8] = b"0000-00-00";
 
@@ -49,8 +51,8 @@ pub(super) fn name(spec: &TransferSpec) -> Result<String, Error> {
     }
 
     let source = short_hash(&resolved_source(spec));
-    Ok(match shell_host(spec)? {
-        Some(host) => format!("{host}/{source}"),
+    Ok(match shell_place(spec)? {
+        Some(place) => format!("{place}/{source}"),
         None => source,
     })
 }
@@ -163,10 +165,10 @@ fn is_subset(patterns: &[String], day: i64, others: &[String], other_day: i64) -
 /// Returns the source as the user wrote it, without the parts that differ between runs: credentials, and the
 /// path of the run's directory.
 fn written_source(spec: &TransferSpec) -> String {
-    let from = location::masked(spec.staged_from.as_ref().unwrap_or(&spec.from));
+    let from = spec.staged_from.as_ref().unwrap_or(&spec.from);
     let from = secrets::redact(from.trim_end_matches('/'));
     match run_dir() {
-        Some(dir) => from.replace(&dir, "${run.dir}"),
+        Some(dir) => from.replace(&dir, RUN_DIR),
         None => from,
     }
 }
@@ -174,8 +176,14 @@ fn written_source(spec: &TransferSpec) -> String {
 /// Returns the source in a form that does not depend on the working directory, symlinks or the name of a
 /// connection.
 fn resolved_source(spec: &TransferSpec) -> String {
-    if spec.staged_from.is_some() || is_temporary(spec) {
+    // The working directory of a task is new for each attempt.
+    let is_in_task_dir = task::run_key().is_some() && local_path(spec).is_some_and(Path::is_relative);
+    if spec.staged_from.is_some() || is_in_task_dir {
         return written_source(spec);
+    }
+
+    if let Some(path) = path_in_run_dir(spec) {
+        return format!("{RUN_DIR}/{}", path.display());
     }
     location::canonical_source(spec).unwrap_or_else(|| written_source(spec))
 }
@@ -188,7 +196,7 @@ fn context(spec: &TransferSpec, source: &dyn Source) -> Result<String, Error> {
         return Ok(format!("{}\n{}", variable("BERTH_TENANT"), host.unwrap_or_default()));
     }
 
-    let mut context = shell_host(spec)?.unwrap_or_default();
+    let mut context = shell_place(spec)?.unwrap_or_default();
     if spec.staged_from.is_some() {
         let dir =
             env::current_dir().map_err(|error| Error::from_disk("find the working directory", &error))?;
@@ -197,30 +205,31 @@ fn context(spec: &TransferSpec, source: &dyn Source) -> Result<String, Error> {
     Ok(context)
 }
 
-/// Returns this host's name if a source that is given outside a job means other data on other hosts.
-fn shell_host(spec: &TransferSpec) -> Result<Option<String>, Error> {
+/// Returns where a source that is given to `berth cp` is, if it would mean other data elsewhere: on this host, or
+/// in the run's directory of the task that calls `berth cp`.
+fn shell_place(spec: &TransferSpec) -> Result<Option<String>, Error> {
+    if path_in_run_dir(spec).is_some() {
+        return Ok(Some(["BERTH_TENANT", "BERTH_JOB", "BERTH_TASK"].map(variable).join("/")));
+    }
+
     let store = Store::of(spec.staged_from.as_ref().unwrap_or(&spec.from));
-    if !matches!(store, Some(Store::Disk | Store::Pipe)) || is_temporary(spec) {
+    if !matches!(store, Some(Store::Disk | Store::Pipe)) {
         return Ok(None);
     }
     task::host_name().map_err(|error| Error::from_disk("find the name of this host", &error))
 }
 
-/// Returns `true` for a path whose place Berth has chosen: one in the run's directory, or one that is relative
-/// to the working directory of a task or of a server's backup.
-fn is_temporary(spec: &TransferSpec) -> bool {
-    if spec.staged_from.is_some() || Store::of(&spec.from) != Some(Store::Disk) {
-        return false;
-    }
+fn local_path(spec: &TransferSpec) -> Option<&Path> {
+    let is_local = spec.staged_from.is_none() && Store::of(&spec.from) == Some(Store::Disk);
+    is_local.then(|| Path::new(spec.from.strip_prefix("file://").unwrap_or(&spec.from)))
+}
 
-    let path = Path::new(spec.from.strip_prefix("file://").unwrap_or(&spec.from));
-    if path.is_relative() && task::run_key().is_some() {
-        return true;
-    }
-    let Some(dir) = run_dir() else { return false };
-    let is_below_resolved =
-        || Some(path.canonicalize().ok()?.starts_with(Path::new(&dir).canonicalize().ok()?));
-    path.starts_with(&dir) || is_below_resolved() == Some(true)
+/// Returns the source's path within the run's directory, if it is there. The servers stage their backups in such a
+/// directory too.
+fn path_in_run_dir(spec: &TransferSpec) -> Option<PathBuf> {
+    let dir = Path::new(&run_dir()?).canonicalize().ok()?;
+    let path = local_path(spec)?.canonicalize().ok()?;
+    Some(path.strip_prefix(dir).ok()?.to_owned())
 }
 
 fn run_dir() -> Option<String> {

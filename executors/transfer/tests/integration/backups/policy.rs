@@ -128,6 +128,23 @@ fn job_continues_on_another_node_and_with_the_paths_of_another_run() -> Result<(
     Ok(())
 }
 
+#[test]
+fn backup_from_a_script_in_a_task_continues_in_the_next_run_of_that_task() -> Result<()> {
+    let workspace = source("mkdir -p 1/data 2/data 2/sub/data; echo 1 | tee 1/data/a 2/data/a 2/sub/data/a")?;
+    for (run, dir, job, code) in [
+        ("s/1", "s/1", "nightly", exit::OK),
+        ("s/2", "s/2", "nightly", exit::OK),
+        ("s/2", "s/2/sub", "nightly", exit::INVALID),
+        ("s/2", "s/2", "other", exit::INVALID),
+    ] {
+        let mut command = workspace.command("from data/\nto $DIR/bk/\ngenerations 1")?;
+        command.current_dir(workspace.path(dir)).env("BERTH_RUN_DIR", workspace.path(run));
+        Run::of(command.env("BERTH_JOB", job).env("BERTH_NODE", run))?.expect(code, "")?;
+    }
+    ensure!(names(&workspace, "bk/")?.len() == 1);
+    Ok(())
+}
+
 /// Each server stages its backups in its own data directory.
 #[test]
 fn new_leader_continues_the_series_of_the_servers() -> Result<()> {
