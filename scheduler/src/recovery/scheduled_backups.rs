@@ -2,7 +2,7 @@
 //! verifies it. `berth-transfer` then stores it as a generation, and deletes the expired ones.
 //!
 //! `berth-transfer` is Berth's program for copying data to other stores. A *generation* is one dated copy at
-//! the destination, and a *series* is the set of generations to which the retention applies. The series and
+//! the destination, which belongs to one *series* of generations and refuses others. The series and
 //! the time of its newest backup are in the replicated state, so a new leader continues the schedule. A
 //! backup is *incomplete* if it lacks uploaded files or large outputs that no server could provide.
 
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::{Gauge, Registry};
 use berth_daemon::tasks::{OnFailure, Tasks};
-use berth_transfer_spec::document::{Document, Transfer, Tree, Value};
+use berth_transfer_spec::document::{Document, ENCRYPTION_KEY_FILE, Transfer, Tree, Value};
 use berth_types::command::Command;
 use berth_types::model::BackupSeries;
 use berth_types::time::{Millis, Timestamp};
@@ -51,6 +51,8 @@ pub struct Config {
     pub to: String,
     /// The connection that `to` names.
     pub connection: Option<Connection>,
+    /// The absolute path of the key that encrypts the backups.
+    pub key_file: Option<PathBuf>,
     pub interval: Millis,
     /// The number of backups to retain.
     pub generations: u32,
@@ -242,6 +244,8 @@ impl ScheduledBackups {
 
         // Date the generation by its state, so that a former leader's late backup does not become the latest.
         command.env("BERTH_LOGICAL_DATE", as_of.rfc3339());
+        // The staged file is the same source in every server's directory.
+        command.env("BERTH_RUN_DIR", &dir);
 
         let Ok(output) = timeout(TRANSFER_TIMEOUT, command.output()).await else {
             return Err(Error::Transfer("the transfer timed out".to_owned()));
@@ -276,10 +280,11 @@ fn alarm_text(problem: Option<String>, overdue: Option<String>) -> Option<String
 
 /// Writes a verified backup and the spec of its transfer to `dir`. Returns a warning if the backup is incomplete.
 fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Result<Option<String>> {
-    // `berth-transfer` expires only generations that were copied from the same source path. Use a relative
-    // path that names the cluster and the series, so that it is the same whichever server is the leader.
-    let series = view.state.tables().header.backups.map_or(0, |series| series.id);
-    let from = format!("{}-{series}/", source.log.node().identity().cluster);
+    // The series is the same whichever server is the leader, and after a restore. A trial restore has another
+    // cluster ID, and a cluster that has started empty another series ID.
+    let id = view.state.tables().header.backups.map_or(0, |series| series.id);
+    let series = format!("{}-{id}", source.log.node().identity().cluster);
+    let from = format!("{series}/");
     fs::create_dir_all(dir.join(&from))?;
 
     let path = dir.join(FILE_NAME);
@@ -297,10 +302,16 @@ fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Resul
     fs::rename(path, dir.join(&from).join(FILE_NAME))?;
 
     let generations = if backup.missing_blobs() == 0 { config.generations } else { GENERATIONS_MAX };
-    let options = Tree::from_iter([
+    let mut options = Tree::from_iter([
         ("verify", Value::Text("read_back".to_owned())),
         ("backup", Value::entry("generations", Value::Number(generations.into()))),
     ]);
+    options.merge("backup", Value::entry("series", Value::Text(series)));
+    if let Some(file) = &config.key_file {
+        options.merge("backup", Value::entry("encryption_key", Value::Text(ENCRYPTION_KEY_FILE.to_owned())));
+        symlink(file, dir.join(ENCRYPTION_KEY_FILE))?;
+    }
+
     let document = Document::Transfer(Transfer { options, ..Transfer::new(&from, &config.to) });
     fs::write(dir.join(Document::FILE), document.to_json())?;
     if let Some(Connection { name, file }) = &config.connection {

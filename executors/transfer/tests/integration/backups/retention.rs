@@ -1,7 +1,7 @@
 //! Choosing and deleting generations, also next to backups that are running or have been killed.
 //!
 //! Each backup writes a *generation*: a manifest that lists the files, whose contents are stored as *objects*
-//! named by their SHA-256 hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
+//! named by a hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
 //! keeps three generations, and `RESTORE` restores the latest to `out`. `objects` returns the sorted contents
 //! of all objects. It thus shows which generations have survived.
 //!
@@ -10,29 +10,38 @@
 //! `expect(code, text)` checks the exit code and that stderr contains `text`, and `expect_output` checks one
 //! of the transfer's named outputs.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
 
-use super::{BACKUP, Background, Paused, RESTORE, generations, objects, run_on, source};
+use super::{BACKUP, Background, Paused, RESTORE, edit_manifest, generations, objects, run_on, source};
 use crate::support::{Run, Workspace, exit, wait_for};
 
 /// Changes numbers in the trailer of the generation that a backup wrote, to simulate another time.
 fn set_times(workspace: &Workspace, backup: &Run, fields: &[(&str, i64)]) -> Result<()> {
-    let manifest = format!("bk/generations/{}.ndjson", backup.output("generation"));
-    for (field, value) in fields {
-        workspace.sh(&format!(r#"sed -i -E '$s/"{field}":[0-9]+/"{field}":{value}/' {manifest}"#))?;
-    }
-    Ok(())
+    edit_manifest(workspace, backup.output("generation"), |text| {
+        let (body, trailer) = text.trim_end().rsplit_once('\n').context("the manifest has one line")?;
+        let mut trailer: Value = serde_json::from_str(trailer)?;
+        for (field, value) in fields {
+            trailer[field] = (*value).into();
+        }
+        Ok(format!("{body}\n{trailer}\n"))
+    })
 }
 
 #[test]
 fn keeps_newest_generations_and_restores_by_time_or_name() -> Result<()> {
     let workspace = source("echo shared > b")?;
+    // `b` gets an object of its own, which outlives this generation.
+    let date = "2025-12-31T03:00:00Z";
+    Run::of(workspace.command(BACKUP)?.env("BERTH_RUN_ID", date).env("BERTH_LOGICAL_DATE", date))?
+        .expect(exit::OK, "1 file")?;
+
     for (day, content) in [(1, "1"), (2, "2"), (3, "3"), (5, "retried"), (5, "5")] {
         workspace.write("s/a", content)?;
         run_on(&workspace, day, BACKUP)?.expect(exit::OK, "2 files")?;
     }
 
-    // The two generations of day 5 count as one of the three, so only day 1 has expired.
+    // The two generations of day 5 count as one of the three, so of January only day 1 has expired.
     ensure!(objects(&workspace)? == "2 3 5 retried shared");
     let listed = generations(&workspace, "bk/")?;
 
@@ -103,68 +112,6 @@ fn generation_from_the_future_is_superseded_and_expires() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn generations_of_another_source_never_expire() -> Result<()> {
-    let workspace = source("mkdir ../other; echo other > ../other/a")?;
-    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(exit::OK, "")?;
-    for content in ["1", "2"] {
-        workspace.write("s/a", content)?;
-        workspace.run("from s/\nto bk/\ngenerations 1")?.expect(exit::OK, "is from another source")?;
-    }
-    ensure!(objects(&workspace)? == "2 other");
-    workspace.run(RESTORE)?.expect(exit::OK, "is from another source").map(drop)
-}
-
-#[test]
-fn same_path_on_another_node_causes_a_warning() -> Result<()> {
-    let workspace = source("echo 1 > a")?;
-    workspace.write("run/a", "1")?;
-
-    // `is_bound` says whether the source is tied to its node, as an absolute path outside the run's directory
-    // is. Only the first backup after a change of node warns.
-    for (from, is_bound) in [("$DIR/s/", true), ("$DIR/run/", false), ("s/", false), ("pipe:cat s/a", false)]
-    {
-        workspace.sh("rm -rf bk")?;
-        for (node, warns) in [("n1", false), ("n2", is_bound), ("n2", false)] {
-            let mut command = workspace.command(&format!("from {from}\nto bk/\ngenerations 3"))?;
-            command.env("BERTH_NODE", node).env("BERTH_RUN_DIR", workspace.path("run"));
-
-            let run = Run::of(&mut command)?.expect(exit::OK, "")?;
-            ensure!(run.stderr.contains("on another host") == warns, "{from} on {node}: {run:?}");
-        }
-    }
-    Ok(())
-}
-
-#[test]
-fn each_node_expires_only_the_generations_of_its_own_disk() -> Result<()> {
-    for (from, kept) in [("$DIR/s/", "1 3"), ("pipe:cat s/a", "3")] {
-        let workspace = source("")?;
-        for (node, content) in [("n1", "1"), ("n2", "22"), ("n2", "3")] {
-            workspace.write("s/a", content)?;
-            let mut command = workspace.command(&format!("from {from}\nto bk/\ngenerations 1"))?;
-            Run::of(command.env("BERTH_NODE", node))?.expect(exit::OK, "")?;
-        }
-        ensure!(objects(&workspace)? == kept, "{from}");
-    }
-    Ok(())
-}
-
-#[test]
-fn restore_warns_of_alternating_hosts_but_not_of_a_renamed_one() -> Result<()> {
-    for (nodes, is_ambiguous) in [(["n1", "n2", "n2"], false), (["n1", "n2", "n1"], true)] {
-        let workspace = source("echo 1 > a")?;
-        for node in nodes {
-            let mut command = workspace.command("from $DIR/s/\nto bk/\ngenerations 3")?;
-            Run::of(command.env("BERTH_NODE", node))?.expect(exit::OK, "")?;
-        }
-
-        let restore = workspace.run(RESTORE)?.expect(exit::OK, "")?;
-        ensure!(restore.stderr.contains("another source or host") == is_ambiguous, "{nodes:?}: {restore:?}");
-    }
-    Ok(())
-}
-
 /// Two tasks share a restore. They split the files only if the generation is named. `latest` could mean
 /// another one for each task, so the first task then restores everything.
 #[test]
@@ -205,18 +152,18 @@ fn simultaneous_backups_do_not_collide() -> Result<()> {
 
 #[test]
 fn objects_of_running_backup_stay_and_killed_backup_resumes() -> Result<()> {
-    let workspace = source("seq -s - 1000 > a; echo b > b; mkdir ../other; echo other > ../other/c")?;
-    // The rate limit lets the first file pass, and holds back the second for an hour.
-    let stalled = Background::start(&workspace, &format!("{BACKUP}at_once 1\nmax_rate 1"))?;
+    let workspace = source("seq -s - 60000 > a; echo b > b; mkdir ../other; echo other > ../other/c")?;
+    // The first file is one piece. The rate limit lets it pass, and holds back the second for days.
+    let stalled = Background::start(&workspace, &format!("{BACKUP}series one\nat_once 1\nmax_rate 1"))?;
     let first = || workspace.sh("stat -c '%n %i' bk/objects/*/$(sha256sum < s/a | cut -c 1-64)").ok();
     let stored = wait_for("the first object", first)?;
-    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(exit::OK, "1 file")?;
+    workspace.run("from other/\nto bk/\ngenerations 1\nseries one")?.expect(exit::OK, "1 file")?;
     drop(stalled);
     ensure!(generations(&workspace, "bk/")?.len() == 1);
 
     workspace.write("bk/objects/00/.0123456789abcdef.berth-part", "interrupted")?;
     workspace
-        .run("from s/\nto bk/\ngenerations 1")?
+        .run("from s/\nto bk/\ngenerations 1\nseries one")?
         .expect(exit::OK, "2 files")?
         .expect_output("copied", 1)?;
     ensure!(first() == Some(stored), "the first object was stored again");
