@@ -75,6 +75,8 @@ pub(super) struct Reader {
     /// backup that has contributed files.
     cache: Mutex<VecDeque<(Digest, Cached)>>,
     max_cached_bytes: u64,
+    /// The bundle whose last file was read most recently.
+    last_finished: Mutex<Option<Digest>>,
 }
 
 impl fmt::Debug for Reader {
@@ -86,7 +88,12 @@ impl fmt::Debug for Reader {
 impl Reader {
     /// `memory` is the memory limit of the process in bytes.
     pub(super) fn new(pieces: Pieces, memory: u64) -> Reader {
-        Reader { pieces, cache: Mutex::default(), max_cached_bytes: memory / CACHE_DIVISOR }
+        Reader {
+            pieces,
+            cache: Mutex::default(),
+            max_cached_bytes: memory / CACHE_DIVISOR,
+            last_finished: Mutex::default(),
+        }
     }
 
     /// Fills `buffer` from `offset` of the file with these extents. Returns `None` if the file ends before.
@@ -117,6 +124,10 @@ impl Reader {
                 ));
             };
 
+            if bundle_offset.is_some() && index(first + (end - start)) == content.len() {
+                self.finish(object);
+            }
+
             let (part, remaining) = buffer.split_at_mut(buffer.len().min(rest.len()));
             part.copy_from_slice(&rest[..part.len()]);
             offset += part.len() as u64;
@@ -144,6 +155,15 @@ impl Reader {
         }
         self.evict();
         result
+    }
+
+    /// Notes that the last file of a bundle has been read. Other workers may still need it for earlier files, so only
+    /// the bundle that was finished before it leaves the cache.
+    fn finish(&self, bundle: Digest) {
+        let previous = self.last_finished.lock().unwrap_or_else(PoisonError::into_inner).replace(bundle);
+        if let Some(previous) = previous.filter(|previous| *previous != bundle) {
+            self.cache().retain(|(cached, _)| *cached != previous);
+        }
     }
 
     fn evict(&self) {
