@@ -4,6 +4,7 @@
 //! run that succeeds, the destination must equal that of a small model, unless a warning named the difference.
 //! `BERTH_TEST_SIZE=full` or `long` runs more seeds, and `BERTH_TEST_SEED` replays one.
 
+mod backups;
 mod files;
 mod rows;
 mod search;
@@ -86,5 +87,11 @@ impl Random {
 
     fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())].clone()
+    }
+
+    fn bytes(&mut self, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        self.0.fill(&mut bytes);
+        bytes
     }
 }

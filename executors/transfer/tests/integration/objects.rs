@@ -19,7 +19,7 @@ mod azure;
 mod between;
 mod cloud;
 mod gcs;
-mod proxy;
+pub(crate) mod proxy;
 mod s3;
 
 /// A size in bytes that takes two parts.

@@ -24,14 +24,14 @@ struct Traffic {
 }
 
 #[derive(Clone)]
-pub(super) struct Proxy {
+pub(crate) struct Proxy {
     port: u16,
     server_port: u16,
     traffic: Arc<Mutex<Traffic>>,
 }
 
 impl Proxy {
-    pub(super) fn start(server_port: u16) -> Result<Proxy> {
+    pub(crate) fn start(server_port: u16) -> Result<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let proxy = Proxy { port: listener.local_addr()?.port(), server_port, traffic: Arc::default() };
         let shared = proxy.clone();
@@ -45,7 +45,7 @@ impl Proxy {
     }
 
     /// Points the text of a connection to this proxy.
-    pub(super) fn redirect(&self, connection: &str) -> String {
+    pub(crate) fn redirect(&self, connection: &str) -> String {
         connection.replace(&format!("127.0.0.1:{}", self.server_port), &format!("127.0.0.1:{}", self.port))
     }
 
@@ -53,7 +53,7 @@ impl Proxy {
         self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn reset(&self) {
+    pub(crate) fn reset(&self) {
         *self.traffic() = Traffic::default();
     }
 
@@ -64,11 +64,11 @@ impl Proxy {
 
     /// Calls `answer` with the head of each request, until the next reset. If it returns a response, the request
     /// does not reach the server. An empty response leaves the client waiting.
-    pub(super) fn intercept(&self, answer: impl FnMut(&str) -> Option<String> + Send + 'static) {
+    pub(crate) fn intercept(&self, answer: impl FnMut(&str) -> Option<String> + Send + 'static) {
         self.traffic().interceptor = Some(Box::new(answer));
     }
 
-    pub(super) fn requests(&self) -> Vec<String> {
+    pub(crate) fn requests(&self) -> Vec<String> {
         self.traffic().requests.clone()
     }
 
