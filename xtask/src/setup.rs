@@ -48,6 +48,8 @@ pub(crate) enum Prerequisite {
     Kafka,
     /// A Python interpreter with the libraries that check the results of connectors.
     ConnectorClients,
+    /// A Python interpreter with the libraries that restore a backup without Berth.
+    BackupPython,
     Azurite,
     SeaweedFs,
     FakeGcs,
@@ -111,7 +113,7 @@ impl fmt::Display for BuildFailed {
 pub(crate) const UV: &str = "uv==0.13.15";
 
 pub(crate) const STORES: &[Prerequisite] =
-    &[Postgres, MariaDb, Azurite, SeaweedFs, FakeGcs, Rclone, Sshd, StoreTools];
+    &[Postgres, MariaDb, Azurite, SeaweedFs, FakeGcs, Rclone, Sshd, StoreTools, BackupPython];
 
 /// The prerequisites that have been set up so far. Dropping it stops a private Docker engine.
 #[derive(Debug)]
@@ -239,6 +241,7 @@ impl Environment {
             MongoDb => ("BERTH_TEST_MONGODB", stores::mongodb(host)?),
             Cassandra => ("BERTH_TEST_CASSANDRA", stores::cassandra(host)?),
             ConnectorClients => ("BERTH_TEST_CLIENTS", stores::connector_clients(host)?),
+            BackupPython => ("BERTH_TEST_BACKUP_PYTHON", stores::backup_python(host)?),
             Azurite => ("BERTH_TEST_AZURITE", stores::azurite(host)?),
             SeaweedFs => ("BERTH_TEST_SEAWEEDFS", stores::seaweedfs(host)?),
             FakeGcs => ("BERTH_TEST_GCS", stores::fake_gcs(host)?),

@@ -27,6 +27,8 @@ const KAFKA: &str = "org.apache.kafka:kafka_2.13:4.1.1";
 const CASSANDRA: &str = "org.apache.cassandra:cassandra-all:5.0.5";
 /// The independent clients with which tests inspect the stores of connectors, and a parser of SQL.
 const CONNECTOR_CLIENTS: [&str; 4] = ["cqlsh>=6.2,<7", "pymongo>=4.10,<5", "pyarrow>=21", "sqlfluff>=4.5,<5"];
+/// The libraries with which a test restores backups without Berth.
+const BACKUP_LIBRARIES: [&str; 2] = ["cryptography>=42", "zstandard>=0.22"];
 
 pub(super) fn sshd(host: &Host) -> Result<PathBuf> {
     host.require(&[("sshd", "openssh-server")])?;
@@ -95,6 +97,14 @@ pub(super) fn connector_clients(host: &Host) -> Result<PathBuf> {
     Venv::require(host)?;
     let venv = Venv::named("connectors")?;
     venv.install(&CONNECTOR_CLIENTS)?;
+    Ok(venv.bin_dir().join("python"))
+}
+
+/// Returns a Python interpreter that has the libraries for restoring a backup.
+pub(super) fn backup_python(host: &Host) -> Result<PathBuf> {
+    Venv::require(host)?;
+    let venv = Venv::named("backups")?;
+    venv.install(&BACKUP_LIBRARIES)?;
     Ok(venv.bin_dir().join("python"))
 }
 

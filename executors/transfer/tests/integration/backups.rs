@@ -12,6 +12,7 @@ mod keys;
 mod policy;
 mod retention;
 mod sources;
+mod specification;
 mod stores;
 
 use std::fs;
