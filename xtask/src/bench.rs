@@ -10,9 +10,10 @@ use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::workspace;
 
-const BENCHMARKS: [&str; 22] = [
+const BENCHMARKS: [&str; 23] = [
     "all",
     "array",
+    "backups",
     "group",
     "growth",
     "cluster",
@@ -79,6 +80,9 @@ fn run_release_build(name: &str, arguments: &[&str], host: Host) -> Result<()> {
             Prerequisite::ConnectorClients,
         ])?;
         programs.push(binaries::CONNECT);
+    }
+    if ["all", "transfers", "backups"].contains(&name) {
+        environment.provide_available(&[Prerequisite::Restic])?;
     }
     if ["all", "proxy"].contains(&name) {
         environment.provide_available(&[Prerequisite::Wrk, Prerequisite::Haproxy])?;

@@ -54,6 +54,7 @@ pub(crate) enum Prerequisite {
     SeaweedFs,
     FakeGcs,
     Rclone,
+    Restic,
     Sshd,
     /// The programs that the store tests use to prepare inputs and to check results.
     StoreTools,
@@ -246,6 +247,7 @@ impl Environment {
             SeaweedFs => ("BERTH_TEST_SEAWEEDFS", stores::seaweedfs(host)?),
             FakeGcs => ("BERTH_TEST_GCS", stores::fake_gcs(host)?),
             Rclone => ("BERTH_TEST_RCLONE", stores::rclone(host)?),
+            Restic => ("BERTH_TEST_RESTIC", stores::restic(host)?),
             Sshd => ("BERTH_TEST_SSHD", stores::sshd(host)?),
             Livy => ("BERTH_TEST_LIVY", remote::livy(host)?),
             Spark => ("BERTH_TEST_SPARK", remote::spark(host)?),

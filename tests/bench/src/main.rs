@@ -16,7 +16,8 @@
 //!   python     a chain of 40 Python functions, compared with starting the interpreter 40 times
 //!   cluster    5,000 agents and 1,100,000 tasks: leader CPU time, memory, latency under a backlog, and a failover
 //!   fires      1,000 jobs scheduled every second on a local cluster
-//!   transfers  one 1 GiB file and many small files, compared with `cp`
+//!   transfers  one 1 GiB file and many small files, compared with `cp`; tables, and backups
+//!   backups    only the backups of `transfers`: six generations compared with restic, and memory
 //!   search     indexing and searching 5 GB of logs, compared with a full scan
 //!   proxy      HTTP requests through the service proxy, compared with HAProxy
 //!   footprint  binary size, and the memory of an idle server and agent
@@ -48,6 +49,9 @@ type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
 /// This benchmark takes too long to be part of `all`.
 const SOAK: (&str, Benchmark) = ("soak", end_to_end::soak::run);
+
+/// `transfers` includes this benchmark, so `all` does not run it again.
+const BACKUPS: (&str, Benchmark) = ("backups", components::transfers::backups::run);
 
 const BENCHMARKS: [(&str, Benchmark); 18] = [
     ("state", in_process::state::run),
@@ -92,7 +96,7 @@ fn main() -> Result<ExitCode> {
 }
 
 fn run(name: &str, size: Size, form: Format) -> Result<ExitCode> {
-    let known = BENCHMARKS.into_iter().chain([SOAK]).find(|(known, _)| *known == name);
+    let known = BENCHMARKS.into_iter().chain([SOAK, BACKUPS]).find(|(known, _)| *known == name);
     let (_, benchmark) = known.with_context(|| format!("unknown benchmark {name}"))?;
     let mut report = Report::new(form);
     benchmark(size, &mut report)?;

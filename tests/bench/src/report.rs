@@ -56,7 +56,7 @@ impl Report {
     pub(crate) fn limit(&mut self, row: Row, limit: f64) {
         let (side, is_met) = match row.kind {
             Kind::Rate => ("at least", row.value >= limit),
-            Kind::Time | Kind::Size => ("at most", row.value <= limit),
+            Kind::Time | Kind::Size | Kind::Count => ("at most", row.value <= limit),
         };
         if !is_met {
             self.violations.push(row.name.clone());

@@ -21,6 +21,8 @@ const SEAWEEDFS: &str = "seaweedfs=4.18";
 const FAKE_GCS: &str = "github.com/fsouza/fake-gcs-server@v1.56.1";
 /// The independent client with which tests inspect object stores.
 const RCLONE: &str = "rclone=1.73.3";
+/// The baseline of the benchmark of backups.
+const RESTIC: &str = "restic=0.18.1";
 const MONGODB: &str = "mongodb=8.0";
 const MYSQL: [&str; 2] = ["mysql-server=8.4", "mysql-client=8.4"];
 const KAFKA: &str = "org.apache.kafka:kafka_2.13:4.1.1";
@@ -125,6 +127,10 @@ pub(super) fn fake_gcs(host: &Host) -> Result<PathBuf> {
 
 pub(super) fn rclone(host: &Host) -> Result<PathBuf> {
     Ok(packages::conda(host, &[RCLONE])?.join("bin/rclone"))
+}
+
+pub(super) fn restic(host: &Host) -> Result<PathBuf> {
+    Ok(packages::conda(host, &[RESTIC])?.join("bin/restic"))
 }
 
 /// Installs Azurite, with a script for each service that starts it with a suitable Node.js.

@@ -1,4 +1,4 @@
-//! Benchmarks `berth-transfer` against `cp`, rclone, `pg_dump` and Python scripts.
+//! Benchmarks `berth-transfer` against `cp`, rclone, restic, `pg_dump` and Python scripts.
 //!
 //! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
@@ -15,11 +15,17 @@ use crate::baseline::Baseline;
 use crate::report::row::Row;
 use crate::report::{Report, Size};
 
+pub(crate) mod backups;
 mod connectors;
 mod stores;
 
 /// Minimum throughput, as a fraction of `cp`'s.
 const CP_RATIO_MIN: f64 = 0.5;
+
+/// Runs a command, and prints the peak resident memory of its largest process, in KiB.
+const MEASURE: &str = "import resource, subprocess, sys
+subprocess.run(sys.argv[1:], check=True, stdout=subprocess.DEVNULL)
+print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)";
 
 pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let home = tempfile::tempdir()?;
@@ -63,6 +69,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         fs::remove_dir_all(&source)?;
     }
 
+    backups::run(size, report)?;
     stores::tables(report, home.path(), size)?;
     connectors::run(report, home.path(), size)
 }
@@ -88,6 +95,17 @@ fn timed(command: &mut Command) -> Result<f64> {
     let output = command.output()?;
     ensure!(output.status.success(), "{command:?}: {output:?}");
     Ok(started.elapsed().as_secs_f64())
+}
+
+/// Runs a command, and returns the peak resident memory of its largest process in bytes.
+fn peak_memory(command: &Command) -> Result<f64> {
+    let mut python = Command::new("python3");
+    python.args(["-c", MEASURE]).arg(command.get_program()).args(command.get_args());
+    let output = python.current_dir(command.get_current_dir().unwrap_or(Path::new("."))).output()?;
+    ensure!(output.status.success(), "{command:?}: {output:?}");
+
+    let peak_kib: f64 = String::from_utf8(output.stdout)?.trim().parse()?;
+    Ok(peak_kib * 1024.0)
 }
 
 /// Transfers a directory or a table. Returns the duration in seconds.

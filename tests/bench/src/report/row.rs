@@ -26,6 +26,8 @@ pub(crate) enum Kind {
     Time,
     /// Bytes. Lower is better.
     Size,
+    /// A number of things. Lower is better.
+    Count,
 }
 
 impl Row {
@@ -43,6 +45,10 @@ impl Row {
         Row::new(name, Kind::Size, bytes, baseline, bytes / baseline.value)
     }
 
+    pub(crate) fn count(name: &str, count: f64, baseline: &Baseline) -> Row {
+        Row::new(name, Kind::Count, count, baseline, count / baseline.value)
+    }
+
     fn new(name: &str, kind: Kind, value: f64, baseline: &Baseline, ratio: f64) -> Row {
         Row { name: name.to_owned(), kind, value, baseline: baseline.name.to_owned(), ratio }
     }
@@ -51,7 +57,7 @@ impl Row {
     pub(crate) fn regression_factor(&self, other: f64) -> f64 {
         match self.kind {
             Kind::Rate => other / self.ratio,
-            Kind::Time | Kind::Size => self.ratio / other,
+            Kind::Time | Kind::Size | Kind::Count => self.ratio / other,
         }
     }
 }
@@ -66,6 +72,7 @@ impl Kind {
             Kind::Time => format!("{} s", short(value)),
             Kind::Size if value < MIB => format!("{} B", short(value)),
             Kind::Size => format!("{} MiB", short(value / MIB)),
+            Kind::Count => format!("{value:.0}"),
         }
     }
 }

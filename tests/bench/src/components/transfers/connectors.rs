@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use super::stores::{ROUNDS, Server, path_from_env};
-use super::{median, timed, write_spec};
+use super::{median, peak_memory, timed, write_spec};
 use crate::baseline::Baseline;
 use crate::report::row::Row;
 use crate::report::{Report, Size};
@@ -17,10 +17,6 @@ const SCRIPT_RATIO: f64 = 2.0;
 
 /// The scripts. The arguments are the name of one, MongoDB's port and the number of documents.
 const SCRIPTS: &str = include_str!("peers.py");
-/// Runs a command, and prints the peak resident memory of its largest process, in KiB.
-const MEASURE: &str = "import resource, subprocess, sys
-subprocess.run(sys.argv[1:], check=True, stdout=subprocess.DEVNULL)
-print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)";
 
 /// The name, script, source and destination of each case.
 const CASES: [[&str; 4]; 3] = [
@@ -75,14 +71,7 @@ pub(super) fn run(report: &mut Report, home: &Path, size: Size) -> Result<()> {
         let peer = Baseline::from_seconds("Python", theirs / f64::from(documents));
         report.target(Row::rate(name, f64::from(documents) / ours, &peer), SCRIPT_RATIO);
 
-        let output = Command::new(&python)
-            .args(["-c", MEASURE])
-            .args([&transfer, &spec_dir])
-            .current_dir(home)
-            .output()?;
-        ensure!(output.status.success(), "{output:?}");
-        let peak_kib: f64 = String::from_utf8(output.stdout)?.trim().parse()?;
-        let bytes = peak_kib * 1024.0;
+        let bytes = peak_memory(Command::new(&transfer).arg(&spec_dir).current_dir(home))?;
         report.row(Row::size(&format!("{name}, largest process"), bytes, &Baseline::MIB));
     }
     Ok(())
