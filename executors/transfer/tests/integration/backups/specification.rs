@@ -7,7 +7,7 @@ use anyhow::Result;
 use berth_test_support::require_variable;
 
 use super::{BACKUP, describe, ensure_tree, source};
-use crate::support::{exit, random_bytes, stdout_of};
+use crate::support::{Workspace, exit, random_bytes, stdout_of};
 
 const PROGRAM: &str = include_str!("restore.py");
 const KEY_FILE: &str = "spec/encryption_key";
@@ -20,8 +20,21 @@ const TREE: &str = r#"
     touch -h -d '2001-02-03 04:05:06.123456789' private/key private link; touch -d 1969-07-20 text
 "#;
 
-fn check_restore(key: Option<&str>) -> Result<()> {
+/// Checks that the program restores a manifest to the `expected` description. Paths are relative to the workspace.
+pub(super) fn ensure_restores(
+    workspace: &Workspace,
+    manifest: &str,
+    key_file: Option<&str>,
+    expected: &str,
+) -> Result<()> {
     let Some(python) = require_variable("BERTH_TEST_BACKUP_PYTHON") else { return Ok(()) };
+    let mut restore = Command::new(python);
+    restore.args(["-c", PROGRAM, manifest, "by-hand"]).args(key_file);
+    stdout_of(restore.current_dir(workspace.dir()))?;
+    ensure_tree(workspace, "by-hand", expected)
+}
+
+fn check_restore(key: Option<&str>) -> Result<()> {
     let workspace = source(TREE)?;
 
     // One of its pieces takes several segments when it is encrypted.
@@ -38,11 +51,7 @@ fn check_restore(key: Option<&str>) -> Result<()> {
     workspace.sh("echo changed > s/many/7; rm s/many/8; echo appended >> s/large")?;
     let second = workspace.run(&backup)?.expect(exit::OK, "")?;
     let manifest = workspace.sh(&format!("ls bk/generations/{}.*", second.output("generation")))?;
-
-    let mut restore = Command::new(python);
-    restore.args(["-c", PROGRAM, manifest.trim(), "out"]).args(key.map(|_| KEY_FILE));
-    stdout_of(restore.current_dir(workspace.dir()))?;
-    ensure_tree(&workspace, "out", &describe(&workspace, "s")?)
+    ensure_restores(&workspace, manifest.trim(), key.map(|_| KEY_FILE), &describe(&workspace, "s")?)
 }
 
 #[test]

@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::{BACKUP, Paused, RESTORE, decompress, describe, ensure_tree, generations, source};
+use super::{BACKUP, Paused, RESTORE, decompress, describe, ensure_tree, generations, source, specification};
 use crate::support::{Azurite, ObjectStore, SeaweedFs, Sshd, Workspace, exit, random_bytes};
 
 const TREE: &str = r#"
@@ -28,7 +28,7 @@ const TREE: &str = r#"
     touch -h -d '2001-02-03 04:05:06.123456789' private/key private current; touch -d 1969-07-20 tool
 "#;
 
-/// Backs up an awkward tree twice, and restores it. `download` copies the location to
+/// Backs up an awkward tree twice, and restores it with and without Berth. `download` copies the location to
 /// the directory `copy`.
 fn check_location(workspace: &Workspace, location: &str, download: impl Fn() -> Result<()>) -> Result<()> {
     workspace.write("s/large", random_bytes((8 << 20) + 1))?;
@@ -67,7 +67,8 @@ fn check_location(workspace: &Workspace, location: &str, download: impl Fn() -> 
     }
     let found: BTreeSet<String> = workspace.sh("find copy -type f")?.lines().map(str::to_owned).collect();
     ensure!(found == needed, "{found:?} instead of {needed:?}");
-    Ok(())
+
+    specification::ensure_restores(workspace, &manifest, None, &expected)
 }
 
 fn check_object_store(store: &dyn ObjectStore, scheme: &str) -> Result<()> {
