@@ -43,6 +43,8 @@ enum Step {
     DenyDeletions,
     DamageManifest,
     RemoveManifest,
+    DamageObject,
+    NextDay,
 }
 
 /// Returns the steps of a history, which takes them in a random order. The first two seeds each test one rule.
@@ -68,6 +70,13 @@ fn steps(seed: u64) -> Vec<Step> {
             Step::DenyDeletions,
             Step::DamageManifest,
             Step::RemoveManifest,
+            Step::DamageObject,
+            Step::DamageObject,
+            Step::NextDay,
+            Step::NextDay,
+            Step::NextDay,
+            Step::NextDay,
+            Step::NextDay,
         ],
     }
 }
@@ -83,6 +92,7 @@ fn complete_generations_restore_their_source() -> Result<()> {
         "restored",
         "expired",
         "kept the last generation of a selection",
+        "kept the last generation of a day",
         "refused another series",
         "refused another key",
         "overlapped a backup",
@@ -92,6 +102,7 @@ fn complete_generations_restore_their_source() -> Result<()> {
         "failed a request",
         "backed up without deleting",
         "backed up beside a damaged manifest",
+        "failed to restore a damaged object",
     ];
     check_histories(SEEDS, &required, |history| {
         let workspace = Workspace::new()?;
@@ -100,7 +111,8 @@ fn complete_generations_restore_their_source() -> Result<()> {
         workspace.connect(APPEND_ONLY, &account.connection_with(&account.container_sas("raw", "racwl")))?;
 
         let azure = (history.seed % 2 == 1).then_some((account, &proxy));
-        let location = Location { workspace: &workspace, azure, name: format!("backup-{}", history.seed) };
+        let location =
+            Location { workspace: &workspace, azure, name: format!("backup-{}", history.seed), day: None };
         let mut world = World::new(&workspace, location, history)?;
         world.back_up_for_one_period(history)?;
 
@@ -120,6 +132,8 @@ struct World<'a> {
     selection: Selection,
     /// The value of the option `generations`.
     retain: usize,
+    /// The value of the option `keep_daily`.
+    daily: usize,
     /// `KEY_OPTION`, or nothing.
     key: &'static str,
     /// All generations that were ever written, in the order in which their backups started.
@@ -127,17 +141,25 @@ struct World<'a> {
 }
 
 impl<'a> World<'a> {
-    fn new(workspace: &'a Workspace, location: Location<'a>, history: &mut History) -> Result<World<'a>> {
+    fn new(workspace: &'a Workspace, mut location: Location<'a>, history: &mut History) -> Result<World<'a>> {
         let retain = if history.seed < SEEDS { 2 } else { 1 + history.random.below(3) };
+        let daily = if history.seed == 2 {
+            2
+        } else if history.seed < SEEDS {
+            0
+        } else {
+            history.random.pick(&[0, 0, 1, 2])
+        };
+        location.day = (daily > 0).then_some(1);
         let key = if history.seed % 4 < 2 { "" } else { KEY_OPTION };
         if !key.is_empty() {
             workspace.write(KEY_FILE, KEY)?;
         }
-        history.step(format!("to {}, keeping {retain}, with {key:?}", location.url(DIRECT)));
+        history.step(format!("to {}, keeping {retain} and {daily} days, with {key:?}", location.url(DIRECT)));
 
         let source = Source::create(workspace, &mut history.random)?;
         let selection = Selection::Everything;
-        Ok(World { workspace, source, location, selection, retain, key, generations: Vec::new() })
+        Ok(World { workspace, source, location, selection, retain, daily, key, generations: Vec::new() })
     }
 
     fn take(&mut self, step: Step, history: &mut History) -> Result<()> {
@@ -162,6 +184,12 @@ impl<'a> World<'a> {
             Step::FailRequests => self.fail_requests(history),
             Step::DenyDeletions => self.deny_deletions(history),
             Step::DamageManifest => self.damage_manifest(history),
+            Step::DamageObject => self.damage_object(history),
+            Step::NextDay => {
+                let Some(day) = &mut self.location.day else { return Ok(()) };
+                *day += 1 + history.random.below(3);
+                self.back_up(history).map(drop)
+            }
             Step::RemoveManifest => {
                 let index = self.pick_intact(history);
                 self.remove_manifest(index, history)
@@ -172,7 +200,8 @@ impl<'a> World<'a> {
     /// Returns the spec of a backup without its key.
     fn spec_without_key(&self, connection: &str) -> String {
         let to = self.location.url(connection);
-        format!("from {SOURCE}/\nto {to}\ngenerations {}\n{}", self.retain, self.selection.options())
+        let daily = if self.daily > 0 { format!("keep_daily {}\n", self.daily) } else { String::new() };
+        format!("from {SOURCE}/\nto {to}\ngenerations {}\n{daily}{}", self.retain, self.selection.options())
     }
 
     fn spec(&self, connection: &str) -> String {
@@ -182,12 +211,18 @@ impl<'a> World<'a> {
     /// Returns what a backup writes if it starts now. The name is not known yet.
     fn next_generation(&self) -> Generation {
         let files = self.source.snapshot(self.selection);
-        Generation { name: String::new(), selection: self.selection, files, state: State::Intact }
+        Generation {
+            name: String::new(),
+            day: self.location.day,
+            selection: self.selection,
+            files,
+            state: State::Intact,
+        }
     }
 
     /// Runs a backup that must succeed, and adds its generation to the model.
     fn run_backup(&mut self, spec: &str, history: &mut History) -> Result<Run> {
-        let run = self.workspace.run(spec)?.expect(exit::OK, "")?;
+        let run = Run::of(&mut self.location.command(spec)?)?.expect(exit::OK, "")?;
         let name = run.output("generation").to_owned();
         history.step(format!("  backed up {:?} as {name}", self.selection));
         self.generations.push(Generation { name, ..self.next_generation() });
@@ -219,7 +254,7 @@ impl<'a> World<'a> {
     fn try_other_series(&mut self, history: &mut History) -> Result<()> {
         self.back_up(history)?;
 
-        let mut command = self.workspace.command(&self.spec(DIRECT))?;
+        let mut command = self.location.command(&self.spec(DIRECT))?;
         if history.random.one_in(2) {
             self.workspace.write(format!("elsewhere/{SOURCE}/db/other.txt"), "other")?;
             command.current_dir(self.workspace.path("elsewhere"));
@@ -276,7 +311,7 @@ impl<'a> World<'a> {
         if self.location.has_lease(&first, "sweep")? {
             // The second backup needs the very objects that the first is deleting.
             self.source.revert(self.retain)?;
-            let mut second = Process::start(self.workspace, &self.spec(DIRECT))?;
+            let mut second = Process::start(&self.location, &self.spec(DIRECT))?;
             second.wait_until(|second| self.location.has_lease(second, "backup"))?;
             waiting = Some(second);
             history.count("overlapped a sweep");
@@ -363,7 +398,7 @@ impl<'a> World<'a> {
         });
 
         self.source.change(history)?;
-        let run = self.workspace.run(&self.spec(PROXIED))?;
+        let run = Run::of(&mut self.location.command(&self.spec(PROXIED))?)?;
         let requests = proxy.requests();
         proxy.reset();
         if requests.iter().filter(|line| line.starts_with(method) && line.contains(subject)).count() > first {
@@ -396,16 +431,7 @@ impl<'a> World<'a> {
     fn damage_manifest(&mut self, history: &mut History) -> Result<()> {
         let index = self.pick_intact(history);
         let name = self.generations[index].name.clone();
-        self.location.edit_manifest(&name, |bytes| {
-            let offset = history.random.below(bytes.len() - 8);
-            if history.random.one_in(3) {
-                history.step(format!("  truncate {name} to {offset} bytes"));
-                bytes.truncate(offset);
-            } else {
-                history.step(format!("  invert 8 bytes of {name} at {offset}"));
-                bytes[offset..offset + 8].iter_mut().for_each(|byte| *byte = !*byte);
-            }
-        })?;
+        self.damage(&self.location.manifest(&name)?, history)?;
         self.generations[index].state = State::Damaged;
         self.check(history)?;
 
@@ -422,9 +448,56 @@ impl<'a> World<'a> {
     fn remove_manifest(&mut self, index: usize, history: &mut History) -> Result<()> {
         let generation = &mut self.generations[index];
         history.step(format!("  remove {}", generation.name));
-        self.location.remove_manifest(&generation.name)?;
+        self.location.remove(&self.location.manifest(&generation.name)?)?;
         generation.state = State::Gone;
         self.back_up(history).map(drop)
+    }
+
+    /// Damages or removes an object. No restore may then write wrong data or succeed without a file, and the next
+    /// generation must be whole. The object is put back afterwards, because older ones may need it.
+    fn damage_object(&mut self, history: &mut History) -> Result<()> {
+        let objects = Vec::from_iter(self.location.list("objects")?);
+        let path = format!("objects/{}", history.random.pick(&objects));
+        let original = self.location.read(&path)?;
+
+        let mut spec = self.spec(DIRECT);
+        if history.random.one_in(3) {
+            history.step(format!("  remove {path}"));
+            self.location.remove(&path)?;
+        } else if self.damage(&path, history)? == original.len() {
+            // Only reading finds damage that leaves the size alone.
+            spec.push_str("verify read_back\n");
+        }
+
+        for generation in self.generations.iter().filter(|it| it.state == State::Intact) {
+            if self.restore_intact_files(generation)?.code != exit::OK {
+                history.count("failed to restore a damaged object");
+            }
+        }
+
+        self.source.change(history)?;
+        let run = self.run_backup(&spec, history)?;
+        let newest = self.generations.last().context("the model has no generation")?;
+        self.restore(newest).with_context(|| format!("after {run:#?}"))?;
+
+        self.location.write(&path, &original)?;
+        self.check(history)
+    }
+
+    /// Truncates a file of the location, or inverts some of its bytes. Returns its new size.
+    fn damage(&self, path: &str, history: &mut History) -> Result<usize> {
+        let mut bytes = self.location.read(path)?;
+        let offset = history.random.below(bytes.len() - 8);
+        if history.random.one_in(3) {
+            history.step(format!("  truncate {path} to {offset} bytes"));
+            bytes.truncate(offset);
+        } else {
+            history.step(format!("  invert 8 bytes of {path} at {offset}"));
+            bytes[offset..offset + 8].iter_mut().for_each(|byte| *byte = !*byte);
+        }
+
+        self.location.write(path, &bytes)?;
+        Ok(bytes.len())
     }
 
     fn pick_intact(&self, history: &mut History) -> usize {
@@ -463,7 +536,8 @@ impl<'a> World<'a> {
         let mut verdicts = BTreeMap::new();
         for (index, generation) in self.generations.iter().enumerate() {
             if generation.state != State::Gone {
-                let verdict = retention::judge(generation, &self.generations[index + 1..], self.retain);
+                let later = &self.generations[index + 1..];
+                let verdict = retention::judge(generation, later, self.retain, self.daily);
                 verdicts.insert(generation.name.clone(), verdict);
             }
         }
@@ -495,19 +569,35 @@ impl<'a> World<'a> {
                     history.count("restored");
                 }
             }
-            if verdict == Verdict::LastOfSelection {
-                history.count("kept the last generation of a selection");
+            match verdict {
+                Verdict::LastOfSelection => history.count("kept the last generation of a selection"),
+                Verdict::LastOfDay => history.count("kept the last generation of a day"),
+                _ => {}
             }
         }
         Ok(())
     }
 
     fn restore(&self, generation: &Generation) -> Result<()> {
+        self.restore_intact_files(generation)?.expect(exit::OK, "").map(drop)
+    }
+
+    /// Restores a generation. The restore may leave out files only if it fails, and must get the others right.
+    fn restore_intact_files(&self, generation: &Generation) -> Result<Run> {
         let from = self.location.url(DIRECT);
         let spec = format!("from {from}\nto restored/\nrestore {}\n{}", generation.name, self.key);
-        self.workspace.run(&spec)?.expect(exit::OK, "")?;
+        let run = self.workspace.run(&spec)?;
 
-        source::ensure_tree(self.workspace, "restored", &generation.files)?;
-        Ok(fs::remove_dir_all(self.workspace.path("restored"))?)
+        let mut expected = generation.files.clone();
+        if run.code != exit::OK {
+            expected.retain(|path, _| self.workspace.path("restored").join(path).exists());
+            let is_partial = expected.len() < generation.files.len();
+            ensure!(run.code == exit::REJECTED && is_partial, "the restore got {run:#?}");
+        }
+
+        source::ensure_tree(self.workspace, "restored", &expected)
+            .with_context(|| format!("after {run:#?}"))?;
+        self.workspace.sh("rm -rf restored")?;
+        Ok(run)
     }
 }

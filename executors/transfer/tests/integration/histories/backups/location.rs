@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::process::{Child, ExitStatus};
+use std::process::{Child, Command, ExitStatus};
 use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -39,6 +39,8 @@ pub(super) struct Location<'a> {
     pub(super) workspace: &'a Workspace,
     pub(super) azure: Option<(&'a AzureAccount, &'a Proxy)>,
     pub(super) name: String,
+    /// The day in January 2020 that is the logical date of backups. Without one, they have the current time.
+    pub(super) day: Option<usize>,
 }
 
 impl Location<'_> {
@@ -47,6 +49,13 @@ impl Location<'_> {
             Some(_) => format!("az://{connection}/raw/{}/", self.name),
             None => format!("$DIR/{}/", self.name),
         }
+    }
+
+    /// Returns the command that runs a backup.
+    pub(super) fn command(&self, spec: &str) -> Result<Command> {
+        let mut command = self.workspace.command(spec)?;
+        command.envs(self.day.map(|day| ("BERTH_LOGICAL_DATE", format!("2020-01-{day:02}T03:00:00Z"))));
+        Ok(command)
     }
 
     /// Returns the paths within `objects`, `generations` or `leases`.
@@ -60,28 +69,26 @@ impl Location<'_> {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// Returns the path of a generation's manifest, from the workspace or the container.
-    fn manifest(&self, generation: &str) -> Result<String> {
+    /// Returns the path of a generation's manifest.
+    pub(super) fn manifest(&self, generation: &str) -> Result<String> {
         let file = self.list("generations")?.into_iter().find(|file| file.starts_with(generation));
-        Ok(format!("{}/generations/{}", self.name, file.context("the generation has no manifest")?))
+        Ok(format!("generations/{}", file.context("the generation has no manifest")?))
     }
 
-    pub(super) fn edit_manifest(&self, generation: &str, edit: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
-        let path = self.manifest(generation)?;
-        let mut bytes = match self.azure {
-            Some((account, _)) => account.get(&format!("raw/{path}"))?.body,
-            None => self.workspace.read(&path)?,
-        };
-
-        edit(&mut bytes);
-        match self.azure {
-            Some((account, _)) => account.put(&format!("raw/{path}"), &[], &bytes),
-            None => self.workspace.write(&path, &bytes).map(drop),
-        }
+    pub(super) fn read(&self, path: &str) -> Result<Vec<u8>> {
+        let path = format!("{}/{path}", self.name);
+        let Some((account, _)) = self.azure else { return self.workspace.read(path) };
+        Ok(account.get(&format!("raw/{path}"))?.body)
     }
 
-    pub(super) fn remove_manifest(&self, generation: &str) -> Result<()> {
-        let path = self.manifest(generation)?;
+    pub(super) fn write(&self, path: &str, bytes: &[u8]) -> Result<()> {
+        let path = format!("{}/{path}", self.name);
+        let Some((account, _)) = self.azure else { return self.workspace.write(path, bytes).map(drop) };
+        account.put(&format!("raw/{path}"), &[], bytes)
+    }
+
+    pub(super) fn remove(&self, path: &str) -> Result<()> {
+        let path = format!("{}/{path}", self.name);
         let Some((account, _)) = self.azure else { return Ok(fs::remove_file(self.workspace.path(path))?) };
         account.request("DELETE", &format!("raw/{path}"), &[], &[])?.ensure_success().map(drop)
     }
@@ -123,7 +130,7 @@ impl Location<'_> {
             (signal == Signal::SIGKILL).then(String::new)
         });
 
-        let mut process = Process::start(self.workspace, spec)?;
+        let mut process = Process::start(self, spec)?;
         let is_reached = process.signal_when(signal, |_| Ok(announced.try_recv().is_ok()))?;
         drop(release);
         proxy.reset();
@@ -136,7 +143,7 @@ impl Location<'_> {
         let modified = || fs::metadata(&manifests)?.modified();
         let before = modified()?;
 
-        let mut process = Process::start(self.workspace, spec)?;
+        let mut process = Process::start(self, spec)?;
         let is_reached = process.signal_when(signal, |process| match phase {
             Phase::Upload => self.has_lease(process, "backup"),
             Phase::Publication | Phase::Expiry => Ok(modified()? != before),
@@ -154,13 +161,13 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn start(workspace: &Workspace, spec: &str) -> Result<Process> {
+    pub(super) fn start(location: &Location<'_>, spec: &str) -> Result<Process> {
         let home = tempfile::tempdir()?;
         let outputs = home.path().join("outputs");
         fs::write(&outputs, "")?;
 
         let log = File::create(home.path().join("log"))?;
-        let child = workspace.command(spec)?.env("BERTH_OUTPUT", outputs).stderr(log).spawn()?;
+        let child = location.command(spec)?.env("BERTH_OUTPUT", outputs).stderr(log).spawn()?;
         Ok(Process { child, home })
     }
 
