@@ -127,7 +127,9 @@ impl Location<'_> {
                 gate.take_if(|_| line.starts_with(method) && line.contains(directory))?;
             announce.send(()).ok()?;
             let _ = released.recv();
-            (signal == Signal::SIGKILL).then(String::new)
+
+            // A paused backup must not publish either. It sends its manifest again when it continues.
+            (signal == Signal::SIGKILL || phase == Phase::Publication).then(String::new)
         });
 
         let mut process = Process::start(self, spec)?;
