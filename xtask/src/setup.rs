@@ -154,9 +154,12 @@ impl Environment {
                 return host.require(&[
                     ("bzip2", "bzip2"),
                     ("curl", "curl"),
+                    ("getfacl", "acl"),
+                    ("getfattr", "attr"),
                     ("mariadb", "mariadb-client-core"),
                     ("openssl", "openssl"),
                     ("python3", "python3"),
+                    ("rsync", "rsync"),
                     ("setpriv", "util-linux"),
                     ("unzip", "unzip"),
                     ("xz", "xz-utils"),

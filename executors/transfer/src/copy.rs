@@ -41,6 +41,7 @@ pub use verify::Verification;
 
 mod compare;
 mod failures;
+mod links;
 mod listing;
 mod mirror;
 mod multipart;
@@ -240,7 +241,7 @@ impl<'a> Transfer<'a> {
                 let obstacles = self.remove_obstacles(&mut found, &tally.failures)?;
                 summary.deleted += obstacles.files;
 
-                let may_succeed_next = obstacles.any || tally.changed > 0;
+                let may_succeed_next = obstacles.any || tally.changed > 0 || found.links.has_deferred;
                 if may_succeed_next && !is_last {
                     continue;
                 }
@@ -252,7 +253,7 @@ impl<'a> Transfer<'a> {
             // What this pass has written is "unsettled" until a later pass finds it up to date. Without
             // verification, that confirming pass is skipped.
             let is_settled = tally.unsettled.is_empty() || self.options.verify == Verify::None;
-            if tally.changed == 0 && is_settled {
+            if tally.changed == 0 && is_settled && !found.links.has_deferred {
                 // Count each file at most once, even if it was copied again after a change or was shared with
                 // other shards.
                 summary.copied = summary.copied.min(summary.files);

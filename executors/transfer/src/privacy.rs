@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location::{self, Endpoints};
+use crate::store::acl::Acl;
 use crate::store::{Entry, PrivateRoot, Prune};
 
 /// The mode of a directory that only its owner can use.
@@ -23,6 +24,8 @@ pub(crate) const PRIVATE_DIR: u32 = 0o700;
 pub(crate) const READ: u32 = 0o4;
 /// The permission to reach the entries of a directory.
 pub(crate) const ENTER: u32 = 0o1;
+/// Stands for the users and groups that an ACL names. No real group has this ID.
+const NAMED_IN_ACL: u32 = u32::MAX;
 
 /// The users who have some permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +47,19 @@ impl Audience {
             Audience::Group(gid)
         } else {
             Audience::Owner
+        }
+    }
+
+    /// Returns the narrowest audience that includes all users to whom an ACL grants `permissions`.
+    pub(crate) fn of_acl(acl: &Acl, gid: Option<u32>, permissions: u32) -> Audience {
+        if acl.widen(0) & permissions == permissions {
+            return Audience::All;
+        }
+        match (acl.admits_group(permissions), acl.admits_named(permissions)) {
+            (true, true) => Audience::All,
+            (true, false) => Audience::Group(gid),
+            (false, true) => Audience::Group(Some(NAMED_IN_ACL)),
+            (false, false) => Audience::Owner,
         }
     }
 
@@ -177,6 +193,7 @@ pub(crate) struct Exposure {
     source: Audience,
     /// The paths of the directories above the current entry, outermost first, and who can reach their copies.
     parents: Vec<(Vec<u8>, Audience)>,
+    keeps_acls: bool,
 }
 
 impl Exposure {
@@ -191,8 +208,12 @@ impl Exposure {
         }
 
         let destination = endpoints.sink.audience()?;
-        Ok((!source.includes(destination))
-            .then(|| Exposure { source, parents: vec![(Vec::new(), destination)] }))
+        let keeps_acls = endpoints.sink.capabilities().attributes;
+        Ok((!source.includes(destination)).then(|| Exposure {
+            source,
+            parents: vec![(Vec::new(), destination)],
+            keeps_acls,
+        }))
     }
 
     /// Follows the sorted listing of the source. Call it for every entry, whether or not that is selected.
@@ -227,6 +248,11 @@ impl Exposure {
 
     fn at_destination(&self, entry: &Entry, permissions: u32) -> Audience {
         let parent = self.parents.last().map_or(Audience::All, |(_, audience)| *audience);
-        parent.intersect(Audience::of_entry(entry, permissions))
+        parent.intersect(match entry.attributes.acl() {
+            Some(acl) if self.keeps_acls => {
+                Audience::of_acl(&acl, entry.owner.map(|owner| owner.gid), permissions)
+            }
+            _ => Audience::of_entry(entry, permissions),
+        })
     }
 }

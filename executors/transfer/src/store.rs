@@ -17,6 +17,7 @@ use crate::access::Access;
 use crate::error::{Error, Kind};
 use crate::privacy::{self, Audience};
 pub use crate::spec::filter::Prune;
+pub use attributes::Attributes;
 use checksum::Checksum;
 pub use entry::{Entry, EntryKind, Owner};
 pub(crate) use files::walk::is_partial_file;
@@ -24,6 +25,8 @@ pub use loss::{Loss, Property};
 pub use properties::{BlobType, Properties};
 pub(crate) use sequential::reader;
 
+pub(crate) mod acl;
+pub(crate) mod attributes;
 pub(crate) mod azqueue;
 pub mod checksum;
 mod entry;
@@ -87,6 +90,12 @@ pub trait Source: fmt::Debug + Send + Sync {
         Ok(None)
     }
 
+    /// Returns the number of bytes from `offset` on that are a hole, and so are known to be zeros without being read.
+    /// It is 0 if the file has changed.
+    fn hole_length(&self, _: &Entry, _offset: u64) -> Result<u64, Error> {
+        Ok(0)
+    }
+
     /// Returns the checksum of a large file whose parts [`Source::read`] cannot verify individually.
     fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Error> {
         Ok(None)
@@ -108,6 +117,11 @@ pub trait Source: fmt::Debug + Send + Sync {
     /// # Errors
     /// Fails if the directory cannot be examined.
     fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
+        Ok(None)
+    }
+
+    /// Returns the listed directory itself, if it is or was on a local disk.
+    fn root(&self) -> Result<Option<Entry>, Error> {
         Ok(None)
     }
 
@@ -187,6 +201,15 @@ impl WriteOutcome {
     pub const DONE: WriteOutcome = WriteOutcome::Done { version: None };
 }
 
+/// The outcome of [`Sink::link`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LinkOutcome {
+    /// `version` is the [`Entry::version`] that all names of the file now have.
+    Done { version: String },
+    /// The destination cannot link these names, for example because they are on different file systems.
+    Refused { cause: String },
+}
+
 /// Whether a destination file is a copy of the current version of its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Comparison {
@@ -215,6 +238,8 @@ pub struct Capabilities {
     pub shared_upload: bool,
     /// [`Sink::copy_from`].
     pub server_side_copy: bool,
+    /// Writes set the [`Attributes`] of their entries, and [`Sink::link`] creates hard links.
+    pub attributes: bool,
 }
 
 /// A destination. In all writes, `source` is the source's entry with the destination's path and with all its
@@ -235,7 +260,7 @@ pub trait Sink: fmt::Debug + Send + Sync {
         Ok(Audience::Owner)
     }
 
-    /// Compares two files of the same size without any I/O.
+    /// Compares two files of the same size without any I/O. A sink that keeps attributes also compares symlinks.
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
         Comparison::from(existing.copied_from == source.fingerprint())
     }
@@ -279,6 +304,11 @@ pub trait Sink: fmt::Debug + Send + Sync {
         Err(Error::new(Kind::Rejected, reason))
     }
 
+    /// Makes the path of `source` another name of `original`, an entry of the destination's listing.
+    fn link(&self, _original: &Entry, _source: &Entry) -> Result<LinkOutcome, Error> {
+        Ok(LinkOutcome::Refused { cause: "the destination has no hard links".to_owned() })
+    }
+
     /// Gives a directory the mode, owner and time of `source`, if it exists. It is called after the last
     /// change to the directory's contents.
     fn finish_directory(&self, _source: &Entry) -> Result<(), Error> {
@@ -303,6 +333,11 @@ pub trait Parts: fmt::Debug + Send + Sync {
 
     /// Reads back a written part. Returns `false` if the store does not support that.
     fn read(&self, _number: u32, _buffer: &mut [u8]) -> bool {
+        false
+    }
+
+    /// Returns `true` if a part that is never written is a hole, and [`Parts::finish`] needs no digests.
+    fn has_holes(&self) -> bool {
         false
     }
 

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
 use super::failures::concerns_one_entry;
+use super::links::Links;
 use super::listing::{Pair, Support};
 use super::mirror::Surplus;
 use super::queue::{FileJob, JobOutcome};
@@ -43,6 +44,7 @@ pub(super) struct Findings {
     /// The private directories above the current entry that are not selected and do not exist yet, outermost first.
     private_parents: Vec<FileJob>,
     exposure: Option<Exposure>,
+    pub(super) links: Links,
 }
 
 /// The copies that this attempt has written or inspected, so that later passes need no request for them. It
@@ -163,25 +165,40 @@ impl Transfer<'_> {
     }
 
     /// Queues a selected file or symlink, unless it is left to another shard or its copy is up to date.
-    fn compare_file(&self, pass: &Pass<'_>, found: &mut Findings, job: FileJob) -> Result<(), Error> {
-        let source = &job.source;
-
+    fn compare_file(&self, pass: &Pass<'_>, found: &mut Findings, mut job: FileJob) -> Result<(), Error> {
         // Another shard's file concerns this one only if its parts are divided among all shards.
-        let (is_own, own_parts) = self.shard_of(source);
+        let (is_own, own_parts) = self.shard_of(&job.source);
         if !is_own && own_parts.is_none() {
             return Ok(());
         }
 
         self.count_selected(found, &job);
+        if pass.is_first && self.is_stale_symlink(&job) {
+            job.existing = None;
+        }
+        if self.link(pass, &mut found.links, &job)? {
+            return Ok(());
+        }
 
         // With `exact`, a property that the destination cannot keep is an error, even if an earlier transfer
         // copied the file. A listing may lack some properties, so the first pass has a worker fetch them.
         let needs_all_properties = self.options.exact && pass.is_first;
         if self.comparison(&job) == Comparison::Same && !needs_all_properties {
-            self.record_present(pass, source);
+            self.record_present(pass, &job.source);
             return Ok(());
         }
         pass.work.add(job)
+    }
+
+    /// Returns `true` if an existing symlink is to be replaced for the sake of its attributes. Only the first pass
+    /// asks, because it may not be possible to set them.
+    fn is_stale_symlink(&self, FileJob { source, existing }: &FileJob) -> bool {
+        let sink = &self.endpoints.sink;
+        let is_stale = |existing: &Entry| sink.compare(existing, source) == Comparison::Different;
+        sink.capabilities().attributes
+            && self.options.replace
+            && !source.is_file()
+            && existing.as_ref().is_some_and(|existing| existing.kind == source.kind && is_stale(existing))
     }
 
     /// Records an entry of the source's listing, whether or not it will be copied.
@@ -298,6 +315,9 @@ impl Transfer<'_> {
     pub(super) fn losses(&self, source: &Entry) -> Vec<Loss> {
         let mut losses = if source.is_file() { self.endpoints.sink.losses(source) } else { Vec::new() };
         losses.extend(source.properties.unsupported.iter().cloned().map(Loss::Other));
+        if !self.endpoints.sink.capabilities().attributes {
+            losses.extend(source.attributes.names().map(|name| Loss::Other(name.to_owned())));
+        }
         losses
     }
 

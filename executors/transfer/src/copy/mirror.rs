@@ -43,7 +43,7 @@ impl Transfer<'_> {
     ) -> Result<(), Error> {
         // If the transfer is divided among several tasks (shards), each deletes only its own files. All of
         // them try to delete a directory, because any may be the one that empties it.
-        if self.options.mirror.is_none() || !(entry.is_dir() || self.is_in_shard(entry)) {
+        if self.options.mirror.is_none() || !(entry.is_dir() || self.has_path(entry)) {
             return Ok(());
         }
 

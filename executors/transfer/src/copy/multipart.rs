@@ -130,6 +130,32 @@ impl<'a> MultipartFile<'a> {
         })
     }
 
+    /// Counts the parts that lie in holes of the source as copied, if the destination can leave them unwritten.
+    pub(super) fn skip_holes(&mut self, from: &dyn Source) -> Result<(), Error> {
+        if !self.job.source.attributes.is_sparse || !self.parts.has_holes() {
+            return Ok(());
+        }
+
+        let mut with_data = VecDeque::new();
+        let mut hole_end = 0;
+        for number in std::mem::take(self.unread.get_mut().unwrap_or_else(PoisonError::into_inner)) {
+            let (offset, length) = self.range(number);
+            if offset >= hole_end {
+                hole_end = offset + from.hole_length(&self.job.source, offset)?;
+            }
+
+            if offset + length as u64 <= hole_end {
+                self.values().insert(number, ChainingValue::default());
+            } else {
+                with_data.push_back(number);
+            }
+        }
+
+        self.remaining = AtomicUsize::new(with_data.len());
+        self.unread = Mutex::new(with_data);
+        Ok(())
+    }
+
     pub(super) fn part_size(&self) -> u64 {
         self.layout.part
     }

@@ -21,6 +21,8 @@ use crate::task::shutdown;
 
 /// Maximum number of queued files. When the queue is full, the comparison waits until it is half empty.
 const MAX_QUEUED_JOBS: usize = 4096;
+/// Maximum size of the attributes of the queued files, in bytes. At that size, the comparison waits too.
+const MAX_QUEUED_ATTRIBUTES: usize = 4 << 20;
 
 /// A source entry, and the destination entry that it would replace.
 #[derive(Debug, Clone)]
@@ -42,6 +44,11 @@ impl Job<'_> {
             Job::Whole(job) => &job.source,
             Job::Part(file) => &file.job.source,
         }
+    }
+
+    fn attributes_size(&self) -> usize {
+        let Job::Whole(job) = self else { return 0 };
+        job.source.attributes.size() + job.existing.as_ref().map_or(0, |existing| existing.attributes.size())
     }
 
     /// Returns the buffer memory that the job needs, in bytes.
@@ -85,6 +92,8 @@ pub(super) struct Tally {
 #[derive(Debug, Default)]
 struct State<'a> {
     jobs: VecDeque<Job<'a>>,
+    /// The size of the attributes in `jobs`, in bytes.
+    attributes_size: usize,
     /// Number of active workers, which may still add jobs.
     busy: usize,
     is_closed: bool,
@@ -156,10 +165,14 @@ impl<'a> WorkQueue<'a> {
     /// Returns the error that has stopped the workers.
     pub(super) fn add(&self, job: FileJob) -> Result<(), Error> {
         let job = Job::Whole(Box::new(job));
-        let is_full = |state: &mut State<'_>| state.jobs.len() >= MAX_QUEUED_JOBS && state.error.is_none();
+        let is_full = |state: &mut State<'_>| {
+            (state.jobs.len() >= MAX_QUEUED_JOBS || state.attributes_size >= MAX_QUEUED_ATTRIBUTES)
+                && state.error.is_none()
+        };
         let mut state =
             self.has_room.wait_while(self.state(), is_full).unwrap_or_else(PoisonError::into_inner);
 
+        state.attributes_size += job.attributes_size();
         state.jobs.push_back(job);
         self.has_work.notify_one();
         state.status()
@@ -220,7 +233,9 @@ impl<'a> WorkQueue<'a> {
                 let job = state.jobs.pop_front()?;
                 state.busy += 1;
                 state.buffered += job.size();
-                if state.jobs.len() == MAX_QUEUED_JOBS / 2 {
+                let had_no_room = state.attributes_size >= MAX_QUEUED_ATTRIBUTES;
+                state.attributes_size -= job.attributes_size();
+                if state.jobs.len() == MAX_QUEUED_JOBS / 2 || had_no_room {
                     self.has_room.notify_one();
                 }
                 return Some(job);

@@ -32,8 +32,15 @@ pub(super) struct Share {
 }
 
 impl Transfer<'_> {
-    /// Returns `true` if the entry is assigned to this task.
+    /// Returns `true` if an entry of the source is assigned to this task.
     pub(super) fn is_in_shard(&self, entry: &Entry) -> bool {
+        self.options
+            .shard
+            .is_none_or(|shard| shard.has_file(entry.shard_key(self.endpoints.sink.capabilities())))
+    }
+
+    /// Returns `true` if an entry of the destination is assigned to this task.
+    pub(super) fn has_path(&self, entry: &Entry) -> bool {
         self.options.shard.is_none_or(|shard| shard.has_file(&entry.path))
     }
 
@@ -44,7 +51,7 @@ impl Transfer<'_> {
         let is_split = self.endpoints.sink.capabilities().shared_upload
             && entry.size > self.part_size * MIN_PARTS_TO_SPLIT;
         let timed_out = self.other_shards.timed_out.load(Ordering::Relaxed);
-        match (shard.has_file(&entry.path), is_split) {
+        match (self.is_in_shard(entry), is_split) {
             // The other shards have timed out, so take over all parts.
             (has_file, true) if timed_out => (has_file, Some(Shard { index: 0, count: 1 })),
             (has_file, is_split) => (has_file, is_split.then_some(shard)),

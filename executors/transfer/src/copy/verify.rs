@@ -190,6 +190,9 @@ impl Transfer<'_> {
                         (Ok(false), existing) => existing,
                         (Ok(true), Some(copied)) if copied.is_dir() => None,
                         (Ok(true), Some(copied)) => {
+                            // The data version goes by paths, whereas the names of one file share a shard.
+                            results.lock().verification.has_extra_files |=
+                                !self.is_in_data_version(&copied) && source.attributes.link.is_some();
                             send(Check { source: Some(source), copied })?;
                             None
                         }
@@ -215,7 +218,7 @@ impl Transfer<'_> {
     fn is_in_data_version(&self, copied: &Entry) -> bool {
         matches!(copied.kind, EntryKind::File | EntryKind::Symlink { .. })
             && self.filter.matches_path(&copied.path)
-            && self.should_verify(copied)
+            && self.should_verify(&Entry { size: copied.size, ..Entry::at(copied.path_bytes().to_vec()) })
     }
 
     /// Returns `true` if this task is responsible for verifying the file. A file that is split across tasks

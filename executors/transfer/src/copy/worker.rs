@@ -62,7 +62,10 @@ impl<'a> Transfer<'a> {
                     .skipped(&source.path, "it differs at the destination, and `overwrite` is `never`");
             }
             // Count the file as done. Its properties are cleared so that none is reported as lost.
-            self.record_present(pass, &Entry { properties: Default::default(), ..source.clone() });
+            self.record_present(
+                pass,
+                &Entry { properties: Default::default(), attributes: Default::default(), ..source.clone() },
+            );
             return Ok(JobOutcome::Nothing);
         }
 
@@ -199,7 +202,10 @@ impl<'a> Transfer<'a> {
         let named = self.at_destination(job.source.clone());
         let shard = self.shard_of(&job.source).1;
         let checksum = self.endpoints.source.checksum(&job.source)?;
-        MultipartFile::begin(&*self.endpoints.sink, job, &named, checksum, self.part_size, shard)
+        let mut file =
+            MultipartFile::begin(&*self.endpoints.sink, job, &named, checksum, self.part_size, shard)?;
+        file.skip_holes(&*self.endpoints.source)?;
+        Ok(file)
     }
 
     fn copy_part(&self, file: &MultipartFile<'_>, buffer: &mut Vec<u8>) -> Result<JobOutcome, Error> {

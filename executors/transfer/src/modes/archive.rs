@@ -137,7 +137,8 @@ fn extract(spec: &TransferSpec, path: &Path, name: &str) -> Result<Contents, Err
     let open = || File::open(path).map(BufReader::new).map_err(unreadable);
     let metadata = fs::metadata(path).map_err(unreadable)?;
     let mut contents = Contents::new(spec, metadata.len())?;
-    let readers = Files::readers(path, &metadata);
+    let own_mode = Files::mode_without_acl(path, &metadata).map_err(unreadable)?;
+    let readers = Files::readers(path, own_mode, metadata.gid());
 
     let peeked =
         compression::decompress(name, open()?).and_then(|from| compression::peek(from, tar::BLOCK_SIZE));
@@ -147,8 +148,7 @@ fn extract(spec: &TransferSpec, path: &Path, name: &str) -> Result<Contents, Err
             let modified = metadata.modified().ok().and_then(|time| Timestamp::try_from(time).ok());
             // The entry gets the group of this process.
             let own_group = Audience::Group(Some(rustix::process::getegid().as_raw()));
-            let mode =
-                (readers != Audience::All).then(|| metadata.mode() & readers.intersect(own_group).mask());
+            let mode = (readers != Audience::All).then(|| own_mode & readers.intersect(own_group).mask());
             let attributes = Attributes { mode, modified };
             return contents.add_file(inner.as_bytes(), attributes, &mut from).map(drop);
         }

@@ -35,7 +35,7 @@ use lease::{Held, Lease, Purpose};
 pub(crate) use listing::files_of_generation;
 use listing::{Cursor, Selection};
 pub use manifest::Trailer;
-use manifest::{Manifest, Writer};
+use manifest::{Manifest, SourceDirectory, Writer};
 use pieces::MAX_OBJECT_SIZE;
 use repository::Repository;
 pub use restore::Snapshot;
@@ -51,6 +51,7 @@ mod generation;
 mod keys;
 mod lease;
 mod listing;
+mod losses;
 mod manifest;
 mod packer;
 mod parallel;
@@ -261,6 +262,7 @@ impl<'a> Backup<'a> {
             run: short_hash(&task::run_key().unwrap_or_else(|| id.clone())),
             series,
             root: source.private_root()?,
+            directory: source.root()?.map(|root| SourceDirectory::of(&spec.report, root)),
             complete: true,
             ..Trailer::default()
         };

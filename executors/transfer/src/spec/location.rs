@@ -340,7 +340,15 @@ pub fn open(spec: &TransferSpec) -> Result<Endpoints, Error> {
     let to = destination(&from, to)?;
     let renamed = (!is_dir && to.name() != from.name()).then(|| to.name().to_owned());
 
-    let mut endpoints = Endpoints { source: source(spec)?, sink: to.sink(spec, is_dir)?, renamed };
+    let source = source(spec)?;
+    let sink: Box<dyn Sink> = match &to {
+        Location::File(dir) if is_dir && spec.snapshot.is_some() => {
+            Box::new(Files::dir(dir).restoring(source.root()?))
+        }
+        _ => to.sink(spec, is_dir)?,
+    };
+
+    let mut endpoints = Endpoints { source, sink, renamed };
     if is_dir {
         endpoints.inherit_root()?;
     }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Properties;
+use super::{Attributes, Capabilities, Properties};
 
 /// The [`Entry::copied_from`] of an object that is visible although its content is incomplete.
 pub(super) const UNFINISHED: &str = "unfinished";
@@ -62,12 +62,15 @@ pub struct Entry {
     /// entry was not written by a transfer, or the listing does not include it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub copied_from: String,
-    /// Permission bits, including the setuid, setgid and sticky bits.
+    /// Permission bits, including the setuid, setgid and sticky bits. Those of an entry with an ACL are narrowed, so
+    /// that a copy which has only these bits grants nobody more than the ACL does.
     pub mode: Option<u32>,
     pub owner: Option<Owner>,
     /// The properties that the listing includes. In an entry that is passed to a write, all properties.
     #[serde(skip_serializing_if = "Properties::is_empty")]
     pub properties: Properties,
+    #[serde(skip_serializing_if = "Attributes::is_empty")]
+    pub attributes: Attributes,
 }
 
 impl Entry {
@@ -93,6 +96,19 @@ impl Entry {
 
     pub fn is_dir(&self) -> bool {
         self.kind == EntryKind::Directory
+    }
+
+    /// Returns `true` if the entry was listed on a local disk. Only then do empty `attributes` mean that it has none.
+    pub(crate) fn has_attributes(&self) -> bool {
+        self.owner.is_some()
+    }
+
+    /// Returns the text that assigns an entry of the source to a shard. Names that are to be linked share one.
+    pub(crate) fn shard_key(&self, destination: Capabilities) -> &str {
+        match &self.attributes.link {
+            Some(link) if destination.attributes => link,
+            _ => &self.path,
+        }
     }
 
     /// Returns `true` if a copy to this entry is pending, or was never finished.

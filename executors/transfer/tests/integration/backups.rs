@@ -6,6 +6,7 @@
 //!
 //! `workspace.run(spec)` runs `berth-transfer` in a temporary directory (`$DIR`), with one option per line.
 
+mod attributes;
 mod damage;
 mod format;
 mod keys;

@@ -211,3 +211,61 @@ fn output_without_a_mode_is_as_private_as_the_file_that_it_replaces() -> Result<
     }
     Ok(())
 }
+
+#[test]
+fn dropping_an_acl_never_widens_access() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.sh(
+        "umask 022; mkdir -p in/dir; cd in; echo 1 | tee denied granted shared dir/f; setfacl -m u:1234:- denied
+         setfacl -m u:1234:rwx,g::-,o::- granted dir .; setfacl -m u:1234:rw,o::- shared",
+    )?;
+    let ensure_modes = |dir: &str| {
+        let modes = workspace.sh(&format!("cd {dir}; stat -c %a denied granted shared dir | xargs"))?;
+        ensure!(modes == "600 600 640 700\n", "{dir}: {modes}");
+        Ok(())
+    };
+
+    workspace
+        .run("from in/\nto out/")?
+        .expect(exit::OK, "does not keep its ACL")?
+        .expect_output("altered", 4)?;
+    ensure_modes("out")?;
+
+    workspace.run("from in/\nto in.tar\narchive pack")?.expect(exit::OK, "does not keep its ACL")?;
+    workspace.sh("mkdir unpacked; tar -xpf in.tar -C unpacked")?;
+    ensure_modes("unpacked")?;
+
+    workspace.sh("echo 1 | gzip > z.gz; setfacl -m u:1234:rw,g::-,o::- z.gz")?;
+    workspace.run("from z.gz\nto ./\narchive unpack")?.expect(exit::OK, "")?;
+    workspace.run("from in/granted\nto single")?.expect(exit::OK, "does not keep its ACL")?;
+    ensure!(workspace.sh("stat -c %a out in.tar z single | xargs")? == "700 600 600 600\n");
+
+    workspace.run("from pipe:echo 1\nto z.gz")?.expect(exit::OK, "")?;
+    ensure!(workspace.sh("stat -c %a z.gz")? == "600\n");
+
+    let Some(sshd) = Sshd::start()? else { return Ok(()) };
+    workspace.connect("server", &sshd.connection()?)?;
+    workspace.run("from in/\nto bk/\ngenerations 1")?.expect(exit::OK, "")?;
+    workspace
+        .run("from bk/\nto sftp://server/out/\nrestore latest")?
+        .expect(exit::OK, "does not keep its ACL")?;
+    ensure_modes(&format!("{}/out", sshd.home().display()))
+}
+
+#[test]
+fn acl_of_the_destination_admits_nobody_to_private_files() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.sh(
+        "umask 022; mkdir -p in/dir out; touch in/closed in/open; chmod 640 in/closed; chmod 750 in/dir
+         setfacl -m u:1234:rx,d:u:1234:rx,o::- out",
+    )?;
+
+    workspace.run("from in/\nto out/\nexact true")?.expect(exit::OK, "")?;
+    let with_acl =
+        workspace.sh("cd out; for name in *; do getfacl -an $name | grep -q :1234: && echo $name; done")?;
+    ensure!(with_acl == "open\n", "{with_acl}");
+
+    // By their modes alone, both directories are open to the same users.
+    workspace.sh("chmod 750 in")?;
+    workspace.run("from in/\nto out/")?.expect(exit::OK, "can read its files").map(drop)
+}

@@ -100,6 +100,8 @@ enum Drift {
 #[derive(Default)]
 struct Block {
     bytes: Vec<u8>,
+    /// The length of the block, if it lies in a hole and so was not read.
+    hole: Option<usize>,
     drift: Drift,
     properties: Option<Box<Properties>>,
 }
@@ -121,7 +123,13 @@ impl<'a> Reading<'a> {
         self.properties = self.properties.take().or(block.properties);
 
         // Once a block is missing, the draft is never used.
-        if self.drift >= Drift::Changed { Ok(()) } else { packer.extend(&mut self.draft, block.bytes) }
+        if self.drift >= Drift::Changed {
+            return Ok(());
+        }
+        match block.hole {
+            Some(length) => packer.extend_with_hole(&mut self.draft, length),
+            None => packer.extend(&mut self.draft, block.bytes),
+        }
     }
 }
 
@@ -271,7 +279,13 @@ impl<'a> Capture<'a> {
         buffer: Vec<u8>,
         tolerated: &Drift,
     ) -> Result<Block, Error> {
-        self.rate_limiter.acquire(buffer.len() as u64)?;
+        // If the file cannot be examined, reading it tells why.
+        let length = buffer.len() as u64;
+        if length > 0 && self.source.hole_length(file, number * BLOCK_SIZE).is_ok_and(|hole| hole >= length) {
+            return Ok(Block { hole: Some(buffer.len()), ..Block::default() });
+        }
+
+        self.rate_limiter.acquire(length)?;
         let mut block = match self.read(file, number, buffer) {
             Ok(block) => block,
             Err(error) => Block { drift: Drift::Unreadable(reason_of(error)?), ..Block::default() },
@@ -310,7 +324,7 @@ impl<'a> Capture<'a> {
             }
         };
 
-        Ok(Block { bytes, drift, properties: properties.map(Box::new) })
+        Ok(Block { bytes, hole: None, drift, properties: properties.map(Box::new) })
     }
 
     /// Adds a file to the generation, reading it again if it has changed. One that has vanished is left out.
@@ -398,7 +412,7 @@ impl<'a> Capture<'a> {
             Ok(_) => Drift::Changed,
             Err(error) => Drift::Unreadable(reason_of(error)?),
         };
-        Ok(Block { bytes, drift, properties: None })
+        Ok(Block { bytes, hole: None, drift, properties: None })
     }
 
     /// Returns `true` if the file could be written again without getting a new version.

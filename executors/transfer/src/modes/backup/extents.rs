@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use super::chunker::Zeros;
 use super::manifest::Content;
 use super::pieces::{Digest, Pieces};
 use crate::error::{Error, Kind, Origin};
@@ -77,6 +78,7 @@ pub(super) struct Reader {
     max_cached_bytes: u64,
     /// The bundle whose last file was read most recently.
     last_finished: Mutex<Option<Digest>>,
+    zeros: Zeros,
 }
 
 impl fmt::Debug for Reader {
@@ -93,6 +95,7 @@ impl Reader {
             cache: Mutex::default(),
             max_cached_bytes: memory / CACHE_DIVISOR,
             last_finished: Mutex::default(),
+            zeros: Zeros::default(),
         }
     }
 
@@ -134,6 +137,17 @@ impl Reader {
             buffer = remaining;
         }
         Ok(Some(()))
+    }
+
+    /// Returns the number of bytes from `offset` on that are in pieces of zeros, without reading them.
+    pub(super) fn count_zeros(&self, extents: &str, offset: u64) -> u64 {
+        let mut position = offset;
+        while let Some(Extent { object, start, end, .. }) = find(extents, position)
+            && self.zeros.is_piece(self.pieces.keys(), object, end - start)
+        {
+            position = end;
+        }
+        position - offset
     }
 
     fn read_cached(&self, digest: Digest) -> Result<Arc<Vec<u8>>, Error> {

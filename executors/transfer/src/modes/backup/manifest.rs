@@ -22,7 +22,8 @@ use super::expiry::Ordinals;
 use super::pieces::{COMPRESSION_LEVEL, Digest, MAX_OBJECT_SIZE, Piece};
 use super::series::Scope;
 use crate::error::{Error, Kind};
-use crate::store::{Entry, EntryKind, Owner, PrivateRoot, Properties};
+use crate::report::Report;
+use crate::store::{Attributes, Entry, EntryKind, Owner, PrivateRoot, Properties};
 
 const HEADER: &[u8] = b"{\"type\":\"header\",\"format\":\"berth-backup\",\"version\":2}\n";
 /// Maximum length of the trailer in bytes.
@@ -53,6 +54,9 @@ pub struct Trailer {
     /// The source directory itself, if it is closed to other users.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) root: Option<PrivateRoot>,
+    /// The source directory itself, if it is on a local disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) directory: Option<SourceDirectory>,
     /// Number of files and symlinks.
     pub files: u64,
     pub bytes: u64,
@@ -60,6 +64,32 @@ pub struct Trailer {
     pub complete: bool,
     /// The digest of all preceding lines.
     pub(super) sha256: Digest,
+}
+
+/// The directory that was backed up, which has no record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SourceDirectory {
+    mode: Option<u32>,
+    owner: Option<Owner>,
+    mtime_ns: Option<i64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) attributes: Attributes,
+}
+
+impl SourceDirectory {
+    pub(super) fn of(report: &Report, root: Entry) -> SourceDirectory {
+        let root = Entry { path: "./".to_owned(), ..root };
+        super::capture::report_omission(report, &root);
+
+        let mtime_ns = root.modified.and_then(|time| time.as_nanosecond().try_into().ok());
+        SourceDirectory { mode: root.mode, owner: root.owner, mtime_ns, attributes: root.attributes }
+    }
+
+    pub(super) fn to_entry(&self) -> Entry {
+        let SourceDirectory { mode, owner, mtime_ns, attributes } = self.clone();
+        let modified = mtime_ns.and_then(|ns| Timestamp::from_nanosecond(ns.into()).ok());
+        Entry { kind: EntryKind::Directory, mode, owner, modified, attributes, ..Entry::default() }
+    }
 }
 
 /// An entry of a generation.
@@ -141,6 +171,8 @@ struct Line {
     version: String,
     #[serde(default, skip_serializing_if = "is_default")]
     properties: Properties,
+    #[serde(default, skip_serializing_if = "is_default")]
+    attributes: Attributes,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -190,8 +222,22 @@ impl Line {
 
         let path = escape(entry.path_bytes());
         let mtime_ns = entry.modified.map(Timestamp::as_nanosecond);
-        let Entry { size, mode, owner, version, properties, .. } = entry;
-        Line { kind, path, size, pieces, slice, target, note, mode, owner, mtime_ns, version, properties }
+        let Entry { size, mode, owner, version, properties, attributes, .. } = entry;
+        Line {
+            kind,
+            path,
+            size,
+            pieces,
+            slice,
+            target,
+            note,
+            mode,
+            owner,
+            mtime_ns,
+            version,
+            properties,
+            attributes,
+        }
     }
 
     /// Returns `None` if the fields contradict each other.
@@ -209,6 +255,7 @@ impl Line {
             mtime_ns,
             version,
             properties,
+            attributes,
         } = self;
         let content = Content { pieces, slice };
         if !content.has_size(size) || (size > 0 && kind != LineKind::File) {
@@ -228,7 +275,7 @@ impl Line {
             mtime_ns.filter(|ns| range.contains(ns)).and_then(|ns| Timestamp::from_nanosecond(ns).ok());
 
         let named = Entry::at(percent_decode_str(&path).collect());
-        let entry = Entry { kind, size, version, modified, mode, owner, properties, ..named };
+        let entry = Entry { kind, size, version, modified, mode, owner, properties, attributes, ..named };
         Some(Record { entry, content })
     }
 }

@@ -33,7 +33,12 @@ type Upload = Arc<OnceLock<Result<Piece, Error>>>;
 /// The content of a file that is being read.
 pub(super) enum Draft<'a> {
     Small(Vec<u8>),
-    Large { chunker: Chunker<'a>, uploads: Vec<Upload> },
+    /// `zeros` is the upload of the piece that holes are cut into, once there has been one.
+    Large {
+        chunker: Chunker<'a>,
+        uploads: Vec<Upload>,
+        zeros: Option<Upload>,
+    },
 }
 
 /// A record that lacks the pieces in `uploads`.
@@ -118,19 +123,41 @@ impl<'a> Packer<'a> {
         if size < SMALL_FILE_SIZE {
             return Draft::Small(Vec::new());
         }
-        Draft::Large { chunker: Chunker::new(self.pieces.keys().gear(), size), uploads: Vec::new() }
+        Draft::Large {
+            chunker: Chunker::new(self.pieces.keys().gear(), size),
+            uploads: Vec::new(),
+            zeros: None,
+        }
     }
 
     /// Adds the next bytes of a file to its draft, and uploads the pieces that they complete.
     pub(super) fn extend(&self, draft: &mut Draft<'_>, bytes: Vec<u8>) -> Result<(), Error> {
         match draft {
             Draft::Small(content) => content.extend_from_slice(&bytes),
-            Draft::Large { chunker, uploads } => {
+            Draft::Large { chunker, uploads, .. } => {
                 chunker.push(bytes);
                 while let Some(piece) = chunker.next_piece() {
                     uploads.push(self.upload(piece, Upload::default())?);
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Like [`Packer::extend`] for a hole, whose zeros are hashed and compressed only once per file.
+    pub(super) fn extend_with_hole(&self, draft: &mut Draft<'_>, length: usize) -> Result<(), Error> {
+        let Draft::Large { chunker, uploads, zeros } = draft else {
+            return self.extend(draft, vec![0; length]);
+        };
+
+        for _ in 0..chunker.push_hole(length) {
+            if zeros.is_none() {
+                *zeros = Some(self.upload(vec![0; chunker.max()], Upload::default())?);
+            }
+            uploads.extend(zeros.clone());
+        }
+        while let Some(piece) = chunker.next_piece() {
+            uploads.push(self.upload(piece, Upload::default())?);
         }
         Ok(())
     }
@@ -151,7 +178,7 @@ impl<'a> Packer<'a> {
         match draft {
             Draft::Small(content) if content.is_empty() => self.add_record(Record::of(file), true),
             Draft::Small(content) => self.add_small_file(file, &content, earlier),
-            Draft::Large { mut chunker, mut uploads } => {
+            Draft::Large { mut chunker, mut uploads, .. } => {
                 while let Some(piece) = chunker.next_final_piece() {
                     uploads.push(self.upload(piece, Upload::default())?);
                 }

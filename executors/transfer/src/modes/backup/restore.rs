@@ -8,20 +8,18 @@
 
 use std::sync::Arc;
 
-use berth_transfer_spec::Store;
 use jiff::Timestamp;
 
 use super::extents::{self, Reader};
 use super::generation::Selector;
-use super::listing::{self, Cursor, Omissions};
-use super::manifest::{Manifest, Record};
+use super::listing::{self, Omissions};
+use super::manifest::{Manifest, Record, SourceDirectory};
 use super::repository::Repository;
 use crate::error::{Error, Kind};
 use crate::report::Report;
-use crate::spec::filter::Filter;
 use crate::spec::options::Options;
-use crate::spec::{Overlay, TransferSpec, location};
-use crate::store::{Entries, Entry, EntryKind, PrivateRoot, Prune, Source, sort};
+use crate::spec::{Overlay, TransferSpec};
+use crate::store::{Entries, Entry, EntryKind, PrivateRoot, Prune, Source};
 use crate::task::progress;
 
 /// The share of the memory limit for each worker. It holds a part of a file and an object in several forms, which
@@ -86,35 +84,7 @@ impl Snapshot {
 
     /// Lists the destination after a restore, and reports the attributes that it did not take.
     pub(crate) fn report_lost_attributes(&self, spec: &TransferSpec) -> Result<(), Error> {
-        if !Store::of(&spec.to).is_some_and(Store::has_files) {
-            return Ok(());
-        }
-
-        let filter = Filter::new(&spec.options)?;
-        let sink = location::open(spec)?.sink;
-        let mut cursor = Cursor::new(Some(&self.manifest));
-        let mut losses = ["owner", "mode", "modification time"].map(Loss::new);
-
-        for found in sort::sorted(sink.list(filter.prune()))? {
-            let found = found?;
-            let Some(Record { entry, .. }) = cursor.seek(&found)? else { continue };
-            let is_own = spec.options.shard.is_none_or(|shard| shard.has_file(&entry.path));
-            if is_own && entry.kind == found.kind && filter.matches(&entry)? {
-                let [owner, mode, time] = &mut losses;
-                owner.check(&entry.path, entry.owner, found.owner);
-                mode.check(&entry.path, entry.mode, found.mode);
-                // An entry without a mode came from an object store. Its time is only that of its upload, so
-                // it is not expected to be restored.
-                time.check(&entry.path, entry.mode.and(entry.modified), found.modified);
-            }
-        }
-
-        for Loss { attribute, count, first } in losses {
-            let subject = if count > 1 { format!("{first} and {} more", count - 1) } else { first };
-            let reason = format!("the original {attribute} was not restored");
-            spec.report.altered_many(count, subject, reason);
-        }
-        Ok(())
+        super::losses::report(spec, &self.manifest)
     }
 }
 
@@ -125,30 +95,6 @@ impl Overlay for Snapshot {
 
     fn may_omit(&self, entry: &Entry, report: &Report) -> bool {
         self.omissions.may_contain(entry, report)
-    }
-}
-
-/// The entries that were restored without one attribute.
-struct Loss {
-    attribute: &'static str,
-    count: u64,
-    first: String,
-}
-
-impl Loss {
-    fn new(attribute: &'static str) -> Loss {
-        Loss { attribute, count: 0, first: String::new() }
-    }
-
-    fn check<T: PartialEq>(&mut self, path: &str, expected: Option<T>, found: Option<T>) {
-        if expected.is_none() || expected == found {
-            return;
-        }
-
-        if self.count == 0 {
-            path.clone_into(&mut self.first);
-        }
-        self.count += 1;
     }
 }
 
@@ -167,7 +113,7 @@ fn entry_of(Record { mut entry, content }: Record) -> Entry {
 
     let modified = entry.modified.map(|time| time.to_string());
     let properties = entry.clone().without_tier().properties;
-    let attributes = serde_json::json!([entry.mode, entry.owner, modified, properties]);
+    let attributes = serde_json::json!([entry.mode, entry.owner, modified, properties, entry.attributes]);
     entry.version = extents::encode(&content, entry.size);
     entry.version.push(' ');
     entry.version.push_str(&super::short_hash(&attributes.to_string()));
@@ -185,6 +131,15 @@ impl Source for Snapshot {
 
     fn private_root(&self) -> Result<Option<PrivateRoot>, Error> {
         Ok(self.manifest.trailer.root)
+    }
+
+    fn root(&self) -> Result<Option<Entry>, Error> {
+        Ok(self.manifest.trailer.directory.as_ref().map(SourceDirectory::to_entry))
+    }
+
+    fn hole_length(&self, file: &Entry, offset: u64) -> Result<u64, Error> {
+        let extents = file.version.rsplit_once(' ').filter(|_| file.attributes.is_sparse);
+        Ok(extents.map_or(0, |(extents, _)| self.reader.count_zeros(extents, offset)))
     }
 
     fn read(&self, file: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {

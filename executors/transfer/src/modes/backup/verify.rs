@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::ToSpan as _;
 
 use super::capture::report_omission;
+use super::chunker::Zeros;
 use super::generation::{Generation, Selector};
 use super::keys::Keys;
 use super::listing::{Cursor, Selection};
@@ -150,11 +151,16 @@ fn difference(
         return Ok(Some("its type, size or target differs"));
     }
 
+    let zeros = Zeros::default();
     let mut offset = 0;
     for piece in &record.content.pieces {
         let slice = record.content.slice.as_ref();
         let length = if slice.is_some() { stored.size } else { piece.size.into() };
         shutdown::check()?;
+        if source.hole_length(entry, offset)? >= length && zeros.is_piece(keys, piece.digest, length) {
+            offset += length;
+            continue;
+        }
         rate_limiter.acquire(length)?;
 
         let mut buffer = buffer_of(length);
@@ -169,6 +175,9 @@ fn difference(
 
     if entry.mode != stored.mode || entry.owner != stored.owner {
         return Ok(Some("its mode or owner differs"));
+    }
+    if !stored.attributes.are_kept_in(&entry.attributes) {
+        return Ok(Some("its extended attributes or its ACL differ"));
     }
     Ok(None)
 }

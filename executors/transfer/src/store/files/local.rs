@@ -7,28 +7,31 @@
 //! gives each file a version, a string that changes whenever the file does. A read checks the version
 //! afterwards, to detect a concurrent write. A copy records a hash of its source's version in an extended
 //! attribute, so that the next transfer can skip the file.
+//!
+//! A listing includes extended attributes, ACLs and hard links, but only the destination of a restore sets them.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use rustix::fs::{Mode, OFlags};
-use rustix::io::Errno;
 
 use super::walk::{self, walk};
 use crate::error::{Error, Kind};
 use crate::privacy::{self, Audience};
 use crate::store::{
-    Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Loss, Owner, Parts, PrivateRoot,
-    Properties, Prune, Sink, Source, WriteOutcome,
+    Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, LinkOutcome, Loss, Owner, Parts,
+    PrivateRoot, Properties, Prune, Sink, Source, WriteOutcome,
 };
+use attributes::Inode;
 use partial::PartialFile;
-use target::{Parents, Target};
+use target::{Fidelity, Parents, Target};
 
+mod attributes;
 mod current;
 mod partial;
 mod root;
@@ -50,6 +53,15 @@ pub struct Files {
     new_root: Option<PrivateRoot>,
     /// A file has been written whose mode the file system did not accept.
     ignores_modes: AtomicBool,
+    restore: Option<Restore>,
+}
+
+/// The state of a directory that is the destination of a restore.
+#[derive(Debug)]
+struct Restore {
+    /// The directory that was backed up.
+    root: Option<Entry>,
+    has_created_root: AtomicBool,
 }
 
 /// The side of a transfer that a listing is for.
@@ -67,6 +79,7 @@ impl Files {
             is_staged: false,
             new_root: None,
             ignores_modes: AtomicBool::new(false),
+            restore: None,
         }
     }
 
@@ -84,12 +97,24 @@ impl Files {
         Files { is_staged: true, ..self }
     }
 
+    /// Marks the destination of a restore, in which entries get exactly the attributes of their sources. If the
+    /// restore creates the directory, that gets those of `root`.
+    pub(crate) fn restoring(self, root: Option<Entry>) -> Files {
+        Files { restore: Some(Restore { root, has_created_root: AtomicBool::new(false) }), ..self }
+    }
+
+    /// Returns the mode of a file as a listing has it (see [`Entry::mode`]).
+    pub(crate) fn mode_without_acl(path: &Path, found: &Metadata) -> io::Result<u32> {
+        let acl = Inode::Behind(path).acl()?;
+        Ok(acl.map_or(found.mode(), |acl| acl.narrow(found.mode())))
+    }
+
     /// Returns the users whom the owner of a file has allowed to read it.
-    pub(crate) fn readers(path: &Path, found: &Metadata) -> Audience {
+    pub(crate) fn readers(path: &Path, mode: u32, gid: u32) -> Audience {
         if root::belongs_to_run(path) {
             return Audience::All;
         }
-        Audience::of(found.mode(), Some(found.gid()), privacy::READ)
+        Audience::of(mode, Some(gid), privacy::READ)
     }
 
     /// Returns `true` if the copy of `source` cannot get its group, and therefore loses that group's permissions.
@@ -113,11 +138,54 @@ impl Files {
 
     /// Opens the entry's parent directory, creating it if needed.
     fn create_target(&self, source: &Entry) -> Result<Target, Error> {
-        if let Some(private) = self.new_root {
-            root::create_private(&self.dir, private)
-                .map_err(|error| Error::from_disk(format!("write to {}", self.dir.display()), &error))?;
-        }
+        self.create_root()
+            .map_err(|error| Error::from_disk(format!("write to {}", self.dir.display()), &error))?;
         Target::open(&self.dir, source, Parents::Create)
+    }
+
+    /// Creates the directory itself, if it is missing and is to be like that of the source.
+    fn create_root(&self) -> io::Result<()> {
+        let Some(Restore { root: Some(root), has_created_root }) = &self.restore else {
+            return self.new_root.map_or(Ok(()), |private| root::create_private(&self.dir, private));
+        };
+        let Some(created) = root::create_closed(&self.dir)? else { return Ok(()) };
+        has_created_root.store(true, Relaxed);
+
+        // It stays writable, for other shards and later restores.
+        let root = Entry { mode: root.mode.map(|mode| mode | privacy::PRIVATE_DIR), ..root.clone() };
+        if let Some(mode) = target::set_attributes(&self.dir.join(".."), &created, &root, Fidelity::Exact)? {
+            // Some file systems have no modes.
+            let _ = rustix::fs::fchmod(&created, Mode::from_raw_mode(mode));
+        }
+        Ok(())
+    }
+
+    /// Returns `true` if an ACL has a say in the mode of the copy. A restore compares both afterwards.
+    fn restores_acl(&self, source: &Entry) -> bool {
+        self.restore.is_some() && source.attributes.acl().is_some()
+    }
+
+    fn fidelity(&self, source: &Entry) -> Fidelity {
+        if self.restore.is_some() && source.has_attributes() { Fidelity::Exact } else { Fidelity::Basic }
+    }
+
+    /// Returns `true` if `existing` is a copy of the current version of `source`.
+    fn is_copy(&self, existing: &Entry, source: &Entry) -> bool {
+        if self.fidelity(source) == Fidelity::Basic {
+            return !source.is_file() || version::is_copy(existing, source, &source.fingerprint());
+        }
+        if existing.attributes.link.is_some() && source.attributes.link.is_none() {
+            return false;
+        }
+        if source.is_file() {
+            return version::is_copy(existing, source, &version::seal(existing, source));
+        }
+
+        // A symlink cannot hold a record.
+        let can_set_owner = rustix::process::geteuid().is_root();
+        (existing.owner == source.owner || !can_set_owner)
+            && existing.modified == source.modified
+            && source.attributes.are_kept_in(&existing.attributes)
     }
 
     fn path(&self, relative: &[u8]) -> PathBuf {
@@ -135,7 +203,8 @@ impl Files {
     fn single_entry(&self, name: &str, side: Side) -> Result<Entry, Error> {
         let path = self.dir.join(name);
         let found = if side == Side::Source { fs::metadata(&path) } else { fs::symlink_metadata(&path) };
-        let entry = found.and_then(|found| self.entry(b"", name.as_bytes(), &found, side));
+        let inode = if side == Side::Source { Inode::Behind(&path) } else { Inode::At(&path) };
+        let entry = found.and_then(|found| self.entry(b"", name.as_bytes(), inode, &found, side));
         let entry = entry.map_err(|error| Error::from_disk(format!("read {}", path.display()), &error))?;
 
         match &entry.kind {
@@ -163,22 +232,36 @@ impl Files {
     /// Examines an entry of a directory. Returns `None` if it has been deleted in the meantime.
     fn child(&self, dir: &[u8], child: &fs::DirEntry, side: Side) -> Option<Entry> {
         let name = child.file_name().into_vec();
-        match child.metadata().and_then(|found| self.entry(dir, &name, &found, side)) {
+        let path = child.path();
+        let found = child.metadata();
+        let has_metadata = found.is_ok();
+        match found.and_then(|found| self.entry(dir, &name, Inode::At(&path), &found, side)) {
             Ok(entry) => Some(entry),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             // The walk finds out whether a directory can be listed.
-            Err(_) if child.file_type().is_ok_and(|kind| kind.is_dir()) => {
+            Err(_) if !has_metadata && child.file_type().is_ok_and(|kind| kind.is_dir()) => {
                 Some(walk::child(dir, &name, EntryKind::Directory))
             }
             Err(error) => {
-                let reason = format!("cannot read {}: {error}", child.path().display());
-                Some(walk::child(dir, &name, EntryKind::Unreadable { reason }))
+                // The path of a directory keeps its slash, so that a mirror leaves the copies of its files alone.
+                let is_dir = child.file_type().is_ok_and(|kind| kind.is_dir());
+                let named =
+                    walk::child(dir, &name, if is_dir { EntryKind::Directory } else { EntryKind::File });
+                let reason = format!("cannot read {}: {error}", path.display());
+                Some(Entry { kind: EntryKind::Unreadable { reason }, ..named })
             }
         }
     }
 
     /// Builds the listing entry for `name` in the relative directory `dir`, from its metadata `found`.
-    fn entry(&self, dir: &[u8], name: &[u8], found: &Metadata, side: Side) -> io::Result<Entry> {
+    fn entry(
+        &self,
+        dir: &[u8],
+        name: &[u8],
+        inode: Inode<'_>,
+        found: &Metadata,
+        side: Side,
+    ) -> io::Result<Entry> {
         let path = || self.path(&[dir, name].concat());
         let mut entry = Entry {
             version: version::of(found),
@@ -199,20 +282,22 @@ impl Files {
             }
         }
 
-        if entry.is_dir() && side == Side::Source && !self.is_staged {
-            // The walk reports a directory that cannot be opened.
-            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-            if let Ok(opened) = rustix::fs::open(path(), flags, Mode::empty()) {
-                entry.properties = properties_of(&File::from(opened));
-            }
+        // An output that replaces a single file is as private as that, which its ACL may decide.
+        let needs_attributes = match side {
+            Side::Source => !self.is_staged,
+            Side::Destination => self.restore.is_some() || self.only.is_some(),
+        };
+        if !needs_attributes || matches!(entry.kind, EntryKind::Special { .. }) {
+            return Ok(entry);
         }
-        Ok(entry)
+        inode.describe(Entry { attributes: inode.layout(found), ..entry })
     }
 
     /// Puts a completed partial file in place, and notes whether it has the mode of its source.
     fn commit(&self, target: &Target, file: &File, source: &Entry) -> io::Result<WriteOutcome> {
-        let found = target.commit(file, source)?;
-        let changed = source.file_mode().map_or(0, |mode| (mode ^ found.mode()) & 0o777);
+        let found = target.commit(file, source, self.fidelity(source))?;
+        let expected = source.file_mode().filter(|_| !self.restores_acl(source));
+        let changed = expected.map_or(0, |mode| (mode ^ found.mode()) & 0o777);
         if changed & !root::GROUP_BITS != 0 || (changed != 0 && !self.closes_to_group(source)) {
             self.ignores_modes.store(true, Relaxed);
         }
@@ -268,32 +353,6 @@ fn kind_of(found: &Metadata, path: impl Fn() -> PathBuf) -> io::Result<EntryKind
     })
 }
 
-/// Lists the features of a file or directory that no destination keeps, such as ACLs and hard links, so that
-/// the transfer can report their loss. All other properties are empty.
-fn properties_of(file: &File) -> Properties {
-    let mut names = [0; 1024];
-    let names = match rustix::fs::flistxattr(file, &mut names[..]) {
-        Ok(length) => &names[..length],
-        // The names do not fit in the buffer, so assume that there are extended attributes.
-        Err(Errno::RANGE) => b"user.",
-        Err(_) => &[][..],
-    };
-    let names = || names.split(|byte| *byte == 0).filter(|name| *name != version::ATTRIBUTE.as_bytes());
-
-    let kinds = [
-        ("user.", "extended attributes"),
-        ("system.posix_acl", "ACL"),
-        ("security.capability", "capabilities"),
-    ];
-    let present =
-        kinds.into_iter().filter(|(prefix, _)| names().any(|name| name.starts_with(prefix.as_bytes())));
-    let links =
-        file.metadata().is_ok_and(|found| found.is_file() && found.nlink() > 1).then_some("hard links");
-
-    let unsupported = present.map(|(_, kind)| kind).chain(links).map(str::to_owned).collect();
-    Properties { unsupported, ..Properties::default() }
-}
-
 impl Source for Files {
     fn list(&self, prune: Prune) -> Entries<'_> {
         self.entries(prune, Side::Source)
@@ -313,7 +372,14 @@ impl Source for Files {
     }
 
     fn properties(&self, entry: &Entry) -> Result<Option<Properties>, Error> {
-        self.with_file(entry, |file| Ok(properties_of(file)))
+        self.with_file(entry, |_| Ok(entry.properties.clone()))
+    }
+
+    fn hole_length(&self, entry: &Entry, offset: u64) -> Result<u64, Error> {
+        if !entry.attributes.is_sparse {
+            return Ok(0);
+        }
+        Ok(self.with_file(entry, |file| Ok(attributes::hole_length(file, offset, entry.size)))?.unwrap_or(0))
     }
 
     fn is_local(&self) -> bool {
@@ -326,6 +392,18 @@ impl Source for Files {
         }
         root::find_private(&self.dir)
             .map_err(|error| Error::from_disk(format!("read {}", self.dir.display()), &error))
+    }
+
+    fn root(&self) -> Result<Option<Entry>, Error> {
+        if self.only.is_some() || self.is_temporary() {
+            return Ok(None);
+        }
+
+        let describe =
+            |found: Metadata| self.entry(b"", b"root", Inode::Behind(&self.dir), &found, Side::Source);
+        let root = berth_durable::if_exists(fs::metadata(&self.dir).and_then(describe))
+            .map_err(|error| Error::from_disk(format!("read {}", self.dir.display()), &error))?;
+        Ok(root.map(|root| Entry { path: String::new(), ..root }))
     }
 
     fn host(&self) -> Result<Option<String>, Error> {
@@ -344,7 +422,7 @@ impl Source for Files {
             if buffer.is_empty() && file.read_at(&mut [0], 0)? > 0 {
                 return Err(io::Error::other("it has content but no size; copy it with `pipe:cat FILE`"));
             }
-            Ok(properties_of(file))
+            Ok(entry.properties.clone())
         })
     }
 }
@@ -355,7 +433,14 @@ impl Sink for Files {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { raw_paths: true, symlinks: true, directories: true, ..Capabilities::default() }
+        let attributes = self.restore.is_some();
+        Capabilities {
+            raw_paths: true,
+            symlinks: true,
+            directories: true,
+            attributes,
+            ..Capabilities::default()
+        }
     }
 
     fn inherit_root(&mut self, source: PrivateRoot) {
@@ -366,7 +451,8 @@ impl Sink for Files {
         if self.is_temporary() {
             return Ok(Audience::Owner);
         }
-        root::audience(&self.dir)
+        let restored = self.restore.as_ref().and_then(|restore| restore.root.as_ref()?.attributes.acl());
+        root::audience(&self.dir, restored.as_ref())
             .map_err(|error| Error::from_disk(format!("read {}", self.dir.display()), &error))
     }
 
@@ -377,11 +463,11 @@ impl Sink for Files {
         if existing.copied_from.is_empty() && source.properties.is_partial {
             return Comparison::Unknown;
         }
-        Comparison::from(version::is_copy(existing, source))
+        Comparison::from(self.is_copy(existing, source))
     }
 
     fn inspect(&self, existing: &Entry, source: &Entry) -> Result<bool, Error> {
-        Ok(version::is_copy(existing, source))
+        Ok(self.is_copy(existing, source))
     }
 
     fn losses(&self, source: &Entry) -> Vec<Loss> {
@@ -389,7 +475,7 @@ impl Sink for Files {
         if source.file_mode().is_some() && self.ignores_modes.load(Relaxed) {
             losses.push(Loss::Other("mode".to_owned()));
         }
-        if self.closes_to_group(source) {
+        if self.closes_to_group(source) && !self.restores_acl(source) {
             losses.push(Loss::Other("group, so only the owner has access".to_owned()));
         }
 
@@ -408,9 +494,15 @@ impl Sink for Files {
 
     fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<WriteOutcome, Error> {
         let mut target = self.create_target(source)?;
-        let mut file = target.create_partial(source).map_err(|error| target.error(&error))?;
-        let written = file.write_all(bytes).and_then(|()| self.commit(&target, &file, source));
-        written.map_err(|error| target.abandon(&error))
+        let file = target.create_partial(source).map_err(|error| target.error(&error))?;
+        let write = || {
+            if source.attributes.is_sparse {
+                file.set_len(bytes.len() as u64)?;
+            }
+            attributes::write_content(&file, source, 0, bytes)?;
+            self.commit(&target, &file, source)
+        };
+        write().map_err(|error| target.abandon(&error))
     }
 
     fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
@@ -430,11 +522,17 @@ impl Sink for Files {
     fn create(&self, source: &Entry) -> Result<(), Error> {
         let target = self.create_target(source)?;
         match &source.kind {
-            EntryKind::Symlink { target: to } => {
-                target.create_symlink(to, source).map_err(|error| target.abandon(&error))
-            }
+            EntryKind::Symlink { target: to } => target
+                .create_symlink(to, source, self.fidelity(source))
+                .map_err(|error| target.abandon(&error)),
             _ => target.create_dir(source).map_err(|error| target.error(&error)),
         }
+    }
+
+    fn link(&self, original: &Entry, source: &Entry) -> Result<LinkOutcome, Error> {
+        let first = Target::open(&self.dir, original, Parents::MustExist)?;
+        let target = self.create_target(source)?;
+        target.create_link(&first, original).map_err(|error| target.abandon(&error))
     }
 
     fn finish_directory(&self, source: &Entry) -> Result<(), Error> {
@@ -443,7 +541,7 @@ impl Sink for Files {
             target => target?,
         };
 
-        match target.finish_dir(source) {
+        match target.finish_dir(source, self.fidelity(source)) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
             finished => finished.map_err(|error| target.error(&error)),
         }
@@ -462,6 +560,14 @@ impl Sink for Files {
     }
 
     fn sync(&self) -> Result<(), Error> {
+        // Nothing is written after this, so a new directory can get its time. Other shards may change it again.
+        if let Some(Restore { root: Some(Entry { modified: Some(time), .. }), has_created_root }) =
+            &self.restore
+            && has_created_root.load(Relaxed)
+        {
+            let _ = File::open(&self.dir).and_then(|dir| dir.set_modified((*time).into()));
+        }
+
         let synced = match File::open(&self.dir) {
             Ok(dir) => rustix::fs::syncfs(&dir).map_err(io::Error::from),
             // Nothing was written.
@@ -486,6 +592,7 @@ impl Sink for Files {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::io::Write as _;
     use std::os::unix::fs::symlink;
 
     use super::*;
@@ -553,8 +660,25 @@ mod tests {
         assert_eq!(fs::read(home.path().join("a")).unwrap(), b"fast");
 
         partial.write_all(b"slow").unwrap();
-        slow.commit(&partial, &entry).unwrap();
+        slow.commit(&partial, &entry, Fidelity::Basic).unwrap();
         assert_eq!(fs::read(home.path().join("a")).unwrap(), b"slow");
+    }
+
+    #[test]
+    fn partial_file_with_another_name_is_not_written_to() {
+        let home = tempfile::tempdir().unwrap();
+        let outside = home.path().join("outside");
+        let files = Files::dir(home.path().join("in"));
+        fs::create_dir(&files.dir).unwrap();
+        fs::write(&outside, "kept").unwrap();
+        for suffix in [PARTIAL_SUFFIX, walk::MANIFEST_SUFFIX] {
+            fs::hard_link(&outside, files.dir.join(walk::partial_name(b"big", suffix))).unwrap();
+        }
+
+        let partial = files.begin(&Entry { size: 4, ..file("big") }, 4, None).unwrap();
+        partial.put(0, b"0123", [0; CHAINING_VALUE_LEN]).unwrap();
+        partial.finish(&[], &blake3::hash(b"")).unwrap();
+        assert_eq!(fs::read(outside).unwrap(), b"kept");
     }
 
     #[test]

@@ -145,19 +145,17 @@ fn new_destination_is_as_private_as_the_source_directory() -> Result<()> {
         let into_existing = workspace.run("from s/\nto usual/")?.expect(exit::OK, "")?;
         ensure!(into_existing.stderr.contains("can read its files") == (mode != "755"), "{into_existing:#?}");
 
-        ensure!(workspace.sh("stat -c %a out new/copy")? == expected.repeat(2), "{mode}");
+        ensure!(workspace.sh("stat -c %a out new/copy")? == format!("{mode}\n{expected}"), "{mode}");
         ensure!(workspace.sh("stat -c %a new usual")? == usual.repeat(2), "{mode}");
     }
     Ok(())
 }
 
 #[test]
-fn lost_attributes_of_a_directory_are_reported() -> Result<()> {
+fn copy_reports_the_lost_attributes_of_a_directory() -> Result<()> {
     let workspace = source("mkdir plain tagged; echo 1 | tee plain/a tagged/a")?;
     rustix::fs::setxattr(workspace.path("s/tagged"), "user.team", b"a", rustix::fs::XattrFlags::empty())?;
 
-    for spec in [BACKUP, "from s/\nto copy/"] {
-        workspace.run(spec)?.expect(exit::OK, "altered tagged/")?.expect_output("altered", 1)?;
-    }
-    Ok(())
+    let run = workspace.run("from s/\nto copy/")?;
+    run.expect(exit::OK, "altered tagged/")?.expect_output("altered", 1).map(drop)
 }

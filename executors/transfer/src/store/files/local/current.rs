@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
+use super::attributes::Inode;
 use super::target::{Parents, Target};
 use super::{Files, Side, version};
 use crate::error::{Error, Kind};
@@ -17,8 +18,9 @@ use crate::store::{CurrentRead, Entry};
 impl Files {
     /// Lists one regular file again. Returns `None` if there is none at its path.
     pub(crate) fn find(&self, entry: &Entry) -> Result<Option<Entry>, Error> {
-        let found =
-            self.with_current(entry, |file| self.entry(b"", b"file", &file.metadata()?, Side::Source))?;
+        let describe =
+            |file: &File| self.entry(b"", b"file", Inode::Open(file), &file.metadata()?, Side::Source);
+        let found = self.with_current(entry, describe)?;
         Ok(found.map(|found| Entry { path: entry.path.clone(), raw_path: entry.raw_path.clone(), ..found }))
     }
 

@@ -8,8 +8,8 @@ use std::sync::{Mutex, PoisonError};
 
 use blake3::hazmat::ChainingValue;
 
-use super::Files;
 use super::target::Target;
+use super::{Files, attributes};
 use crate::error::Error;
 use crate::store::files::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, manifest_line, parse_manifest_line};
 use crate::store::{Entry, Parts, WriteOutcome};
@@ -78,7 +78,7 @@ impl<'a> PartialFile<'a> {
     }
 
     fn write(&self, number: u32, bytes: &[u8], value: ChainingValue) -> io::Result<()> {
-        self.file.write_all_at(bytes, u64::from(number) * self.part_size)?;
+        attributes::write_content(&self.file, &self.source, u64::from(number) * self.part_size, bytes)?;
         let mut unsynced = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
         unsynced.bytes += bytes.len() as u64;
         unsynced.parts.push((number, value));
@@ -111,6 +111,10 @@ impl Parts for PartialFile<'_> {
 
     fn read(&self, number: u32, buffer: &mut [u8]) -> bool {
         self.file.read_exact_at(buffer, u64::from(number) * self.part_size).is_ok()
+    }
+
+    fn has_holes(&self) -> bool {
+        true
     }
 
     fn finish(&self, _: &[ChainingValue], _: &blake3::Hash) -> Result<WriteOutcome, Error> {

@@ -10,8 +10,11 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid, getgroups};
 
+use super::Files;
+use super::attributes::{self, Inode};
 use crate::error::if_visible;
 use crate::privacy::{self, Audience};
+use crate::store::acl::Acl;
 use crate::store::{Owner, PrivateRoot};
 
 pub(super) const GROUP_BITS: u32 = 0o070;
@@ -27,22 +30,34 @@ pub(super) fn belongs_to_run(dir: &Path) -> bool {
 /// Returns the mode and owner of a directory, unless all users may read it.
 pub(super) fn find_private(dir: &Path) -> io::Result<Option<PrivateRoot>> {
     let Some(found) = berth_durable::if_exists(fs::metadata(dir))? else { return Ok(None) };
-    if !privacy::is_private_dir(found.mode()) {
+    let mode = Files::mode_without_acl(dir, &found)?;
+    if !privacy::is_private_dir(mode) {
         return Ok(None);
     }
 
     let owner = Owner { uid: found.uid(), gid: found.gid() };
-    Ok(Some(PrivateRoot { mode: found.mode() & 0o777, owner: Some(owner) }))
+    Ok(Some(PrivateRoot { mode: mode & 0o777, owner: Some(owner) }))
 }
 
 /// Returns the users who can enter a directory and every directory above it. Nobody can enter a missing one.
-pub(super) fn audience(dir: &Path) -> io::Result<Audience> {
+///
+/// `restored` is the ACL of the source directory. If `dir` has it too, the users that it names are no new readers.
+pub(super) fn audience(dir: &Path, restored: Option<&Acl>) -> io::Result<Audience> {
     let Some(dir) = if_visible(dir.canonicalize())? else { return Ok(Audience::Owner) };
 
     let mut audience = Audience::All;
     for ancestor in dir.ancestors() {
         let found = fs::metadata(ancestor)?;
-        audience = audience.intersect(Audience::of(found.mode(), Some(found.gid()), privacy::ENTER));
+        let gid = Some(found.gid());
+        audience = audience.intersect(match Inode::Behind(ancestor).acl()? {
+            Some(acl)
+                if ancestor == dir && restored.is_some_and(|restored| restored.has_same_names(&acl)) =>
+            {
+                Audience::of(acl.narrow(found.mode()), gid, privacy::ENTER)
+            }
+            Some(acl) => Audience::of_acl(&acl, gid, privacy::ENTER),
+            None => Audience::of(found.mode(), gid, privacy::ENTER),
+        });
     }
     Ok(audience)
 }
@@ -50,7 +65,9 @@ pub(super) fn audience(dir: &Path) -> io::Result<Audience> {
 /// Returns `true` if a copy in `dir` that has another group than its source must not keep the group bits of `mode`,
 /// because they would admit new readers.
 pub(super) fn must_close_to_group(dir: &Path, mode: u32) -> bool {
-    privacy::is_private_file(mode) && mode & GROUP_BITS != 0 && !matches!(audience(dir), Ok(Audience::Owner))
+    privacy::is_private_file(mode)
+        && mode & GROUP_BITS != 0
+        && !matches!(audience(dir, None), Ok(Audience::Owner))
 }
 
 /// Returns `true` if this process may give its files to a group.
@@ -60,10 +77,10 @@ pub(super) fn can_use_group(gid: u32) -> bool {
         || getgroups().is_ok_and(|groups| groups.iter().any(|group| group.as_raw() == gid))
 }
 
-/// Creates a directory that is as private as `source`, but writable for its owner. An existing one is not changed.
-pub(super) fn create_private(dir: &Path, source: PrivateRoot) -> io::Result<()> {
+/// Creates and opens a directory that only this user can use. Returns `None` if it exists.
+pub(super) fn create_closed(dir: &Path) -> io::Result<Option<File>> {
     if berth_durable::exists(dir)? {
-        return Ok(());
+        return Ok(None);
     }
 
     // A trailing slash would make `open` follow a symlink.
@@ -72,12 +89,18 @@ pub(super) fn create_private(dir: &Path, source: PrivateRoot) -> io::Result<()> 
         fs::create_dir_all(parent)?;
     }
     match DirBuilder::new().mode(0o700).create(dir) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(None),
         created => created?,
     }
 
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let created = File::from(rustix::fs::open(dir, flags, Mode::empty())?);
+    Ok(Some(File::from(rustix::fs::open(dir, flags, Mode::empty())?)))
+}
+
+/// Creates a directory that is as private as `source`, but writable for its owner. An existing one is not changed.
+pub(super) fn create_private(dir: &Path, source: PrivateRoot) -> io::Result<()> {
+    let Some(created) = create_closed(dir)? else { return Ok(()) };
+    attributes::remove_inherited_acl(&created)?;
 
     // The rights of the source's group must not go to another group.
     let mut mode = created.metadata()?.mode() | (source.mode & 0o777);

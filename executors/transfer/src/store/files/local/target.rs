@@ -12,7 +12,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
@@ -22,11 +22,13 @@ use jiff::Timestamp;
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid};
 use rustix::io::Errno;
 
+use super::attributes::{self, Inode};
 use super::root::{GROUP_BITS, must_close_to_group};
 use super::{SET_ID_BITS, version};
 use crate::error::{Error, Kind};
-use crate::store::Entry;
+use crate::privacy;
 use crate::store::files::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, check_path, partial_name};
+use crate::store::{Entry, LinkOutcome, Owner};
 
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 /// The bits of a mode that `chmod(2)` sets, which are all but the file type.
@@ -39,6 +41,15 @@ const NANOS_PER_SECOND: i64 = 1_000_000_000;
 pub(super) enum Parents {
     Create,
     MustExist,
+}
+
+/// What a copy gets besides its content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fidelity {
+    /// The mode, owner and time of its source.
+    Basic,
+    /// Also the extended attributes and ACLs of its source, and no others.
+    Exact,
 }
 
 /// A name in an open directory.
@@ -87,7 +98,14 @@ impl Target {
 
     /// Opens or creates the partial file or its manifest.
     pub(super) fn open_partial(&self, suffix: &str, source: &Entry) -> io::Result<File> {
-        self.open_hidden(suffix, source, OFlags::empty())
+        let file = self.open_hidden(suffix, source, OFlags::empty())?;
+        if file.metadata()?.nlink() <= 1 {
+            return Ok(file);
+        }
+
+        // Its other name may be outside the destination, for example in a snapshot made with `cp -al`.
+        self.modify(|| rustix::fs::unlinkat(&self.parent, self.partial_name(suffix), AtFlags::empty()))?;
+        self.open_hidden(suffix, source, OFlags::EXCL)
     }
 
     /// Creates an empty partial file, replacing one that an earlier attempt left.
@@ -155,7 +173,11 @@ impl Target {
     fn open_hidden(&self, suffix: &str, source: &Entry, flags: OFlags) -> io::Result<File> {
         let name = self.partial_name(suffix);
         let flags = flags | OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mode = Mode::from_raw_mode((source.file_mode().unwrap_or(0o666) & 0o777) | OWNER_READ_WRITE);
+
+        // The new file may have another group, and an inherited ACL, which the group bits would admit.
+        let shared = source.file_mode().unwrap_or(0o666) & 0o777;
+        let shared = if privacy::is_private_file(shared) { shared & !GROUP_BITS } else { shared };
+        let mode = Mode::from_raw_mode(shared | OWNER_READ_WRITE);
         Ok(self.modify(|| rustix::fs::openat(&self.parent, &name, flags, mode))?.into())
     }
 
@@ -166,14 +188,18 @@ impl Target {
 
     /// Gives a completed partial file the attributes of its source, and renames it into place. Returns the
     /// attributes that the file has then.
-    pub(super) fn commit(&self, file: &File, source: &Entry) -> io::Result<fs::Metadata> {
+    pub(super) fn commit(&self, file: &File, source: &Entry, fidelity: Fidelity) -> io::Result<fs::Metadata> {
         if let Some(modified) = source.file_time() {
             rustix::fs::futimens(file, &timestamps(modified))?;
         }
-        let found = file.metadata()?;
-        version::record(file, &found, source);
+        if fidelity == Fidelity::Basic {
+            version::record(file, &file.metadata()?, &source.fingerprint());
+            if source.file_mode().is_some_and(privacy::is_private_file) {
+                attributes::remove_inherited_acl(file)?;
+            }
+        }
 
-        let Some(mode) = set_owner(&self.root, file, &found, source) else {
+        let Some(mode) = set_attributes(&self.root, file, source, fidelity)? else {
             self.rename_partial()?;
             return file.metadata();
         };
@@ -185,8 +211,15 @@ impl Target {
         // The next attempt could not resume a read-only partial file, so it stays writable until it is in
         // place.
         let writable_mode = mode | OWNER_READ_WRITE;
+        let found = file.metadata()?;
         if writable_mode != found.mode() & CHMOD_BITS {
             set_mode(writable_mode);
+        }
+
+        if fidelity == Fidelity::Exact {
+            let owner = Some(Owner { uid: found.uid(), gid: found.gid() });
+            let copy = Inode::Open(file).describe(Entry { mode: Some(mode), owner, ..Entry::default() })?;
+            version::record(file, &found, &version::seal(&copy, source));
         }
 
         self.rename_partial()?;
@@ -202,7 +235,7 @@ impl Target {
     }
 
     /// Creates a symlink, or replaces a file or symlink atomically.
-    pub(super) fn create_symlink(&self, target: &[u8], source: &Entry) -> io::Result<()> {
+    pub(super) fn create_symlink(&self, target: &[u8], source: &Entry, fidelity: Fidelity) -> io::Result<()> {
         let partial = self.partial_name(PARTIAL_SUFFIX);
         self.remove_partial(PARTIAL_SUFFIX);
         self.modify(|| rustix::fs::symlinkat(target, &self.parent, &partial))?;
@@ -217,8 +250,43 @@ impl Target {
         if let Some(times) = source.modified.map(timestamps) {
             let _ = rustix::fs::utimensat(&self.parent, &partial, &times, AtFlags::SYMLINK_NOFOLLOW);
         }
+        if fidelity == Fidelity::Exact {
+            // No call sets an attribute relative to a directory's descriptor, and a symlink cannot be opened.
+            let path = format!("/proc/self/fd/{}/{partial}", self.parent.as_raw_fd());
+            attributes::restore_symlink(path.as_ref(), source);
+        }
 
         self.rename_partial()
+    }
+
+    /// Makes this name a hard link to the one of `first`, which must still be the file that was `listed`. Whatever
+    /// had this name is replaced atomically, and is not written to.
+    pub(super) fn create_link(&self, first: &Target, listed: &Entry) -> io::Result<LinkOutcome> {
+        let partial = self.partial_name(PARTIAL_SUFFIX);
+        self.remove_partial(PARTIAL_SUFFIX);
+        self.remove_partial(MANIFEST_SUFFIX);
+        let link =
+            || rustix::fs::linkat(&first.parent, &first.name[..], &self.parent, &partial, AtFlags::empty());
+        match self.modify(link) {
+            Err(error @ (Errno::XDEV | Errno::MLINK | Errno::PERM | Errno::NOTSUP | Errno::NOSYS)) => {
+                return Ok(LinkOutcome::Refused { cause: io::Error::from(error).to_string() });
+            }
+            linked => linked?,
+        }
+
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::openat(&self.parent, &partial, flags, Mode::empty())?);
+        let is_listed_file = version::has_inode(listed, &file.metadata()?);
+        if is_listed_file {
+            self.rename_partial()?;
+        }
+
+        // Renaming does nothing if both names already belong to one file.
+        self.remove_partial(PARTIAL_SUFFIX);
+        if !is_listed_file {
+            return Ok(LinkOutcome::Refused { cause: format!("{} has been replaced", listed.path) });
+        }
+        Ok(LinkOutcome::Done { version: version::of(&file.metadata()?) })
     }
 
     /// Creates a directory that is as private as its source, but writable until it is finished.
@@ -230,12 +298,15 @@ impl Target {
                 open_child(&self.parent, &self.name, Parents::MustExist, self.is_top_level)?;
                 Ok(())
             }
+            Ok(()) if source.mode.is_some_and(privacy::is_private_dir) => {
+                attributes::remove_inherited_acl(&self.open_existing(DIRECTORY | OFlags::RDONLY)?.into())
+            }
             created => Ok(created?),
         }
     }
 
     /// Gives a directory the attributes of its source, as far as that is permitted.
-    pub(super) fn finish_dir(&self, source: &Entry) -> io::Result<()> {
+    pub(super) fn finish_dir(&self, source: &Entry, fidelity: Fidelity) -> io::Result<()> {
         let flags = DIRECTORY | OFlags::RDONLY | OFlags::NOFOLLOW;
         let dir = File::from(rustix::fs::openat(&self.parent, &self.name[..], flags, Mode::empty())?);
         let found = dir.metadata()?;
@@ -246,8 +317,13 @@ impl Target {
             rustix::fs::futimens(&dir, &timestamps(modified))?;
         }
 
-        let Some(mode) = set_owner(&self.root, &dir, &found, source) else { return Ok(()) };
-        if mode != found.mode() & CHMOD_BITS {
+        // An earlier restore may have made it read-only, and setting attributes takes permission to write.
+        if fidelity == Fidelity::Exact && found.mode() & OWNER_READ_WRITE != OWNER_READ_WRITE {
+            dir.set_permissions(Permissions::from_mode(found.mode() | OWNER_READ_WRITE))?;
+        }
+
+        let Some(mode) = set_attributes(&self.root, &dir, source, fidelity)? else { return Ok(()) };
+        if mode != dir.metadata()?.mode() & CHMOD_BITS {
             dir.set_permissions(Permissions::from_mode(mode))?;
         }
         Ok(())
@@ -314,6 +390,20 @@ fn modify<T>(dir: &OwnedFd, is_root: bool, operation: impl Fn() -> Result<T, Err
             operation()
         }
         result => result,
+    }
+}
+
+/// Gives a file or directory below `root` the owner and attributes of its source, and returns the mode that it should
+/// get last.
+pub(super) fn set_attributes(
+    root: &Path,
+    file: &File,
+    source: &Entry,
+    fidelity: Fidelity,
+) -> io::Result<Option<u32>> {
+    match set_owner(root, file, &file.metadata()?, source) {
+        Some(mode) if fidelity == Fidelity::Exact => attributes::restore(file, source, mode).map(Some),
+        mode => Ok(mode),
     }
 }
 

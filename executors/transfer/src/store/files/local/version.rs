@@ -14,6 +14,8 @@ use rustix::fs::XattrFlags;
 use rustix::io::Errno;
 
 use crate::store::Entry;
+use crate::store::acl::Acl;
+use crate::store::attributes::Class;
 
 /// The extended attribute with the source's fingerprint and the copy's own mtime, which reveals later edits.
 pub(super) const ATTRIBUTE: &str = "user.berth";
@@ -58,9 +60,31 @@ pub(super) fn settle(entry: &Entry) {
     }
 }
 
-/// Records in `file`, whose metadata is `found`, that it is a copy of `source`.
-pub(super) fn record(file: &File, found: &Metadata, source: &Entry) {
-    let value = format!("{} {}", source.fingerprint(), mtime_text(found));
+/// Returns the fingerprint that a restored file records: that of `source`, combined with the mode, owner and
+/// attributes of `copy`. A later restore thus replaces a file whose attributes have been changed, but keeps one that
+/// got all that this user could set.
+pub(super) fn seal(copy: &Entry, source: &Entry) -> String {
+    let user = rustix::process::geteuid().as_raw();
+    let owner = copy.owner.map(|owner| (owner.uid, owner.gid));
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(format!("{} {user} {:?} {owner:?}", source.fingerprint(), copy.mode).as_bytes());
+
+    for (name, mut value) in copy.attributes.extended().filter(|(name, _)| Class::of(name) != Class::Label) {
+        // The owner's rights are set after the record, and are covered by the mode.
+        if Class::of(&name) == Class::Acl
+            && let Some(mut acl) = Acl::parse(&value)
+        {
+            acl.open_to_owner();
+            value = acl.to_bytes();
+        }
+        hasher.update(blake3::hash(&name).as_bytes()).update(blake3::hash(&value).as_bytes());
+    }
+    hasher.finalize().to_hex()[..16].to_owned()
+}
+
+/// Records in `file`, whose metadata is `found`, that it is a copy of the source with this fingerprint.
+pub(super) fn record(file: &File, found: &Metadata, fingerprint: &str) {
+    let value = format!("{fingerprint} {}", mtime_text(found));
     // Without the record, the next transfer compares times or copies the file again.
     let _ = rustix::fs::fsetxattr(file, ATTRIBUTE, value.as_bytes(), XattrFlags::empty());
 }
@@ -82,12 +106,13 @@ pub(super) fn recorded(path: &Path, found: &Metadata) -> String {
     }
 }
 
-/// Returns `true` if `existing` is a copy of the current version of `source`.
-pub(super) fn is_copy(existing: &Entry, source: &Entry) -> bool {
+/// Returns `true` if `existing` is a copy of the current version of `source`, for which it would have recorded
+/// `fingerprint`.
+pub(super) fn is_copy(existing: &Entry, source: &Entry, fingerprint: &str) -> bool {
     if existing.copied_from.is_empty() {
         times_match(existing, source).unwrap_or(false)
     } else {
-        existing.copied_from == source.fingerprint()
+        existing.copied_from == fingerprint
     }
 }
 
@@ -114,6 +139,10 @@ fn times_match(existing: &Entry, source: &Entry) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn is_copy(existing: &Entry, source: &Entry) -> bool {
+        super::is_copy(existing, source, &source.fingerprint())
+    }
 
     fn file(modified_ms: i64, changed_ns: Option<i128>) -> Entry {
         let changed = changed_ns.map(|nanos| Timestamp::from_nanosecond(nanos).unwrap());
