@@ -140,39 +140,28 @@ pub(super) fn ensure_matches(spec: &TransferSpec, manifest: &Manifest) -> Result
 
 /// Tells which entries the backup of a generation has left out on purpose, so that a mirror keeps them.
 #[derive(Debug)]
-pub(super) struct Omissions {
-    filter: Filter,
-    started: Timestamp,
-}
+pub(super) struct Omissions(Filter);
 
 impl Omissions {
     pub(super) fn of(manifest: &Manifest) -> Result<Omissions, Error> {
-        let started = Timestamp::from_nanosecond(manifest.trailer.started_ns.into()).unwrap_or_default();
-        let filter = manifest.trailer.scope.filter(started)?;
-        Ok(Omissions { filter, started })
+        manifest.trailer.scope.filter(Timestamp::now()).map(Omissions)
     }
 
     /// Returns `true` if the backup may have left out an entry of the destination.
     pub(super) fn may_contain(&self, entry: &Entry, report: &Report) -> bool {
-        if !self.filter.matches_path(&entry.path) {
-            return true;
-        }
-        if !self.filter.has_limits() {
-            return false;
-        }
-        if self.filter.matches(entry) != Ok(true) {
+        let Omissions(filter) = self;
+        if !filter.matches_path(&entry.path) {
             return true;
         }
 
-        // The size and the age that a file had at the time are unknown if it has been modified since.
-        let is_modified = entry.modified.is_none_or(|modified| modified >= self.started);
-        if is_modified {
-            report.warn(format_args!(
-                "{} was not deleted: it has changed since the backup, whose size or age limits may have left it out",
-                entry.path
-            ));
+        // The destination's size and time say nothing about those that the source had at the time.
+        if filter.has_limits() && !entry.is_dir() {
+            report.warn(
+                "`mirror` deletes nothing, because the backup's size or age limits may have left out any file that \
+                 the generation lacks",
+            );
         }
-        is_modified
+        filter.has_limits()
     }
 }
 

@@ -420,17 +420,34 @@ fn restore_fails_if_its_filters_match_nothing() -> Result<()> {
 
 #[test]
 fn mirroring_restore_keeps_what_the_backup_left_out() -> Result<()> {
-    // `c` changes after the backup, so nobody can tell whether it was too large or too old then.
-    for filter in ["exclude logs/", "exclude *.log", "include db/", "max_size 2", "newer_than 3600000"] {
-        let workspace = source(&format!("{TREE}; touch -d '1 day ago' c logs/b.log"))?;
+    for filter in ["exclude logs/", "exclude *.log", "include db/"] {
+        let workspace = source(TREE)?;
         workspace.run(&format!("{BACKUP}{filter}"))?.expect(exit::OK, "")?;
-        workspace.sh(
-            "echo > s/c; touch -d '1 minute' s/c; echo > s/db/stray; touch -d '1 minute ago' s/db/stray",
-        )?;
+        workspace.sh("echo > s/db/stray")?;
 
         let restore = workspace.run("from bk/\nto s/\nrestore latest\nmirror 100\nverify read_back")?;
         restore.expect(exit::OK, "")?.expect_output("deleted", 1)?;
         ensure!(files_in(&workspace, "s")? == "c db/a logs/b.log", "{filter}");
+    }
+    Ok(())
+}
+
+/// The copy of `c` at the destination is within the limits, whereas the source's no longer is.
+#[test]
+fn mirroring_restore_deletes_nothing_if_the_backup_had_limits() -> Result<()> {
+    for (limit, change) in
+        [("max_size 4", "echo larger > s/c"), ("newer_than 3600000", "touch -d '1 day ago' s/c")]
+    {
+        let workspace = source(TREE)?;
+        let mirror =
+            || workspace.run(&format!("{RESTORE}mirror 100\nverify read_back"))?.expect(exit::OK, "");
+        workspace.run(&format!("{BACKUP}{limit}"))?.expect(exit::OK, "")?;
+        mirror()?.expect_output("warnings", "")?;
+
+        workspace.sh(change)?;
+        workspace.run(&format!("{BACKUP}{limit}"))?.expect(exit::OK, "")?;
+        mirror()?.expect(exit::OK, "`mirror` deletes nothing")?.expect_output("deleted", 0)?;
+        ensure!(files_in(&workspace, "out")? == "c db/a logs/b.log", "{limit}");
     }
     Ok(())
 }
