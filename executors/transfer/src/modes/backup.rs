@@ -367,6 +367,9 @@ impl<'a> Backup<'a> {
         let capture = Capture::new(self.spec, &*self.source, &pieces, counts, self.started);
         let tally = capture.run(selection, previous, &mut writer)?;
         pieces.sync()?;
+
+        // The backups that have finished meanwhile must not count toward this generation's age.
+        writer.set_ordinals(Ordinals::of(&self.name, &self.add_to(self.repository.generations()?)));
         let manifest = writer.finish(&self.name)?;
 
         // The source may have been unmounted or emptied after it was listed.
@@ -394,8 +397,8 @@ impl<'a> Backup<'a> {
     ///
     /// Until then, only the lease protects the generation's objects from a sweep, and nothing shows a backup of
     /// another series, or with another key, that the location is taken. So all this is checked before and after
-    /// the write, and the manifest is deleted again if the second check fails. Of two first backups that race, at
-    /// least one sees the other.
+    /// the write, and the manifest is deleted again if the second check finds a fault. Of two first backups that
+    /// race, at least one sees the other.
     fn publish(&self, manifest: &Manifest, lease: &Lease) -> Result<(), Error> {
         let check = || {
             lease.ensure_unbroken()?;
@@ -408,7 +411,15 @@ impl<'a> Backup<'a> {
 
         check()?;
         self.repository.publish(manifest)?;
+        let was_protected = lease.ensure_fresh().is_ok();
         let Err(error) = check() else { return Ok(()) };
+
+        // A failed request proves nothing, and another backup may already have counted this generation.
+        let is_refuted = error.kind == Kind::Invalid || error == lease::lost();
+        if was_protected && !is_refuted {
+            let message = format!("generation {} was written, but cannot be confirmed: {error}", self.name);
+            return Err(Error { message, ..error });
+        }
 
         match self.repository.withdraw(&self.name) {
             Ok(()) => Err(error),

@@ -185,9 +185,9 @@ impl Lease {
             }
 
             // A backup finds out that it has lost its lease only from the deletion, whereas a sweep has stopped
-            // by itself.
+            // by itself, and so has a holder that is done.
             match files.iter().try_for_each(|file| self.directory.remove(file)) {
-                Err(error) if purpose == Purpose::Sweep => {
+                Err(error) if is_done || purpose == Purpose::Sweep => {
                     tracing::debug!(kind = ?error.kind, "cannot delete an abandoned lease");
                 }
                 removed => removed?,
@@ -210,7 +210,7 @@ fn lease_of(file: &Entry) -> &str {
     file.path.split_once(SEPARATOR).map_or(&file.path, |(name, _)| name)
 }
 
-fn lost() -> Error {
+pub(super) fn lost() -> Error {
     let cause = "its lease has expired, so objects may have been deleted; run it again to resume";
     Error::new(Kind::Unavailable, format!("cannot complete the backup: {cause}"))
 }

@@ -278,6 +278,10 @@ impl Writer {
         self.file.write_all(bytes).map_err(temp_error)
     }
 
+    pub(super) fn set_ordinals(&mut self, ordinals: Ordinals) {
+        self.trailer.ordinals = ordinals;
+    }
+
     pub(super) fn finish(mut self, name: &str) -> Result<Manifest, Error> {
         let finished_ms = Timestamp::now().as_millisecond();
         let trailer = Trailer { sha256: self.digest.finish().into(), finished_ms, ..self.trailer };

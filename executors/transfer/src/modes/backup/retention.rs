@@ -35,24 +35,36 @@ pub(super) fn apply(
     let decision = expiry::decide(&generations, policy, own);
     report(spec, repository, &generations, &decision);
 
-    // A process that cannot delete must not take a sweep's lease, which would stay and delay other backups.
-    let series = &written.trailer.series;
-    if let Err(cause) =
-        released.and_then(|()| series::ensure_owns(series, &generations, repository.location()))
-    {
+    if let Err(cause) = series::ensure_owns(&written.trailer.series, &generations, repository.location()) {
         skip(&cause);
         return Ok(0);
     }
 
-    match repository.delete(decision.expired.iter().copied()) {
-        Err(cause) if is_refusal(&cause) => {
+    // A rule that makes young files immutable keeps the lease, but lets the oldest manifests go.
+    let mut deleted = 0;
+    let mut refusal = released.err();
+    for generation in decision.expired {
+        match repository.delete([generation]) {
+            Err(cause) if is_refusal(&cause) => {
+                refusal = Some(cause);
+                break;
+            }
+            result => result?,
+        }
+        deleted += 1;
+        refusal = None;
+    }
+
+    match refusal {
+        // A process that cannot delete must not take a sweep's lease, which could stay and delay other backups.
+        Some(cause) if deleted == 0 => {
             skip(&cause);
             return Ok(0);
         }
-        deleted => deleted?,
+        Some(cause) => spec.report.notice(format_args!("some expired generations were not deleted: {cause}")),
+        None => {}
     }
 
-    let deleted = decision.expired.len() as u64;
     if generations.iter().any(|generation| generation.is_damaged) {
         return Ok(deleted);
     }

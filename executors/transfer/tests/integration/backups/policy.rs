@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use berth_transfer_spec::document::PLANNED_JOB_VARIABLE;
 
 use super::{BACKUP, Paused, RESTORE, generations, run_on, source};
+use crate::objects::proxy::Proxy;
 use crate::support::{Azurite, ObjectStore as _, Run, Workspace, exit, wait_for};
 
 const TREE: &str = "mkdir db logs; echo 1 > db/a; echo 22 > logs/b.log; echo 333 > c";
@@ -355,6 +356,80 @@ fn credentials_that_cannot_delete_still_back_up() -> Result<()> {
     backup("racwdl", "4444")?.expect_output("deleted", 3)?.expect_output("warnings", "")?;
     ensure!(stored("objects")?.len() == 1 && stored("leases")?.is_empty());
     Ok(())
+}
+
+/// Creates a source whose connection `lake` leads through a proxy.
+fn behind_proxy(azurite: &Azurite) -> Result<(Workspace, Proxy)> {
+    let account = azurite.account();
+    account.create("raw")?;
+    let proxy = Proxy::start(azurite.server.port)?;
+    let workspace = source("echo 1 > a")?;
+    workspace.connect("lake", &proxy.redirect(&account.connection()))?;
+    Ok((workspace, proxy))
+}
+
+fn response(status: u16) -> String {
+    format!("HTTP/1.1 {status} Injected\r\ncontent-length: 0\r\n\r\n")
+}
+
+#[test]
+fn retention_deletes_what_a_rule_no_longer_keeps_immutable() -> Result<()> {
+    let Some(azurite) = Azurite::start()? else { return Ok(()) };
+    let (workspace, proxy) = behind_proxy(&azurite)?;
+    let backup = |day: u8, first_immutable: &'static str| {
+        proxy.intercept(move |head| {
+            let request = head.lines().next()?.strip_prefix("DELETE ")?;
+            let manifest = request.split("/generations/").nth(1);
+            let is_young =
+                request.contains("/leases/") || manifest.is_some_and(|name| name >= first_immutable);
+            is_young.then(|| response(409))
+        });
+        workspace.write("s/a", "x".repeat(day.into()))?;
+        run_on(&workspace, day, "from s/\nto az://lake/raw/bk/\ngenerations 1")?.expect(exit::OK, "")
+    };
+    let objects = || {
+        let listing = azurite.account().rclone(&["lsf", "-R", "--files-only", "store:raw/bk/objects"])?;
+        anyhow::Ok(listing.lines().count())
+    };
+
+    backup(1, "2026-01-01")?;
+    backup(2, "2026-01-01")?.expect(exit::OK, "retention was skipped")?;
+    backup(3, "2026-01-02")?.expect(exit::OK, "some expired generations")?.expect_output("deleted", 1)?;
+    ensure!(objects()? == 2);
+    backup(4, "2026-01-04")?.expect_output("warnings", "")?.expect_output("deleted", 2)?;
+    ensure!(objects()? == 1);
+    Ok(())
+}
+
+#[test]
+fn failed_request_does_not_withdraw_a_generation() -> Result<()> {
+    let Some(azurite) = Azurite::start()? else { return Ok(()) };
+    let (workspace, proxy) = behind_proxy(&azurite)?;
+    let mut is_published = false;
+    proxy.intercept(move |head| {
+        let request = head.lines().next()?;
+        is_published |= request.starts_with("PUT") && request.contains("/generations/");
+        (is_published && request.contains("comp=list") && request.contains("leases")).then(|| response(403))
+    });
+
+    let run = workspace.run("from s/\nto az://lake/raw/bk/\ngenerations 1")?;
+    ensure!(run.code != exit::OK && run.stderr.contains("cannot be confirmed"), "{run:?}");
+    workspace.run("from az://lake/raw/bk/\nto out/\nrestore latest")?.expect(exit::OK, "1 file").map(drop)
+}
+
+#[test]
+fn further_period_of_a_slow_backup_begins_when_it_ends() -> Result<()> {
+    let workspace = source(TREE)?;
+    let spec = "from s/\nto bk/\ngenerations 1\n";
+    let mut paused = Paused::start(&workspace, "bk", &[spec])?;
+    let slow = paused.backups.remove(0);
+    workspace.sh(&format!("kill -STOP {}; rm bk/leases/sweep.*", slow.0.id()))?;
+
+    let partial = || workspace.run(&format!("{spec}include db/"))?.expect(exit::OK, "");
+    (0..3).try_for_each(|_| partial().map(drop))?;
+    workspace.sh(&format!("kill -CONT {}", slow.0.id()))?;
+    slow.finish(exit::OK)?;
+    partial()?.expect(exit::OK, "expires after 1 more backup").map(drop)
 }
 
 /// Credentials that cannot overwrite must be able to renew a lease. This waits for the first renewal.
