@@ -306,7 +306,7 @@ fn list(files: Entries<'_>) -> Result<u64, Error> {
 fn list_generations(generations: &[Generation]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     generations.iter().try_for_each(|Generation { name, trailer, is_damaged, .. }| {
-        let Trailer { time_ms, files, bytes, complete, series, .. } = trailer;
+        let Trailer { time_ms, files, bytes, complete, series, trial, .. } = trailer;
         let line = json!({
             "name": name,
             "time_ms": time_ms,
@@ -315,6 +315,7 @@ fn list_generations(generations: &[Generation]) -> io::Result<()> {
             "complete": *complete && !is_damaged,
             "damaged": is_damaged,
             "series": series,
+            "trial": trial,
         });
         writeln!(out, "{line}")
     })

@@ -19,14 +19,11 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::options::Options;
 
-pub use crate::options::{Mode, Shard};
+pub use crate::options::{BackupTask, Mode, Shard};
 pub use crate::tree::{Tree, Value};
 
 /// The file next to the document with the key that `backup.encryption_key` names.
 pub const ENCRYPTION_KEY_FILE: &str = "encryption_key";
-/// The variable in which `berth transfer plan` passes the name of the job that it runs a copy of. The series of a
-/// backup depends on that name.
-pub const PLANNED_JOB_VARIABLE: &str = "PLANNED_BERTH_JOB";
 
 /// The work of one built-in task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +70,8 @@ pub struct TransferAttempt {
     pub concurrency: Option<NonZeroU8>,
     pub shard: Option<Shard>,
     pub rerun: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupTask>,
 }
 
 impl Transfer {
@@ -83,7 +82,7 @@ impl Transfer {
 
     /// Checks the user's options, and combines them with the attempt's.
     pub fn to_options(&self) -> Result<Options, Error> {
-        let TransferAttempt { mode, data_version, memory_bytes, concurrency, shard, rerun } =
+        let TransferAttempt { mode, data_version, memory_bytes, concurrency, shard, rerun, backup } =
             self.attempt.clone();
         if shard.is_some_and(|shard| shard.index >= shard.count) {
             return Err(Error::new("shard", "the index of a shard must be less than the number of shards"));
@@ -92,7 +91,7 @@ impl Transfer {
         let options = Options::from_tree(&self.options)?;
         let memory = memory_bytes.unwrap_or(options.memory);
         let concurrency = concurrency.map_or(options.concurrency, |limit| usize::from(limit.get()));
-        Ok(Options { mode, data_version, memory, concurrency, shard, rerun, ..options })
+        Ok(Options { mode, data_version, memory, concurrency, shard, rerun, backup_task: backup, ..options })
     }
 }
 

@@ -84,6 +84,8 @@ pub struct Options {
     pub keep_monthly: u64,
     /// The name of the series that a backup belongs to, if the user has chosen one.
     pub series: Option<String>,
+    /// Set if a job's `transfer` task writes a backup.
+    pub backup_task: Option<BackupTask>,
     /// Restore the newest backup generation that is no later than this time.
     pub restore: Option<String>,
     /// The name of the secret with the key of a backup.
@@ -100,6 +102,23 @@ pub struct Options {
     pub memory: u64,
     /// Maximum time that a service may be unavailable before the attempt fails.
     pub retry_timeout: Duration,
+}
+
+/// What is the same in all runs of a task that writes a backup (ADR 254).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BackupTask {
+    /// The name of the job. A trial or a plan, which runs as a copy, has that of the original.
+    pub job: String,
+    /// The task belongs to the trial of an edited job.
+    pub is_trial: bool,
+    /// The task is not the first of an array whose tasks all have the same destination.
+    pub shares_destination: bool,
+    /// The source, in which the variables that differ between runs are left as they are written.
+    pub from: String,
+    /// The patterns, in the same form and in the order of the options.
+    pub include: Vec<String>,
+    pub exclude: Vec<String>,
 }
 
 /// The verification performed after a transfer.
@@ -226,6 +245,7 @@ impl Default for Options {
             rate: 0,
             shard: None,
             rerun: 0,
+            backup_task: None,
             memory: DEFAULT_MEMORY,
             retry_timeout: DEFAULT_RETRY_TIMEOUT,
         }

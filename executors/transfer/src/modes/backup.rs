@@ -251,19 +251,20 @@ impl<'a> Backup<'a> {
         let started = Timestamp::now();
         let id = random_id();
 
-        let series = series::name(spec)?;
-        series::ensure_owns(&series, &earlier, repository.location())?;
-
         let mut trailer = Trailer {
             started_ns: started.as_nanosecond().try_into().unwrap_or(i64::MAX),
             sequence: last.unwrap_or(0).saturating_add(1),
             // A backup that was started from a shell is a run of its own.
             run: short_hash(&task::run_key().unwrap_or_else(|| id.clone())),
-            series,
+            series: series::name(spec)?,
+            tenant: series::tenant(),
+            trial: spec.options.backup_task.as_ref().is_some_and(|task| task.is_trial),
+            scope: Scope::new(spec, &*source, &earlier)?,
             root: source.private_root()?,
             complete: true,
             ..Trailer::default()
         };
+        series::ensure_owns(&trailer, &earlier, repository.location())?;
 
         let mut time = logical_date().unwrap_or(started);
         if generation::is_future(time.as_millisecond(), &trailer) {
@@ -273,7 +274,6 @@ impl<'a> Backup<'a> {
             time = started;
         }
         trailer.time_ms = time.as_second() * 1000;
-        trailer.scope = Scope::new(spec, &*source, time)?;
 
         let mut backup =
             Backup { spec, source, repository, started, name: generation::name(time, &id), trailer };
@@ -294,6 +294,7 @@ impl<'a> Backup<'a> {
     fn warn_about_later(&self, earlier: &[Generation]) {
         let is_later = |Generation { trailer, .. }: &&Generation| {
             trailer.complete
+                && !trailer.trial
                 && trailer.time_ms > self.trailer.time_ms
                 && !generation::is_future(trailer.time_ms, &self.trailer)
         };
@@ -402,11 +403,7 @@ impl<'a> Backup<'a> {
     fn publish(&self, manifest: &Manifest, lease: &Lease) -> Result<(), Error> {
         let check = || {
             lease.ensure_unbroken()?;
-            series::ensure_owns(
-                &self.trailer.series,
-                &self.repository.generations()?,
-                self.repository.location(),
-            )
+            series::ensure_owns(&self.trailer, &self.repository.generations()?, self.repository.location())
         };
 
         check()?;

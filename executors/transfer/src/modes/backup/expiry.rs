@@ -117,9 +117,11 @@ pub(super) struct Decision<'a> {
 /// - The complete generations of a run stay or expire together, so retries cannot push out older backups.
 /// - Incomplete generations displace no complete ones, and cover none.
 /// - Damaged generations are ignored: they neither count nor expire.
+/// - The generation of a trial neither counts nor covers, and expires once as many runs have followed it as are kept.
 /// - `own` always stays.
 pub(super) fn decide<'a>(generations: &'a [Generation], policy: Policy, own: &str) -> Decision<'a> {
-    let intact: Vec<&Generation> = generations.iter().filter(|it| !it.is_damaged).collect();
+    let intact: Vec<&Generation> =
+        generations.iter().filter(|it| !it.is_damaged && !it.trailer.trial).collect();
     let kept_runs = kept_runs(&intact, policy);
     let kept_incomplete = kept_incomplete(&intact, policy);
     let now = Ordinals::highest(intact.iter().copied().filter(|it| is_complete(it)));
@@ -141,11 +143,20 @@ pub(super) fn decide<'a>(generations: &'a [Generation], policy: Policy, own: &st
             decision.expired.push(generation);
         }
     }
+
+    let Policy([runs, ..]) = policy;
+    for (position, trial) in generations.iter().enumerate().filter(|(_, it)| it.trailer.trial) {
+        let later = generations[position..].iter().filter(|it| is_complete(it));
+        let later_runs: HashSet<&String> = later.map(|it| &it.trailer.run).collect();
+        if later_runs.len() as u64 >= runs && trial.name != own {
+            decision.expired.push(trial);
+        }
+    }
     decision
 }
 
 fn is_complete(generation: &Generation) -> bool {
-    generation.trailer.complete && !generation.is_damaged
+    generation.trailer.complete && !generation.is_damaged && !generation.trailer.trial
 }
 
 /// Returns the runs whose complete generations the policy keeps.

@@ -134,7 +134,7 @@ impl Selector {
             caveats.push(read_late(selected));
         }
 
-        let newest = generations.iter().rfind(|other| self.matches(other));
+        let newest = generations.iter().rfind(|other| self.matches(other) && !other.trailer.trial);
         if let Some(newest) = newest.filter(|newest| newest.name != selected.name) {
             let reason = if newest.trailer.complete {
                 read_late(newest)
@@ -145,13 +145,16 @@ impl Selector {
         }
 
         let is_ambiguous = !selected.is_damaged && !matches!(self, Selector::Name(_));
+        if is_ambiguous && selected.trailer.trial {
+            caveats.push(format!("generation {} is a trial's", selected.name));
+        }
         if is_ambiguous && let Some(other) = series::find_foreign(&selected.trailer.series, generations) {
             caveats.push(format!("generation {} is of another series; restore it by its name", other.name));
         }
         caveats
     }
 
-    /// Selects the newest matching generation of a sorted list, and one that is incomplete or was read late
+    /// Selects the newest matching generation of a sorted list, and one that is a trial's, incomplete or read late
     /// only if there is no other. A damaged one counts as complete, so that a restore fails instead of
     /// returning older data.
     pub(super) fn select<'a>(
@@ -161,7 +164,9 @@ impl Selector {
     ) -> Result<&'a Generation, Error> {
         let matching = generations.iter().filter(|generation| self.matches(generation));
         // Of several generations with the best rank, `max_by_key` returns the last, which is the newest.
-        let rank = |it: &&Generation| (it.trailer.complete || it.is_damaged, !self.is_read_late(it));
+        let rank = |it: &&Generation| {
+            (!it.trailer.trial, it.trailer.complete || it.is_damaged, !self.is_read_late(it))
+        };
         matching.max_by_key(rank).ok_or_else(|| {
             let newest: Vec<&str> =
                 generations.iter().rev().take(MAX_SUGGESTED).map(|it| &*it.name).collect();

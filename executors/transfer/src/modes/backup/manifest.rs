@@ -48,6 +48,12 @@ pub struct Trailer {
     pub(super) run: String,
     /// The name that all generations of a location share.
     pub series: String,
+    /// The tenant whose task has made the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) tenant: Option<String>,
+    /// True if the trial of an edited job has made the backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trial: bool,
     pub(super) scope: Scope,
     pub(super) ordinals: Ordinals,
     /// The source directory itself, if it is closed to other users.

@@ -32,10 +32,17 @@ pub(super) fn apply(
         return Err(Error::new(Kind::Rejected, "its manifest is damaged in the store; run the backup again"));
     }
 
+    if written.trailer.trial {
+        spec.report.notice(format_args!(
+            "generation {own} is a trial's, so nothing expires, and `restore: latest` passes over it"
+        ));
+        return Ok(0);
+    }
+
     let decision = expiry::decide(&generations, policy, own);
     report(spec, repository, &generations, &decision);
 
-    if let Err(cause) = series::ensure_owns(&written.trailer.series, &generations, repository.location()) {
+    if let Err(cause) = series::ensure_owns(&written.trailer, &generations, repository.location()) {
         skip(&cause);
         return Ok(0);
     }

@@ -3,35 +3,47 @@
 //! A *series* is a name that all generations of a location share, so that two unrelated backups never expire
 //! each other's generations. A generation's [`Scope`] describes the files that its backup selected. It may
 //! change within a series, and retention then treats the last generation of the earlier scope specially.
+//!
+//! Nothing is guessed from the look of a path. The servers say which parts of a job's source and patterns differ
+//! between runs, and otherwise the earlier generations show it.
 
 use std::env;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use berth_transfer_spec::document::BackupTask;
 use berth_transfer_spec::selection::Selection;
-use berth_transfer_spec::{Store, document, secrets};
+use berth_transfer_spec::{Store, secrets};
 use jiff::Timestamp;
-use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 
 use super::generation::Generation;
+use super::manifest::Trailer;
 use super::short_hash;
 use crate::error::{Error, Kind};
 use crate::spec::filter::Filter;
-use crate::spec::options::{Limits, Mode};
+use crate::spec::options::Limits;
 use crate::spec::{TransferSpec, location};
 use crate::store::Source;
 use crate::task;
 
-const SECONDS_PER_DAY: i64 = 86_400;
 /// Stands for the path of the run's directory, which differs between runs.
 const RUN_DIR: &str = "${run.dir}";
-/// The shape of the dates that [`replace_dates`] finds.
-const DATE_SHAPE: &[u8] = b"0000-00-00";
+/// The number of backups in a row that must each have a new source, or new patterns, for these to count as moving.
+const CHANGES_TO_MOVE: u8 = 3;
 
 /// Returns the series of a backup: the one that the user has named, or else one that is derived from who backs
 /// up what. A derived name is safe to show, and can be pasted into a spec or a shell.
 pub(super) fn name(spec: &TransferSpec) -> Result<String, Error> {
+    let task = spec.options.backup_task.as_ref();
+    if task.is_some_and(|task| task.shares_destination) {
+        return Err(Error::invalid(format!(
+            "cannot back up to {}: the tasks of this array would expire each other's generations; put \
+             `${{task.index}}` or `${{task.value}}` in `to`",
+            location::masked(&spec.to)
+        )));
+    }
+
     if let Some(name) = &spec.options.series {
         if name.trim().is_empty() {
             return Err(Error::invalid(
@@ -41,12 +53,10 @@ pub(super) fn name(spec: &TransferSpec) -> Result<String, Error> {
         return Ok(name.clone());
     }
 
-    // A job may run on any node, and its source may have the date of the run in it.
+    // A job may run on any node.
     if task::run_key().is_some() {
-        let planned_job =
-            env::var(document::PLANNED_JOB_VARIABLE).ok().filter(|_| spec.options.mode == Mode::Plan);
-        let job = planned_job.unwrap_or_else(|| variable("BERTH_JOB"));
-        let source = short_hash(&replace_dates(&written_source(spec), |_| "DATE".to_owned()));
+        let job = task.map_or_else(|| variable("BERTH_JOB"), |task| task.job.clone());
+        let source = short_hash(&task.map_or_else(|| written_source(spec), |task| normalize(&task.from)));
         return Ok(format!("{}/{job}/{}/{source}", variable("BERTH_TENANT"), variable("BERTH_TASK")));
     }
 
@@ -57,8 +67,26 @@ pub(super) fn name(spec: &TransferSpec) -> Result<String, Error> {
     })
 }
 
-/// Fails if a location has a generation of another series than `own`.
-pub(super) fn ensure_owns(own: &str, generations: &[Generation], location: &str) -> Result<(), Error> {
+/// Returns the tenant whose task makes this backup, if a task does.
+pub(super) fn tenant() -> Option<String> {
+    env::var("BERTH_TENANT").ok()
+}
+
+/// Fails if a location has a generation of another tenant or series than `own`.
+pub(super) fn ensure_owns(own: &Trailer, generations: &[Generation], location: &str) -> Result<(), Error> {
+    // The instances of a job template all have the same name for their series.
+    for Generation { trailer, .. } in generations.iter().filter(|it| claims_location(it)) {
+        let Some((ours, theirs)) = own.tenant.as_ref().zip(trailer.tenant.as_ref()) else { continue };
+        if ours != theirs {
+            return Err(Error::invalid(format!(
+                "cannot back up to {location}: it belongs to series `{}` of tenant `{theirs}`; give each tenant a \
+                 location of its own, as with `${{tenant}}` in `to`",
+                trailer.series
+            )));
+        }
+    }
+
+    let own = &own.series;
     let Some(foreign) = find_foreign(own, generations) else { return Ok(()) };
     let other = &foreign.trailer.series;
 
@@ -81,7 +109,11 @@ pub(super) fn ensure_owns(own: &str, generations: &[Generation], location: &str)
 
 /// Returns the newest generation that is known to be of another series than `own`.
 pub(super) fn find_foreign<'a>(own: &str, generations: &'a [Generation]) -> Option<&'a Generation> {
-    generations.iter().rfind(|it| !it.is_damaged && it.trailer.series != own)
+    generations.iter().rfind(|it| claims_location(it) && it.trailer.series != own)
+}
+
+fn claims_location(generation: &Generation) -> bool {
+    !generation.is_damaged && !generation.trailer.trial
 }
 
 /// The files that a backup selects.
@@ -90,50 +122,107 @@ pub(super) fn find_foreign<'a>(own: &str, generations: &'a [Generation]) -> Opti
 pub(super) struct Scope {
     /// A hash of the resolved source. The versions of files are comparable only within one source.
     pub(super) source: String,
-    /// The same, but with each date in the source replaced by its distance from `day`.
-    pub(super) moving_source: String,
-    /// The generation's date, in days since the Unix epoch.
-    pub(super) day: i64,
+    /// The same, but of the source's template if that has variables that differ between runs.
+    pub(super) source_template: String,
     pub(super) include: Vec<String>,
     pub(super) exclude: Vec<String>,
+    /// The template of each pattern, if a job has made the backup.
+    pub(super) include_templates: Vec<String>,
+    pub(super) exclude_templates: Vec<String>,
+    pub(super) changes: Changes,
     pub(super) min_size: u64,
     pub(super) max_size: Option<u64>,
     pub(super) newer_than_ms: Option<u64>,
     pub(super) older_than_ms: Option<u64>,
 }
 
+/// How many backups in a row, up to this one, have replaced each part of the scope with a new one.
+///
+/// A part that is new every time, such as the path of a snapshot or the name of a container, *moves*: it is one
+/// selection. Otherwise, every generation would be the last of its scope.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Changes {
+    source: u8,
+    include: u8,
+    exclude: u8,
+}
+
 impl Scope {
-    /// Describes the backup of `source` that is dated `time`.
-    pub(super) fn new(spec: &TransferSpec, source: &dyn Source, time: Timestamp) -> Result<Scope, Error> {
-        let day = time.as_second().div_euclid(SECONDS_PER_DAY);
+    /// Describes the backup of `source` that follows the sorted generations `earlier`.
+    pub(super) fn new(
+        spec: &TransferSpec,
+        source: &dyn Source,
+        earlier: &[Generation],
+    ) -> Result<Scope, Error> {
         let resolved = resolved_source(spec);
         let context = context(spec, source)?;
 
+        let task = spec.options.backup_task.as_ref();
+        let from = spec.staged_from.as_ref().unwrap_or(&spec.from);
+        let template = task.filter(|task| task.from != *from).map(|task| normalize(&task.from));
+        let BackupTask { include, exclude, .. } = task.cloned().unwrap_or_default();
+
         let Limits { min_size, max_size, newer_than, older_than } = spec.options.limits;
         let milliseconds = |age: Duration| u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        Ok(Scope {
+        let scope = Scope {
             source: short_hash(&format!("{context}\n{resolved}")),
-            moving_source: short_hash(&format!("{context}\n{}", relative_to(day, &resolved))),
-            day,
+            source_template: short_hash(&format!("{context}\n{}", template.unwrap_or(resolved))),
             include: spec.options.include.clone(),
             exclude: spec.options.exclude.clone(),
+            include_templates: include,
+            exclude_templates: exclude,
+            changes: Changes::default(),
             min_size,
             max_size,
             newer_than_ms: newer_than.map(milliseconds),
             older_than_ms: older_than.map(milliseconds),
-        })
+        };
+
+        let earlier: Vec<&Scope> =
+            earlier.iter().filter(|it| claims_location(it)).map(|it| &it.trailer.scope).collect();
+        Ok(Scope { changes: scope.changes_after(&earlier), ..scope })
     }
 
-    /// Returns `true` if this scope certainly selects all that `earlier` does. An age limit, or a date that
-    /// moves with the backups, counts as the same selection although it selects other files each time.
+    fn changes_after(&self, earlier: &[&Scope]) -> Changes {
+        let Some(last) = earlier.last() else { return Changes::default() };
+        let count = |before: u8, is_new: bool| if is_new { before.saturating_add(1) } else { 0 };
+
+        // Adding or removing a pattern is an edit, however often it happens.
+        let is_replaced = |patterns: fn(&Scope) -> Patterns<'_>| {
+            let own = patterns(self);
+            own.len() == patterns(last).len() && !earlier.iter().any(|it| own.equals(patterns(it)))
+        };
+        Changes {
+            source: count(last.changes.source, !earlier.iter().any(|it| self.has_source_of(it))),
+            include: count(last.changes.include, is_replaced(Scope::included)),
+            exclude: count(last.changes.exclude, is_replaced(Scope::excluded)),
+        }
+    }
+
+    fn has_source_of(&self, other: &Scope) -> bool {
+        self.source == other.source || self.source_template == other.source_template
+    }
+
+    fn included(&self) -> Patterns<'_> {
+        Patterns { texts: &self.include, templates: &self.include_templates }
+    }
+
+    fn excluded(&self) -> Patterns<'_> {
+        Patterns { texts: &self.exclude, templates: &self.exclude_templates }
+    }
+
+    /// Returns `true` if this scope selects all that `earlier` does. An age limit, a template, or a part that
+    /// [moves](Changes) counts as the same selection although it selects other files each time.
     pub(super) fn covers(&self, earlier: &Scope) -> bool {
-        let has_source = self.source == earlier.source || self.moving_source == earlier.moving_source;
+        let moves = |changes: u8| changes >= CHANGES_TO_MOVE;
+        let has_source = self.has_source_of(earlier) || moves(earlier.changes.source);
 
         // No `include` pattern at all selects everything.
         let includes_all = self.include.is_empty()
-            || (!earlier.include.is_empty()
-                && is_subset(&earlier.include, earlier.day, &self.include, self.day));
-        let excludes_no_more = is_subset(&self.exclude, self.day, &earlier.exclude, earlier.day);
+            || (!earlier.include.is_empty() && earlier.included().are_among(self.included()))
+            || (moves(earlier.changes.include) && self.include.len() >= earlier.include.len());
+        let excludes_no_more = self.excluded().are_among(earlier.excluded())
+            || (moves(earlier.changes.exclude) && self.exclude.len() <= earlier.exclude.len());
 
         let upper = |limit: Option<u64>| limit.map_or(u128::MAX, u128::from);
         let has_wider_limits = self.min_size <= earlier.min_size
@@ -156,17 +245,38 @@ impl Scope {
     }
 }
 
-/// Returns `true` if each of `patterns` is among `others`, as it is written or with its dates moved along.
-fn is_subset(patterns: &[String], day: i64, others: &[String], other_day: i64) -> bool {
-    let moving: Vec<String> = others.iter().map(|other| relative_to(other_day, other)).collect();
-    patterns.iter().all(|pattern| others.contains(pattern) || moving.contains(&relative_to(day, pattern)))
+/// The `include` or the `exclude` patterns of a scope.
+#[derive(Debug, Clone, Copy)]
+struct Patterns<'a> {
+    texts: &'a [String],
+    templates: &'a [String],
+}
+
+impl Patterns<'_> {
+    fn len(self) -> usize {
+        self.texts.len()
+    }
+
+    /// Returns `true` if `others` has each of these patterns, or one with the same template.
+    fn are_among(self, others: Patterns<'_>) -> bool {
+        let has_template =
+            |index| self.templates.get(index).is_some_and(|it: &String| others.templates.contains(it));
+        self.texts.iter().enumerate().all(|(index, text)| others.texts.contains(text) || has_template(index))
+    }
+
+    fn equals(self, others: Patterns<'_>) -> bool {
+        self.are_among(others) && others.are_among(self)
+    }
+}
+
+fn normalize(source: &str) -> String {
+    secrets::redact(source.trim_end_matches('/'))
 }
 
 /// Returns the source as the user wrote it, without the parts that differ between runs: credentials, and the
 /// path of the run's directory.
 fn written_source(spec: &TransferSpec) -> String {
-    let from = spec.staged_from.as_ref().unwrap_or(&spec.from);
-    let from = secrets::redact(from.trim_end_matches('/'));
+    let from = normalize(spec.staged_from.as_ref().unwrap_or(&spec.from));
     match run_dir() {
         Some(dir) => from.replace(&dir, RUN_DIR),
         None => from,
@@ -197,7 +307,11 @@ fn context(spec: &TransferSpec, source: &dyn Source) -> Result<String, Error> {
     }
 
     let mut context = shell_place(spec)?.unwrap_or_default();
-    if spec.staged_from.is_some() {
+    if is_in_task() {
+        if local_path(spec).is_some() && path_in_run_dir(spec).is_none() {
+            context.push_str(&format!("\n{}", host_name()?.unwrap_or_default()));
+        }
+    } else if spec.staged_from.is_some() {
         let dir =
             env::current_dir().map_err(|error| Error::from_disk("find the working directory", &error))?;
         context.push_str(&format!("\n{}", dir.display()));
@@ -205,17 +319,25 @@ fn context(spec: &TransferSpec, source: &dyn Source) -> Result<String, Error> {
     Ok(context)
 }
 
-/// Returns where a source that is given to `berth cp` is, if it would mean other data elsewhere: on this host, or
-/// in the run's directory of the task that calls `berth cp`.
+/// Returns where a source that is given to `berth cp` is, if it would mean other data elsewhere: in the task that
+/// calls `berth cp`, which may run on any node, or else on this host.
 fn shell_place(spec: &TransferSpec) -> Result<Option<String>, Error> {
-    if path_in_run_dir(spec).is_some() {
-        return Ok(Some(["BERTH_TENANT", "BERTH_JOB", "BERTH_TASK"].map(variable).join("/")));
-    }
-
     let store = Store::of(spec.staged_from.as_ref().unwrap_or(&spec.from));
     if !matches!(store, Some(Store::Disk | Store::Pipe)) {
         return Ok(None);
     }
+
+    if is_in_task() || path_in_run_dir(spec).is_some() {
+        return Ok(Some(["BERTH_TENANT", "BERTH_JOB", "BERTH_TASK"].map(variable).join("/")));
+    }
+    host_name()
+}
+
+fn is_in_task() -> bool {
+    env::var_os("BERTH_TASK").is_some()
+}
+
+fn host_name() -> Result<Option<String>, Error> {
     task::host_name().map_err(|error| Error::from_disk("find the name of this host", &error))
 }
 
@@ -238,35 +360,6 @@ fn run_dir() -> Option<String> {
 
 fn variable(name: &str) -> String {
     env::var(name).unwrap_or_default()
-}
-
-/// Replaces each date in `text` by its distance from `day`.
-fn relative_to(day: i64, text: &str) -> String {
-    let number = |date: Date| date.duration_since(Date::constant(1970, 1, 1)).as_secs() / SECONDS_PER_DAY;
-    replace_dates(text, |date| format!("\0{}\0", number(date).saturating_sub(day)))
-}
-
-/// Replaces each date such as `2026-01-31` in `text`.
-fn replace_dates(text: &str, replacement: impl Fn(Date) -> String) -> String {
-    let has_shape = |word: &&str| {
-        word.bytes()
-            .zip(DATE_SHAPE)
-            .all(|(byte, shape)| byte == *shape || (*shape == b'0' && byte.is_ascii_digit()))
-    };
-
-    let mut replaced = String::new();
-    let mut rest = text;
-    while let Some(first) = rest.chars().next() {
-        if let Some(date) = rest.get(..DATE_SHAPE.len()).filter(has_shape).and_then(|word| word.parse().ok())
-        {
-            replaced.push_str(&replacement(date));
-            rest = &rest[DATE_SHAPE.len()..];
-        } else {
-            replaced.push(first);
-            rest = &rest[first.len_utf8()..];
-        }
-    }
-    replaced
 }
 
 #[cfg(test)]
@@ -329,12 +422,36 @@ mod tests {
         }
     }
 
+    /// Returns the positions of the scopes that the next one does not cover.
+    fn uncovered(history: impl IntoIterator<Item = Scope>) -> Vec<usize> {
+        let mut scopes: Vec<Scope> = Vec::new();
+        for scope in history {
+            let changes = scope.changes_after(&scopes.iter().collect::<Vec<_>>());
+            scopes.push(Scope { changes, ..scope });
+        }
+        (0..scopes.len() - 1).filter(|at| !scopes[at + 1].covers(&scopes[*at])).collect()
+    }
+
     #[test]
-    fn date_in_a_pattern_may_stay_or_move_along() {
-        let on = |day, pattern: &str| Scope { day, include: vec![pattern.to_owned()], ..Scope::default() };
-        let earlier = on(1, "\u{e9}2026-01-31*");
-        assert!(on(3, "\u{e9}2026-01-31*").covers(&earlier));
-        assert!(on(3, "\u{e9}2026-02-02*").covers(&earlier));
-        assert!(!on(3, "\u{e9}2026-02-01*").covers(&earlier));
+    fn only_a_part_that_is_replaced_every_time_moves() {
+        let words = |text: &str| text.split(' ').map(String::from).collect::<Vec<_>>();
+        let from =
+            |name: &str| Scope { source: name.into(), source_template: name.into(), ..Scope::default() };
+        let include = |patterns: &str| Scope { include: words(patterns), ..Scope::default() };
+        let exclude = |patterns: &str| Scope { exclude: words(patterns), ..Scope::default() };
+
+        for part in [from, include, exclude] {
+            assert_eq!(uncovered(["1", "2", "3", "4", "5", "6"].map(part)), [0, 1, 2]);
+            assert_eq!(uncovered(["1", "2", "1", "2", "1", "2"].map(part)), [0, 1, 2, 3, 4]);
+            assert_eq!(uncovered(["1", "2", "3", "4", "4", "5"].map(part)), [0, 1, 2, 4]);
+        }
+        assert_eq!(uncovered(["1", "1 2", "1 2 3", "1 2 3 4", "1 2 3 4 5"].map(exclude)), [0, 1, 2, 3]);
+        assert_eq!(uncovered(["a 1", "a 2", "a 3", "a 4", "a 5", "6"].map(include)), [0, 1, 2, 4]);
+
+        let narrowed = Scope { max_size: Some(1), ..from("6") };
+        assert_eq!(
+            uncovered(["1", "2", "3", "4", "5"].map(from).into_iter().chain([narrowed])),
+            [0, 1, 2, 4]
+        );
     }
 }

@@ -6,7 +6,6 @@
 //! `text`.
 
 use anyhow::{Context as _, Result, ensure};
-use berth_transfer_spec::document::PLANNED_JOB_VARIABLE;
 
 use super::{BACKUP, Paused, RESTORE, generations, run_on, source};
 use crate::objects::proxy::Proxy;
@@ -26,6 +25,11 @@ fn run_job(workspace: &Workspace, date: &str, changes: &[(&str, &str)], spec: &s
     let run = [("BERTH_RUN_ID", date), ("BERTH_LOGICAL_DATE", &time), ("BERTH_NODE", "n1")];
     let task = [("BERTH_TENANT", "acme"), ("BERTH_JOB", "nightly"), ("BERTH_TASK", "files")];
     run_with(workspace, &[&run[..], &task, changes].concat(), spec)
+}
+
+/// Returns the line of a spec with what the servers say about the task of `run_job`. `fields` starts with a comma.
+fn task_of(from: &str, fields: &str) -> String {
+    format!("task {{\"job\": \"nightly\", \"from\": \"{from}\"{fields}}}\n")
 }
 
 fn names(workspace: &Workspace, location: &str) -> Result<Vec<String>> {
@@ -91,8 +95,8 @@ fn job_has_its_own_series_and_continues_it_after_a_rename() -> Result<()> {
     let refusal = refusal.expect(exit::INVALID, "belongs to series")?;
 
     // A plan runs as a copy of the job, and only the first task of an array does anything.
-    let copy = [("BERTH_JOB", "nightly-plan"), (PLANNED_JOB_VARIABLE, "nightly")];
-    run_job(&workspace, "2026-01-02", &copy, &format!("{spec}only plan"))?
+    let plan = format!("{spec}only plan\n{}", task_of("$DIR/s/", ""));
+    run_job(&workspace, "2026-01-02", &[("BERTH_JOB", "nightly-plan")], &plan)?
         .expect(exit::OK, "1 would be deleted")?;
     run_job(&workspace, "2026-01-02", &[], &format!("{spec}share 1/2"))?.expect(exit::OK, "")?;
     ensure!(state(&workspace)? == before);
@@ -119,10 +123,100 @@ fn job_continues_on_another_node_and_with_the_paths_of_another_run() -> Result<(
             source("echo 1 > a; for dir in run-n1 run-n2 2026-01-01 2026-01-02; do cp -r . ../$dir; done")?;
         for (date, node) in [("2026-01-01", "n1"), ("2026-01-02", "n2")] {
             let run_dir = workspace.path(format!("run-{node}")).display().to_string();
-            let spec =
-                format!("from {}\nto bk/\ngenerations 1", from.replace("NODE", node).replace("DATE", date));
+            let task =
+                task_of(&from.replace("$DIR/run-NODE", "${run.dir}").replace("DATE", "${run.date}"), "");
+            let from = from.replace("NODE", node).replace("DATE", date);
+            let spec = format!("from {from}\nto bk/\ngenerations 1\n{task}");
             run_job(&workspace, date, &[("BERTH_NODE", node), ("BERTH_RUN_DIR", &run_dir)], &spec)?
                 .expect(exit::OK, "")?;
+        }
+        ensure!((names(&workspace, "bk/")?.len() == 2) == is_pinned, "{from}");
+    }
+    Ok(())
+}
+
+#[test]
+fn source_and_patterns_move_with_their_templates() -> Result<()> {
+    let workspace = source("mkdir 7f c2 e9; for id in *; do echo 1 | tee $id/$id.sql $id/$id.tmp; done")?;
+    let backup = |date: &str, id: &str, include: &str| {
+        let patterns = format!(r#", "include": ["{include}"], "exclude": ["${{run.id}}.tmp"]"#);
+        let task = task_of("s/${run.id}/", &patterns);
+        let spec = format!("from s/{id}/\nto bk/\ngenerations 1\ninclude {id}.*\nexclude {id}.tmp\n{task}");
+        run_job(&workspace, date, &[], &spec)?.expect(exit::OK, "")
+    };
+    backup("2026-01-01", "7f", "${run.id}.*")?;
+    backup("2026-01-02", "c2", "${run.id}.*")?.expect_output("warnings", "")?.expect_output("deleted", 1)?;
+    backup("2026-01-03", "e9", "e9.*")?.expect(exit::OK, "expires after").map(drop)
+}
+
+#[test]
+fn named_series_with_a_new_host_every_time_pins_only_its_first_generations() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let spec = format!("{KEEP_TWO}series files");
+    for number in 1..=10 {
+        let run = run_with(&workspace, &[("BERTH_NODE", &format!("container-{number}"))], &spec)?;
+        let run = run.expect(exit::OK, "")?;
+        ensure!(run.output("warnings").is_empty() == !(2..=6).contains(&number), "{number}: {run:?}");
+    }
+    ensure!(names(&workspace, "bk/")?.len() == 2);
+    Ok(())
+}
+
+#[test]
+fn named_series_is_not_shared_by_tenants_or_the_tasks_of_an_array() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let spec = "from s/\nto bk/\ngenerations 1\nseries db\n";
+    run_job(&workspace, "2026-01-01", &[], spec)?.expect(exit::OK, "")?;
+
+    let before = state(&workspace)?;
+    run_job(&workspace, "2026-01-02", &[("BERTH_TENANT", "globex")], spec)?
+        .expect(exit::INVALID, "tenant `acme`")?;
+    let second = format!("{spec}{}", task_of("s/", r#", "shares_destination": true"#));
+    run_job(&workspace, "2026-01-01", &[], &second)?.expect(exit::INVALID, "${task.index}")?;
+    ensure!(state(&workspace)? == before);
+
+    // A shell has no tenant.
+    workspace.run(spec)?.expect(exit::OK, "").map(drop)
+}
+
+#[test]
+fn trial_neither_claims_a_location_nor_displaces_a_generation() -> Result<()> {
+    let workspace = source("echo real > a; mkdir ../edited; echo edited > ../edited/a")?;
+    let deployed = |date: &str| {
+        run_job(&workspace, date, &[], &format!("{KEEP_TWO}{}", task_of("s/", "")))?.expect(exit::OK, "")
+    };
+    let trial = |date: &str, from: &str| {
+        let task = task_of(from, r#", "is_trial": true"#);
+        let spec = format!("from {from}\nto bk/\ngenerations 1\nexact true\n{task}");
+        run_job(&workspace, date, &[("BERTH_JOB", "nightly-trial")], &spec)
+    };
+
+    trial("2026-01-01", "edited/")?.expect(exit::OK, "is a trial's")?;
+    deployed("2026-01-02")?.expect_output("deleted", 0)?;
+    deployed("2026-01-03")?.expect_output("deleted", 1)?;
+
+    workspace.sh("echo tried > s/a")?;
+    trial("2026-01-04", "edited/")?.expect(exit::INVALID, "belongs to series")?;
+    trial("2026-01-04", "s/")?.expect(exit::OK, "")?.expect_output("deleted", 0)?;
+    workspace.run(&format!("{RESTORE}exact true"))?.expect(exit::OK, "")?;
+    ensure!(workspace.read("out/a")? == b"real\n");
+
+    deployed("2026-01-05")?;
+    let days: Vec<String> = names(&workspace, "bk/")?.iter().map(|name| name[8..10].to_owned()).collect();
+    ensure!(days == ["03", "04", "05"], "{days:?}");
+    Ok(())
+}
+
+#[test]
+fn backup_from_a_script_in_a_task_continues_on_another_node() -> Result<()> {
+    for (from, is_pinned) in [("pipe:echo dump", false), ("$DIR/s/", true)] {
+        let workspace = source("echo 1 > a; mkdir ../n1 ../n2")?;
+        for (node, task, code) in
+            [("n1", "dump", exit::OK), ("n2", "dump", exit::OK), ("n2", "other", exit::INVALID)]
+        {
+            let mut command = workspace.command(&format!("from {from}\nto $DIR/bk/\ngenerations 1"))?;
+            command.current_dir(workspace.path(node)).env("BERTH_NODE", node).env("BERTH_TASK", task);
+            Run::of(&mut command)?.expect(code, "")?;
         }
         ensure!((names(&workspace, "bk/")?.len() == 2) == is_pinned, "{from}");
     }

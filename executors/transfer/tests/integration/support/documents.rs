@@ -35,6 +35,7 @@ pub(crate) fn transfer(lines: &str) -> Result<Document> {
             ("memory", _) => transfer.attempt.memory_bytes = Some(text.parse()?),
             ("at_once", _) => transfer.attempt.concurrency = Some(text.parse()?),
             ("rerun", _) => transfer.attempt.rerun = text.parse()?,
+            ("task", _) => transfer.attempt.backup = Some(serde_json::from_str(&text)?),
             ("share", _) => {
                 let (index, count) = text.split_once('/').context("a share has the form INDEX/COUNT")?;
                 transfer.attempt.shard = Some(Shard { index: index.parse()?, count: count.parse()? });
