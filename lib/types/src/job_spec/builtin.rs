@@ -19,7 +19,7 @@ use super::{
     RuntimeOptions, SecurityOptions, StopOptions, TaskSpec, Trigger,
 };
 use crate::encoding::canonical::canonical;
-use crate::job_spec::template::{Element, Piece, Template, Variable};
+use crate::job_spec::template::{Piece, Template, Variable};
 use crate::name::NameKind;
 use crate::reason::EndReason;
 use crate::resources::{CPU, MEMORY, NamedResources};
@@ -188,11 +188,7 @@ impl Transfer {
 
         let expanded = env.iter().filter(|(name, _)| self.expands(name)).map(|(_, value)| value);
         let all = self.templates().chain(expanded);
-        let is_per_task = |variable: &Variable| {
-            let element = matches!(variable, Variable::Output { element: Element::OwnIndex, .. });
-            element || *variable == Variable::TaskIndex || variable.is_task_value()
-        };
-        !all.flat_map(Template::variables).any(is_per_task)
+        !all.flat_map(Template::variables).any(Variable::is_per_task)
     }
 
     /// Returns the default retry policy. It allows many attempts, because each one resumes where the last

@@ -11,7 +11,7 @@ const SELECTOR_BYTES_MAX: usize = 1_000;
 pub(super) const LABEL_RULE: &str =
     "1 to 63 letters, digits, `-`, `_`, `.` and `/`, starting with a letter or digit";
 
-/// Information about a job that does not affect how it runs.
+/// Information about a job that does not affect how it runs, except for the label [`Metadata::COPY_OF`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Metadata {
     pub description: String,
@@ -21,6 +21,12 @@ pub struct Metadata {
 }
 
 canonical!(Metadata { 1: description, 2: owner, 3: labels });
+
+impl Metadata {
+    /// The label with the name of the job that a trial or a plan is a copy of. The copy's backups belong to that
+    /// job's series (ADR 254).
+    pub const COPY_OF: &str = "berth/copy-of";
+}
 
 /// Returns whether `text` can be the key or the value of a label.
 pub(super) fn is_label(text: &str) -> bool {

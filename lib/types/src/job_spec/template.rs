@@ -282,6 +282,19 @@ impl Variable {
         matches!(self, Variable::Window(_) | Variable::WindowStart | Variable::WindowEnd)
     }
 
+    /// Returns whether the value identifies a run or an attempt, by its time or its ID.
+    pub fn identifies_run(&self) -> bool {
+        let is_date = matches!(self, Variable::RunLogicalDate | Variable::RunDate | Variable::Date(_));
+        let is_id = matches!(self, Variable::RunId | Variable::RunDir | Variable::Attempt);
+        is_date || is_id || self.is_window_variable()
+    }
+
+    /// Returns whether the value differs between the tasks of an array.
+    pub fn is_per_task(&self) -> bool {
+        let is_element = matches!(self, Variable::Output { element: Element::OwnIndex, .. });
+        is_element || *self == Variable::TaskIndex || self.is_task_value()
+    }
+
     /// Returns whether the value is supplied by a user or a task, and can therefore be any text.
     pub fn is_data(&self) -> bool {
         self.param().is_some() || self.is_task_value() || matches!(self, Variable::Output { .. })

@@ -13,8 +13,8 @@ use berth_types::fixtures::{test_job, test_node, test_options, test_task};
 use berth_types::id::{RunHandle, RunId, TaskHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Count, ExecutorKind, FakeProgram, JobSpec, OptionTree, Param, ParamKind, ProgramSpec, Remote, Retry,
-    TaskSpec, Transfer, Trigger,
+    Count, ExecutorKind, FakeProgram, JobSpec, Metadata, OptionTree, Param, ParamKind, ProgramSpec, Remote,
+    Retry, TaskSpec, Transfer, Trigger,
 };
 use berth_types::model::{Progress, RemoteJobState, Usage};
 use berth_types::reason::{EndReason, FailureSource};
@@ -195,6 +195,33 @@ fn array_shards_transfer_unless_destination_is_per_task() {
     };
     assert_eq!(shard_of("/out/"), Some(Shard { index: 0, count: 3 }));
     assert_eq!(shard_of("/out/${task.index}/"), None);
+}
+
+#[test]
+fn backup_gets_its_templates_and_the_name_of_the_original_job() {
+    let backup_of = |to: &str, original: Option<&str>| {
+        let location = |text: &str| Template::parse(text).unwrap();
+        let options = test_options(r#"{"include": ["${run.date}*"], "backup": {"generations": 7}}"#);
+        let from = location("/in/${task.index}/${run.id}/");
+        let program = ProgramSpec::Transfer(Transfer { options, ..Transfer::new(from, location(to)) });
+        let task = TaskSpec { program, count: Count::Fixed(2), ..test_task("copy", &[]) };
+
+        let mut job = test_job("count", vec![task]);
+        job.metadata.labels.extend(original.map(|name| (Metadata::COPY_OF.to_owned(), name.to_owned())));
+        let launch = launch_of(Scenario::of_job(job).assignment(0, 1).unwrap());
+        transfer_of(&launch).attempt.backup.unwrap()
+    };
+
+    let expected = document::BackupTask {
+        job: "count".to_owned(),
+        from: "/in/1/${run.id}/".to_owned(),
+        include: vec!["${run.date}*".to_owned()],
+        ..document::BackupTask::default()
+    };
+    assert_eq!(backup_of("/out/${task.index}/", None), expected);
+
+    let trial = backup_of("/out/", Some("nightly"));
+    assert_eq!((trial.job.as_str(), trial.is_trial, trial.shares_destination), ("nightly", true, true));
 }
 
 #[test]

@@ -10,12 +10,14 @@
 //! running. A rerun after a success is new work.
 
 use berth_types::assignment::document::{
-    self, Document, RemoteAttempt, RemoteText, Shard, SqlAttempt, Subject, TransferAttempt, Tree, Value,
+    self, BackupTask, Document, RemoteAttempt, RemoteText, Shard, SqlAttempt, Subject, TransferAttempt, Tree,
+    Value,
 };
 use berth_types::assignment::{FileSource, LaunchFile, Part, TRANSFER_DIR};
-use berth_types::job_spec::template::{Piece, Template};
+use berth_types::job_spec::template::{Piece, Template, Variable};
 use berth_types::job_spec::{
-    CONNECTION_PREFIX, Condition, ConditionKind, OptionTree, Remote, Sql, Transfer, Wait,
+    CONNECTION_PREFIX, Condition, ConditionKind, Metadata, OptionTree, OptionValue, Remote, Sql, Transfer,
+    Wait,
 };
 use berth_types::model::{Attempt, AttemptState};
 use berth_types::reason::EndReason;
@@ -44,6 +46,7 @@ impl LaunchContext<'_> {
                 memory_bytes: self.spec.memory_max.or_else(|| self.spec.resources.get(MEMORY).copied()),
                 shard: is_sharded.then_some(Shard { index: self.index, count: self.step.size }),
                 rerun: self.reruns(),
+                backup: self.backup_task(transfer)?,
                 ..transfer.base_attempt()
             },
         });
@@ -53,6 +56,57 @@ impl LaunchContext<'_> {
             files.push(file(name, FileSource::SecretText(vec![Part::Secret(secret)])));
         }
         Ok(files)
+    }
+
+    /// Returns what all runs of this task have in common, if it writes a backup.
+    fn backup_task(&self, transfer: &Transfer) -> Result<Option<BackupTask>, Error> {
+        if transfer.options.get("backup").and_then(|backup| backup.get("generations")).is_none() {
+            return Ok(None);
+        }
+
+        let patterns = |name: &str| -> Result<Vec<String>, Error> {
+            let list = transfer.options.get(name).and_then(OptionValue::as_list).unwrap_or_default();
+            let templates = list.iter().filter_map(OptionValue::as_text);
+            templates.map(|pattern| self.render_except(pattern, Variable::identifies_run)).collect()
+        };
+
+        // An earlier task may name the source, as when it takes a snapshot.
+        let moves_source = |variable: &Variable| {
+            variable.identifies_run()
+                || (matches!(variable, Variable::Output { .. }) && !variable.is_per_task())
+        };
+
+        let has_own_destination =
+            transfer.to.variables().any(|used| self.depends_on(used, Variable::is_per_task));
+        let original = self.state.spec(self.run.spec).metadata.labels.get(Metadata::COPY_OF);
+        Ok(Some(BackupTask {
+            job: original.map_or(self.job, String::as_str).to_owned(),
+            is_trial: original.is_some() && transfer.only.is_none(),
+            shares_destination: self.index > 0 && !has_own_destination,
+            from: self.render_except(&transfer.from, moves_source)?,
+            include: patterns("include")?,
+            exclude: patterns("exclude")?,
+        }))
+    }
+
+    /// Renders a template, but leaves the variables that `is_kept` selects as they are written.
+    fn render_except(&self, template: &Template, is_kept: fn(&Variable) -> bool) -> Result<String, Error> {
+        template.render(|variable| {
+            let alone = Template::from(Piece::Variable(variable.clone()));
+            if self.depends_on(variable, is_kept) { Ok(alone.to_string()) } else { self.render(&alone) }
+        })
+    }
+
+    /// Returns whether `matches` holds for a variable, or for one in the default that a parameter has in this run.
+    fn depends_on(&self, variable: &Variable, matches: fn(&Variable) -> bool) -> bool {
+        let Some(name) = variable.param() else { return matches(variable) };
+        if self.run.params.as_ref().is_some_and(|values| values.contains_key(name)) {
+            return false;
+        }
+
+        let params = &self.state.spec(self.run.spec).params;
+        let default = params.iter().find(|param| param.name == name).and_then(|param| param.default.as_ref());
+        default.is_some_and(|default| default.variables().any(matches))
     }
 
     /// Returns the number of times that the whole step or this item was rerun. Retrying a failed task does not count.
