@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 
 use berth_client::api::{RunView, StepState, TaskView};
 use berth_client::{Client, TaskFilter, time};
-use berth_transfer_spec::document::{Mode, PLANNED_JOB_VARIABLE};
+use berth_transfer_spec::document::Mode;
 use berth_types::job_spec::template::{Piece, Template, Variable};
 use berth_types::job_spec::{
-    Count, Data, FileContent, Inspection, JobSpec, ProgramSpec, TaskRole, TaskSpec, Trigger, link_groups,
-    scopes_of,
+    Count, Data, FileContent, Inspection, JobSpec, Metadata, ProgramSpec, TaskRole, TaskSpec, Trigger,
+    link_groups, scopes_of,
 };
 use berth_types::name::pluralize;
 use berth_types::time::Timestamp;
@@ -189,6 +189,8 @@ fn generations(session: &Session, location: &str, key_file: Option<&Path>) -> Re
             let number = |name: &str| generation[name].as_u64().unwrap_or_default();
             let state = if generation["damaged"] == true {
                 "damaged"
+            } else if generation["trial"] == true && generation["complete"] == true {
+                "trial"
             } else if generation["complete"] == true {
                 "complete"
             } else {
@@ -245,6 +247,7 @@ fn read_only_transfers(
     let mode = if run.is_some() { "verify" } else { "plan" };
     let steps = run.map(|run| run.steps.as_slice()).unwrap_or_default();
     substitute_identity(&mut spec, run.map(|run| run.id.as_str()));
+    spec.metadata.labels.entry(Metadata::COPY_OF.to_owned()).or_insert_with(|| spec.name.clone());
 
     let mut tasks: Vec<TaskSpec> = Vec::new();
     let mut used_groups = BTreeSet::new();
@@ -272,9 +275,6 @@ fn read_only_transfers(
         if let Err(error) = transfer.check_options() {
             session.output.warn(&format!("skipping task `{}`: {error}", task.name));
             continue;
-        }
-        if run.is_none() {
-            task.env.push((PLANNED_JOB_VARIABLE.to_owned(), Template::literal(spec.name.clone())));
         }
         used_groups.extend(scopes_of(&task.name).map(str::to_owned));
         tasks.push(task);

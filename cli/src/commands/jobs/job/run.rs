@@ -11,7 +11,7 @@ use berth_client::api::{JobView, RunStatus, wait_reason};
 use berth_client::{Client, Error, IdempotencyKey, RunFilter, Submit, Submitted};
 use berth_proto::convert::job_spec;
 use berth_spec::Code;
-use berth_types::job_spec::{JobSpec, Overlap, Schedule, TaskSpec};
+use berth_types::job_spec::{JobSpec, Metadata, Overlap, Schedule, TaskSpec};
 use berth_types::name::{NAME_MAX, pluralize};
 use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
@@ -356,6 +356,7 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec, force: bool) -> Re
         spec.warnings.push(format!("the trial starts a real run of the registered job `{child}`"));
     }
 
+    job.metadata.labels.insert(Metadata::COPY_OF.to_owned(), job.name.clone());
     *job = without_triggers(client, JobSpec { name, ..job.clone() }).await?;
     Ok(true)
 }
