@@ -34,6 +34,8 @@ use crate::raft_log::{Deadlines, Request};
 const STAGING_DIR: &str = "backup-staging";
 /// The only file of each generation.
 const FILE_NAME: &str = "berth.backup";
+/// The file in the staging directory to which `berth-transfer` writes its outputs, as `key=value` lines.
+const OUTPUTS_FILE: &str = "outputs";
 /// The number of generations to retain when storing an incomplete backup, so that it does not expire the last
 /// complete ones. This is the highest value that `berth-transfer` accepts.
 const GENERATIONS_MAX: u32 = 10_000;
@@ -196,7 +198,8 @@ impl ScheduledBackups {
             && self.age().is_none_or(|age| age >= self.config.interval)
     }
 
-    /// Stores a backup. Returns a warning if it is incomplete, or would be lost with this server.
+    /// Stores a backup. Returns a warning if it is incomplete or would be lost with this server, or if the transfer
+    /// has one, as when retention has stopped.
     async fn back_up(&self) -> Result<Option<String>, Error> {
         let log = &self.source.log;
         if self.series().is_none() {
@@ -217,13 +220,14 @@ impl ScheduledBackups {
         self.commit(Command::RecordBackup(as_of)).await?;
         tracing::info!(to = self.config.to, summary, "backup stored");
 
-        if warning.is_some() || self.config.connection.is_some() {
-            return Ok(warning);
-        }
-
-        let to = PathBuf::from(&self.config.to);
+        let config = self.config.clone();
         let staging = self.staging.clone();
-        Ok(spawn_blocking(move || own_disk_warning(&to, &staging)).await.map_err(io::Error::other)?)
+        let warnings = spawn_blocking(move || {
+            let is_on_disk = warning.is_none() && config.connection.is_none();
+            let own = if is_on_disk { own_disk_warning(Path::new(&config.to), &staging) } else { warning };
+            alarm_text(own, transfer_warning(&staging))
+        });
+        Ok(warnings.await.map_err(io::Error::other)?)
     }
 
     async fn commit(&self, command: Command) -> Result<(), Error> {
@@ -246,6 +250,7 @@ impl ScheduledBackups {
         command.env("BERTH_LOGICAL_DATE", as_of.rfc3339());
         // The staged file is the same source in every server's directory.
         command.env("BERTH_RUN_DIR", &dir);
+        command.env("BERTH_OUTPUT", dir.join(OUTPUTS_FILE));
 
         let Ok(output) = timeout(TRANSFER_TIMEOUT, command.output()).await else {
             return Err(Error::Transfer("the transfer timed out".to_owned()));
@@ -271,11 +276,19 @@ impl ScheduledBackups {
 }
 
 /// Reports both causes, so that a lasting warning cannot hide that backups have stopped.
-fn alarm_text(problem: Option<String>, overdue: Option<String>) -> Option<String> {
-    match (problem, overdue) {
-        (Some(problem), Some(overdue)) => Some(format!("{problem}; {overdue}")),
-        (problem, overdue) => problem.or(overdue),
+fn alarm_text(first: Option<String>, second: Option<String>) -> Option<String> {
+    match (first, second) {
+        (Some(first), Some(second)) => Some(format!("{first}; {second}")),
+        (first, second) => first.or(second),
     }
+}
+
+/// Returns the output `warnings` of the transfer that was staged in `dir`, unless it is empty.
+fn transfer_warning(dir: &Path) -> Option<String> {
+    let outputs = fs::read_to_string(dir.join(OUTPUTS_FILE)).ok()?;
+    let warnings = outputs.lines().find_map(|line| line.strip_prefix("warnings="))?;
+    (!warnings.is_empty())
+        .then(|| format!("the newest scheduled backup was stored with a warning: {warnings}"))
 }
 
 /// Writes a verified backup and the spec of its transfer to `dir`. Returns a warning if the backup is incomplete.
@@ -347,6 +360,19 @@ mod tests {
         let both = alarm_text(Some("own disk".into()), Some("overdue".into()));
         assert_eq!(both.as_deref(), Some("own disk; overdue"));
         assert_eq!(alarm_text(None, None), None);
+    }
+
+    #[test]
+    fn reports_the_warnings_of_the_transfer() {
+        let dir = tempfile::tempdir().unwrap();
+        let warning_of = |outputs: &str| {
+            fs::write(dir.path().join(OUTPUTS_FILE), outputs).unwrap();
+            transfer_warning(dir.path())
+        };
+
+        assert_eq!(warning_of("skipped=0\nwarnings=\nfiles=1\n"), None);
+        let warning = warning_of("skipped=0\nwarnings=retention was skipped\nfiles=1\n").unwrap();
+        assert!(warning.ends_with(": retention was skipped"), "{warning}");
     }
 
     #[test]
