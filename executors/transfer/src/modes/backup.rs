@@ -252,20 +252,21 @@ impl<'a> Backup<'a> {
         let started = Timestamp::now();
         let id = random_id();
 
-        let series = series::name(spec)?;
-        series::ensure_owns(&series, &earlier, repository.location())?;
-
         let mut trailer = Trailer {
             started_ns: started.as_nanosecond().try_into().unwrap_or(i64::MAX),
             sequence: last.unwrap_or(0).saturating_add(1),
             // A backup that was started from a shell is a run of its own.
             run: short_hash(&task::run_key().unwrap_or_else(|| id.clone())),
-            series,
+            series: series::name(spec)?,
+            tenant: series::tenant(),
+            trial: spec.options.backup_task.as_ref().is_some_and(|task| task.is_trial),
+            scope: Scope::new(spec, &*source, &earlier)?,
             root: source.private_root()?,
             directory: source.root()?.map(|root| SourceDirectory::of(&spec.report, root)),
             complete: true,
             ..Trailer::default()
         };
+        series::ensure_owns(&trailer, &earlier, repository.location())?;
 
         let mut time = logical_date().unwrap_or(started);
         if generation::is_future(time.as_millisecond(), &trailer) {
@@ -275,7 +276,6 @@ impl<'a> Backup<'a> {
             time = started;
         }
         trailer.time_ms = time.as_second() * 1000;
-        trailer.scope = Scope::new(spec, &*source, time)?;
 
         let mut backup =
             Backup { spec, source, repository, started, name: generation::name(time, &id), trailer };
@@ -296,6 +296,7 @@ impl<'a> Backup<'a> {
     fn warn_about_later(&self, earlier: &[Generation]) {
         let is_later = |Generation { trailer, .. }: &&Generation| {
             trailer.complete
+                && !trailer.trial
                 && trailer.time_ms > self.trailer.time_ms
                 && !generation::is_future(trailer.time_ms, &self.trailer)
         };
@@ -369,6 +370,9 @@ impl<'a> Backup<'a> {
         let capture = Capture::new(self.spec, &*self.source, &pieces, counts, self.started);
         let tally = capture.run(selection, previous, &mut writer)?;
         pieces.sync()?;
+
+        // The backups that have finished meanwhile must not count toward this generation's age.
+        writer.set_ordinals(Ordinals::of(&self.name, &self.add_to(self.repository.generations()?)));
         let manifest = writer.finish(&self.name)?;
 
         // The source may have been unmounted or emptied after it was listed.
@@ -396,21 +400,25 @@ impl<'a> Backup<'a> {
     ///
     /// Until then, only the lease protects the generation's objects from a sweep, and nothing shows a backup of
     /// another series, or with another key, that the location is taken. So all this is checked before and after
-    /// the write, and the manifest is deleted again if the second check fails. Of two first backups that race, at
-    /// least one sees the other.
+    /// the write, and the manifest is deleted again if the second check finds a fault. Of two first backups that
+    /// race, at least one sees the other.
     fn publish(&self, manifest: &Manifest, lease: &Lease) -> Result<(), Error> {
         let check = || {
             lease.ensure_unbroken()?;
-            series::ensure_owns(
-                &self.trailer.series,
-                &self.repository.generations()?,
-                self.repository.location(),
-            )
+            series::ensure_owns(&self.trailer, &self.repository.generations()?, self.repository.location())
         };
 
         check()?;
         self.repository.publish(manifest)?;
+        let was_protected = lease.ensure_fresh().is_ok();
         let Err(error) = check() else { return Ok(()) };
+
+        // A failed request proves nothing, and another backup may already have counted this generation.
+        let is_refuted = error.kind == Kind::Invalid || error == lease::lost();
+        if was_protected && !is_refuted {
+            let message = format!("generation {} was written, but cannot be confirmed: {error}", self.name);
+            return Err(Error { message, ..error });
+        }
 
         match self.repository.withdraw(&self.name) {
             Ok(()) => Err(error),

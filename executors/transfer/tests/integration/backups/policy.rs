@@ -6,9 +6,9 @@
 //! `text`.
 
 use anyhow::{Context as _, Result, ensure};
-use berth_transfer_spec::document::PLANNED_JOB_VARIABLE;
 
 use super::{BACKUP, Paused, RESTORE, generations, run_on, source};
+use crate::objects::proxy::Proxy;
 use crate::support::{Azurite, ObjectStore as _, Run, Workspace, exit, wait_for};
 
 const TREE: &str = "mkdir db logs; echo 1 > db/a; echo 22 > logs/b.log; echo 333 > c";
@@ -25,6 +25,11 @@ fn run_job(workspace: &Workspace, date: &str, changes: &[(&str, &str)], spec: &s
     let run = [("BERTH_RUN_ID", date), ("BERTH_LOGICAL_DATE", &time), ("BERTH_NODE", "n1")];
     let task = [("BERTH_TENANT", "acme"), ("BERTH_JOB", "nightly"), ("BERTH_TASK", "files")];
     run_with(workspace, &[&run[..], &task, changes].concat(), spec)
+}
+
+/// Returns the line of a spec with what the servers say about the task of `run_job`. `fields` starts with a comma.
+fn task_of(from: &str, fields: &str) -> String {
+    format!("task {{\"job\": \"nightly\", \"from\": \"{from}\"{fields}}}\n")
 }
 
 fn names(workspace: &Workspace, location: &str) -> Result<Vec<String>> {
@@ -90,8 +95,8 @@ fn job_has_its_own_series_and_continues_it_after_a_rename() -> Result<()> {
     let refusal = refusal.expect(exit::INVALID, "belongs to series")?;
 
     // A plan runs as a copy of the job, and only the first task of an array does anything.
-    let copy = [("BERTH_JOB", "nightly-plan"), (PLANNED_JOB_VARIABLE, "nightly")];
-    run_job(&workspace, "2026-01-02", &copy, &format!("{spec}only plan"))?
+    let plan = format!("{spec}only plan\n{}", task_of("$DIR/s/", ""));
+    run_job(&workspace, "2026-01-02", &[("BERTH_JOB", "nightly-plan")], &plan)?
         .expect(exit::OK, "1 would be deleted")?;
     run_job(&workspace, "2026-01-02", &[], &format!("{spec}share 1/2"))?.expect(exit::OK, "")?;
     ensure!(state(&workspace)? == before);
@@ -118,10 +123,100 @@ fn job_continues_on_another_node_and_with_the_paths_of_another_run() -> Result<(
             source("echo 1 > a; for dir in run-n1 run-n2 2026-01-01 2026-01-02; do cp -r . ../$dir; done")?;
         for (date, node) in [("2026-01-01", "n1"), ("2026-01-02", "n2")] {
             let run_dir = workspace.path(format!("run-{node}")).display().to_string();
-            let spec =
-                format!("from {}\nto bk/\ngenerations 1", from.replace("NODE", node).replace("DATE", date));
+            let task =
+                task_of(&from.replace("$DIR/run-NODE", "${run.dir}").replace("DATE", "${run.date}"), "");
+            let from = from.replace("NODE", node).replace("DATE", date);
+            let spec = format!("from {from}\nto bk/\ngenerations 1\n{task}");
             run_job(&workspace, date, &[("BERTH_NODE", node), ("BERTH_RUN_DIR", &run_dir)], &spec)?
                 .expect(exit::OK, "")?;
+        }
+        ensure!((names(&workspace, "bk/")?.len() == 2) == is_pinned, "{from}");
+    }
+    Ok(())
+}
+
+#[test]
+fn source_and_patterns_move_with_their_templates() -> Result<()> {
+    let workspace = source("mkdir 7f c2 e9; for id in *; do echo 1 | tee $id/$id.sql $id/$id.tmp; done")?;
+    let backup = |date: &str, id: &str, include: &str| {
+        let patterns = format!(r#", "include": ["{include}"], "exclude": ["${{run.id}}.tmp"]"#);
+        let task = task_of("s/${run.id}/", &patterns);
+        let spec = format!("from s/{id}/\nto bk/\ngenerations 1\ninclude {id}.*\nexclude {id}.tmp\n{task}");
+        run_job(&workspace, date, &[], &spec)?.expect(exit::OK, "")
+    };
+    backup("2026-01-01", "7f", "${run.id}.*")?;
+    backup("2026-01-02", "c2", "${run.id}.*")?.expect_output("warnings", "")?.expect_output("deleted", 1)?;
+    backup("2026-01-03", "e9", "e9.*")?.expect(exit::OK, "expires after").map(drop)
+}
+
+#[test]
+fn named_series_with_a_new_host_every_time_pins_only_its_first_generations() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let spec = format!("{KEEP_TWO}series files");
+    for number in 1..=10 {
+        let run = run_with(&workspace, &[("BERTH_NODE", &format!("container-{number}"))], &spec)?;
+        let run = run.expect(exit::OK, "")?;
+        ensure!(run.output("warnings").is_empty() == !(2..=6).contains(&number), "{number}: {run:?}");
+    }
+    ensure!(names(&workspace, "bk/")?.len() == 2);
+    Ok(())
+}
+
+#[test]
+fn named_series_is_not_shared_by_tenants_or_the_tasks_of_an_array() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let spec = "from s/\nto bk/\ngenerations 1\nseries db\n";
+    run_job(&workspace, "2026-01-01", &[], spec)?.expect(exit::OK, "")?;
+
+    let before = state(&workspace)?;
+    run_job(&workspace, "2026-01-02", &[("BERTH_TENANT", "globex")], spec)?
+        .expect(exit::INVALID, "tenant `acme`")?;
+    let second = format!("{spec}{}", task_of("s/", r#", "shares_destination": true"#));
+    run_job(&workspace, "2026-01-01", &[], &second)?.expect(exit::INVALID, "${task.index}")?;
+    ensure!(state(&workspace)? == before);
+
+    // A shell has no tenant.
+    workspace.run(spec)?.expect(exit::OK, "").map(drop)
+}
+
+#[test]
+fn trial_neither_claims_a_location_nor_displaces_a_generation() -> Result<()> {
+    let workspace = source("echo real > a; mkdir ../edited; echo edited > ../edited/a")?;
+    let deployed = |date: &str| {
+        run_job(&workspace, date, &[], &format!("{KEEP_TWO}{}", task_of("s/", "")))?.expect(exit::OK, "")
+    };
+    let trial = |date: &str, from: &str| {
+        let task = task_of(from, r#", "is_trial": true"#);
+        let spec = format!("from {from}\nto bk/\ngenerations 1\nexact true\n{task}");
+        run_job(&workspace, date, &[("BERTH_JOB", "nightly-trial")], &spec)
+    };
+
+    trial("2026-01-01", "edited/")?.expect(exit::OK, "is a trial's")?;
+    deployed("2026-01-02")?.expect_output("deleted", 0)?;
+    deployed("2026-01-03")?.expect_output("deleted", 1)?;
+
+    workspace.sh("echo tried > s/a")?;
+    trial("2026-01-04", "edited/")?.expect(exit::INVALID, "belongs to series")?;
+    trial("2026-01-04", "s/")?.expect(exit::OK, "")?.expect_output("deleted", 0)?;
+    workspace.run(&format!("{RESTORE}exact true"))?.expect(exit::OK, "")?;
+    ensure!(workspace.read("out/a")? == b"real\n");
+
+    deployed("2026-01-05")?;
+    let days: Vec<String> = names(&workspace, "bk/")?.iter().map(|name| name[8..10].to_owned()).collect();
+    ensure!(days == ["03", "04", "05"], "{days:?}");
+    Ok(())
+}
+
+#[test]
+fn backup_from_a_script_in_a_task_continues_on_another_node() -> Result<()> {
+    for (from, is_pinned) in [("pipe:echo dump", false), ("$DIR/s/", true)] {
+        let workspace = source("echo 1 > a; mkdir ../n1 ../n2")?;
+        for (node, task, code) in
+            [("n1", "dump", exit::OK), ("n2", "dump", exit::OK), ("n2", "other", exit::INVALID)]
+        {
+            let mut command = workspace.command(&format!("from {from}\nto $DIR/bk/\ngenerations 1"))?;
+            command.current_dir(workspace.path(node)).env("BERTH_NODE", node).env("BERTH_TASK", task);
+            Run::of(&mut command)?.expect(code, "")?;
         }
         ensure!((names(&workspace, "bk/")?.len() == 2) == is_pinned, "{from}");
     }
@@ -357,6 +452,80 @@ fn credentials_that_cannot_delete_still_back_up() -> Result<()> {
     Ok(())
 }
 
+/// Creates a source whose connection `lake` leads through a proxy.
+fn behind_proxy(azurite: &Azurite) -> Result<(Workspace, Proxy)> {
+    let account = azurite.account();
+    account.create("raw")?;
+    let proxy = Proxy::start(azurite.server.port)?;
+    let workspace = source("echo 1 > a")?;
+    workspace.connect("lake", &proxy.redirect(&account.connection()))?;
+    Ok((workspace, proxy))
+}
+
+fn response(status: u16) -> String {
+    format!("HTTP/1.1 {status} Injected\r\ncontent-length: 0\r\n\r\n")
+}
+
+#[test]
+fn retention_deletes_what_a_rule_no_longer_keeps_immutable() -> Result<()> {
+    let Some(azurite) = Azurite::start()? else { return Ok(()) };
+    let (workspace, proxy) = behind_proxy(&azurite)?;
+    let backup = |day: u8, first_immutable: &'static str| {
+        proxy.intercept(move |head| {
+            let request = head.lines().next()?.strip_prefix("DELETE ")?;
+            let manifest = request.split("/generations/").nth(1);
+            let is_young =
+                request.contains("/leases/") || manifest.is_some_and(|name| name >= first_immutable);
+            is_young.then(|| response(409))
+        });
+        workspace.write("s/a", "x".repeat(day.into()))?;
+        run_on(&workspace, day, "from s/\nto az://lake/raw/bk/\ngenerations 1")?.expect(exit::OK, "")
+    };
+    let objects = || {
+        let listing = azurite.account().rclone(&["lsf", "-R", "--files-only", "store:raw/bk/objects"])?;
+        anyhow::Ok(listing.lines().count())
+    };
+
+    backup(1, "2026-01-01")?;
+    backup(2, "2026-01-01")?.expect(exit::OK, "retention was skipped")?;
+    backup(3, "2026-01-02")?.expect(exit::OK, "some expired generations")?.expect_output("deleted", 1)?;
+    ensure!(objects()? == 2);
+    backup(4, "2026-01-04")?.expect_output("warnings", "")?.expect_output("deleted", 2)?;
+    ensure!(objects()? == 1);
+    Ok(())
+}
+
+#[test]
+fn failed_request_does_not_withdraw_a_generation() -> Result<()> {
+    let Some(azurite) = Azurite::start()? else { return Ok(()) };
+    let (workspace, proxy) = behind_proxy(&azurite)?;
+    let mut is_published = false;
+    proxy.intercept(move |head| {
+        let request = head.lines().next()?;
+        is_published |= request.starts_with("PUT") && request.contains("/generations/");
+        (is_published && request.contains("comp=list") && request.contains("leases")).then(|| response(403))
+    });
+
+    let run = workspace.run("from s/\nto az://lake/raw/bk/\ngenerations 1")?;
+    ensure!(run.code != exit::OK && run.stderr.contains("cannot be confirmed"), "{run:?}");
+    workspace.run("from az://lake/raw/bk/\nto out/\nrestore latest")?.expect(exit::OK, "1 file").map(drop)
+}
+
+#[test]
+fn further_period_of_a_slow_backup_begins_when_it_ends() -> Result<()> {
+    let workspace = source(TREE)?;
+    let spec = "from s/\nto bk/\ngenerations 1\n";
+    let mut paused = Paused::start(&workspace, "bk", &[spec])?;
+    let slow = paused.backups.remove(0);
+    workspace.sh(&format!("kill -STOP {}; rm bk/leases/sweep.*", slow.0.id()))?;
+
+    let partial = || workspace.run(&format!("{spec}include db/"))?.expect(exit::OK, "");
+    (0..3).try_for_each(|_| partial().map(drop))?;
+    workspace.sh(&format!("kill -CONT {}", slow.0.id()))?;
+    slow.finish(exit::OK)?;
+    partial()?.expect(exit::OK, "expires after 1 more backup").map(drop)
+}
+
 /// Credentials that cannot overwrite must be able to renew a lease. This waits for the first renewal.
 #[test]
 fn renewal_is_a_new_file_that_goes_with_its_lease() -> Result<()> {
@@ -420,17 +589,34 @@ fn restore_fails_if_its_filters_match_nothing() -> Result<()> {
 
 #[test]
 fn mirroring_restore_keeps_what_the_backup_left_out() -> Result<()> {
-    // `c` changes after the backup, so nobody can tell whether it was too large or too old then.
-    for filter in ["exclude logs/", "exclude *.log", "include db/", "max_size 2", "newer_than 3600000"] {
-        let workspace = source(&format!("{TREE}; touch -d '1 day ago' c logs/b.log"))?;
+    for filter in ["exclude logs/", "exclude *.log", "include db/"] {
+        let workspace = source(TREE)?;
         workspace.run(&format!("{BACKUP}{filter}"))?.expect(exit::OK, "")?;
-        workspace.sh(
-            "echo > s/c; touch -d '1 minute' s/c; echo > s/db/stray; touch -d '1 minute ago' s/db/stray",
-        )?;
+        workspace.sh("echo > s/db/stray")?;
 
         let restore = workspace.run("from bk/\nto s/\nrestore latest\nmirror 100\nverify read_back")?;
         restore.expect(exit::OK, "")?.expect_output("deleted", 1)?;
         ensure!(files_in(&workspace, "s")? == "c db/a logs/b.log", "{filter}");
+    }
+    Ok(())
+}
+
+/// The copy of `c` at the destination is within the limits, whereas the source's no longer is.
+#[test]
+fn mirroring_restore_deletes_nothing_if_the_backup_had_limits() -> Result<()> {
+    for (limit, change) in
+        [("max_size 4", "echo larger > s/c"), ("newer_than 3600000", "touch -d '1 day ago' s/c")]
+    {
+        let workspace = source(TREE)?;
+        let mirror =
+            || workspace.run(&format!("{RESTORE}mirror 100\nverify read_back"))?.expect(exit::OK, "");
+        workspace.run(&format!("{BACKUP}{limit}"))?.expect(exit::OK, "")?;
+        mirror()?.expect_output("warnings", "")?;
+
+        workspace.sh(change)?;
+        workspace.run(&format!("{BACKUP}{limit}"))?.expect(exit::OK, "")?;
+        mirror()?.expect(exit::OK, "`mirror` deletes nothing")?.expect_output("deleted", 0)?;
+        ensure!(files_in(&workspace, "out")? == "c db/a logs/b.log", "{limit}");
     }
     Ok(())
 }
