@@ -141,7 +141,7 @@ struct Slot {
     entry_offset: u64,
 }
 
-/// The objects of a backup location, as of one listing, and those that this process has added since.
+/// The objects of a backup location, as of one listing, and those that this process has added or checked since.
 #[derive(Debug)]
 pub(super) struct Pieces {
     directory: Directory,
@@ -260,14 +260,19 @@ impl Pieces {
 
         // Another release of the compressor may have written an intact object of another length.
         if let Some(listed) = listed
-            && (listed == piece || self.read(digest).is_ok())
+            && listed != piece
+            && self.read(digest).is_ok()
         {
             return Ok(listed);
         }
 
         // A thread that finds the digest need not wait for the upload, whose failure fails the whole backup.
         let is_first = self.added.lock().unwrap_or_else(PoisonError::into_inner).insert(digest);
-        if is_first {
+
+        // After a power loss, a file that was never synced can have its name and its length, but not its content.
+        let is_intact =
+            || listed == Some(piece) && (!self.directory.is_file_system() || self.read(digest).is_ok());
+        if is_first && !is_intact() {
             let mut stored = content;
             stored.clear();
             stored.reserve_exact(stored_size);
@@ -282,7 +287,8 @@ impl Pieces {
 
     fn upload(&self, digest: Digest, bytes: &[u8]) -> Result<(), Error> {
         let path = digest.path();
-        let mut existing = self.listed(digest)?;
+        let faulty = self.listed(digest)?;
+        let mut existing = faulty.clone();
         let mut failure =
             Error::new(Kind::Conflict, format!("cannot write objects/{path}: it keeps changing"));
         for _ in 0..MAX_ATTEMPTS {
@@ -295,7 +301,8 @@ impl Pieces {
             }
 
             existing = self.directory.find(&path)?;
-            if existing.as_ref().is_some_and(|file| file.size == bytes.len() as u64) {
+            let is_new = |file: &Entry| faulty.as_ref().is_none_or(|faulty| faulty.version != file.version);
+            if existing.as_ref().is_some_and(|file| file.size == bytes.len() as u64 && is_new(file)) {
                 return Ok(());
             }
         }

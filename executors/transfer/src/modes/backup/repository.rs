@@ -351,6 +351,11 @@ impl Directory {
         })
     }
 
+    /// Returns `false` for an object store, which lists only what it has stored durably.
+    pub(super) fn is_file_system(&self) -> bool {
+        self.ends.sink.capabilities().directories
+    }
+
     /// Looks up one file.
     pub(super) fn find(&self, path: &str) -> Result<Option<Entry>, Error> {
         location::find_file(&self.spec, &Entry::at(path.into()))

@@ -156,6 +156,17 @@ fn missing_or_truncated_object_is_stored_again() -> Result<()> {
 }
 
 #[test]
+fn object_that_a_power_loss_has_zeroed_is_not_reused() -> Result<()> {
+    let workspace = source("seq 60000 > a; echo 2 > b")?;
+    workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    workspace.sh("rm bk/generations/*; shred -x -n 0 -z bk/objects/*/*")?;
+
+    workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    workspace.run(RESTORE)?.expect(exit::OK, "2 files")?;
+    workspace.sh("diff -r s out").map(drop)
+}
+
+#[test]
 fn damaged_manifest_fails_restore_and_protects_objects() -> Result<()> {
     let damages: [fn(&Workspace, &str) -> Result<()>; 4] = [
         |workspace, name| workspace.sh(&format!("truncate -s -1 bk/generations/{name}.*")).map(drop),
