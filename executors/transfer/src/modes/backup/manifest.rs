@@ -10,12 +10,13 @@
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::os::unix::fs::FileExt as _;
 
 use jiff::Timestamp;
 use percent_encoding::{percent_decode_str, percent_encode_byte};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
+use serde_json::value::RawValue;
 use zstd::stream::{Decoder, Encoder};
 
 use super::expiry::Ordinals;
@@ -23,12 +24,15 @@ use super::pieces::{COMPRESSION_LEVEL, Digest, MAX_OBJECT_SIZE, Piece};
 use super::series::Scope;
 use crate::error::{Error, Kind};
 use crate::store::{Entry, EntryKind, Owner, PrivateRoot, Properties};
+use crate::task::shutdown;
 
 const HEADER: &[u8] = b"{\"type\":\"header\",\"format\":\"berth-backup\",\"version\":2}\n";
 /// Maximum length of the trailer in bytes.
-const MAX_TRAILER_LEN: usize = 256 << 10;
+const MAX_TRAILER_LEN: u64 = 256 << 10;
 /// Maximum length of a record in bytes, which limits a file to about 3 TiB.
 const MAX_RECORD_LEN: u64 = 64 << 20;
+/// Maximum length of a record without its pieces. Other fields can take many times their length once they are parsed.
+const MAX_FIELDS_LEN: u64 = 1 << 20;
 /// The binary logarithm of the largest window that a manifest may ask the decompressor to allocate.
 const MAX_WINDOW_LOG: u32 = 23;
 
@@ -157,6 +161,21 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
+/// Returns `true` if the line of a record is within the limits. It does not hold the fields in memory.
+fn is_within_limits(line: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Outline<'a> {
+        #[serde(borrow)]
+        pieces: &'a RawValue,
+    }
+
+    let length = line.len() as u64;
+    let has_short_fields =
+        |outline: Outline<'_>| length - outline.pieces.get().len() as u64 <= MAX_FIELDS_LEN;
+    length <= MAX_FIELDS_LEN
+        || (length <= MAX_RECORD_LEN && serde_json::from_slice(line).is_ok_and(has_short_fields))
+}
+
 /// Percent-encodes `%` and the bytes that are not valid UTF-8.
 fn escape(bytes: &[u8]) -> String {
     let mut text = String::new();
@@ -235,9 +254,10 @@ impl Line {
 
 /// Writes a new manifest.
 pub(super) struct Writer {
-    file: BufWriter<Encoder<'static, NamedTempFile>>,
+    file: BufWriter<Encoder<'static, File>>,
     digest: Context,
     length: u64,
+    longest_line: u64,
     trailer: Trailer,
 }
 
@@ -248,13 +268,29 @@ impl Writer {
         file.include_checksum(true).map_err(temp_error)?;
 
         let trailer = Trailer { files: 0, bytes: 0, complete: true, ..trailer };
-        let mut writer =
-            Writer { file: BufWriter::new(file), digest: Context::new(&SHA256), length: 0, trailer };
+        let mut writer = Writer {
+            file: BufWriter::new(file),
+            digest: Context::new(&SHA256),
+            length: 0,
+            longest_line: 0,
+            trailer,
+        };
         writer.write(HEADER)?;
         Ok(writer)
     }
 
-    pub(super) fn push(&mut self, record: Record) -> Result<(), Error> {
+    /// Adds a record, unless a reader would refuse it.
+    pub(super) fn push(&mut self, mut record: Record) -> Result<(), Error> {
+        // A store may list a special entry with a size, but only files have content.
+        if !record.entry.is_file() {
+            record.entry.size = 0;
+        }
+        if !record.content.has_size(record.entry.size) {
+            let message =
+                format!("cannot back up {}: its pieces do not add up to its size", record.entry.path);
+            return Err(Error::new(Kind::Failed, message));
+        }
+
         match record.entry.kind {
             EntryKind::File | EntryKind::Symlink { .. } => self.trailer.files += 1,
             EntryKind::Unreadable { .. } => self.trailer.complete = false,
@@ -264,8 +300,9 @@ impl Writer {
 
         let line = Line::new(record);
         let text = json_line(&line)?;
-        if text.len() as u64 > MAX_RECORD_LEN {
-            let message = format!("cannot back up {}: it is larger than about 3 TiB; exclude it", line.path);
+        if !is_within_limits(&text) {
+            let cause = "it is larger than about 3 TiB, or its name and attributes exceed 1 MiB";
+            let message = format!("cannot back up {}: {cause}; exclude it", line.path);
             return Err(Error::new(Kind::Rejected, message));
         }
 
@@ -275,6 +312,7 @@ impl Writer {
     fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.digest.update(bytes);
         self.length += bytes.len() as u64;
+        self.longest_line = self.longest_line.max(bytes.len() as u64);
         self.file.write_all(bytes).map_err(temp_error)
     }
 
@@ -282,7 +320,7 @@ impl Writer {
         let finished_ms = Timestamp::now().as_millisecond();
         let trailer = Trailer { sha256: self.digest.finish().into(), finished_ms, ..self.trailer };
         let line = json_line(&trailer)?;
-        if line.len() > MAX_TRAILER_LEN {
+        if line.len() as u64 > MAX_TRAILER_LEN {
             return Err(Error::invalid(
                 "cannot write the manifest: its trailer is too long; use fewer filters",
             ));
@@ -291,7 +329,13 @@ impl Writer {
         self.file.write_all(&line).map_err(temp_error)?;
         let encoder = self.file.into_inner().map_err(|error| temp_error(error.into_error()))?;
         let file = encoder.finish().map_err(temp_error)?;
-        Ok(Manifest { name: name.to_owned(), trailer, file, length: self.length })
+        Ok(Manifest {
+            name: name.to_owned(),
+            trailer,
+            file,
+            length: self.length,
+            longest_line: self.longest_line,
+        })
     }
 }
 
@@ -302,9 +346,10 @@ pub(super) struct Manifest {
     pub(super) name: String,
     pub(super) trailer: Trailer,
     /// Compressed, but not encrypted.
-    file: NamedTempFile,
+    file: File,
     /// The offset of the trailer in the text.
     length: u64,
+    longest_line: u64,
 }
 
 impl Manifest {
@@ -312,33 +357,49 @@ impl Manifest {
     ///
     /// # Errors
     /// Returns [`Kind::Rejected`] if the manifest is damaged.
-    pub(super) fn check(name: &str, file: NamedTempFile) -> Result<Manifest, Error> {
+    pub(super) fn check(name: &str, file: File) -> Result<Manifest, Error> {
         let mut lines = Lines::open(name, &file)?;
         let mut digest = Context::new(&SHA256);
         digest.update(HEADER);
+
+        // Only the trailer is needed whole, so longer lines are read in parts.
+        let mut line_start = lines.end;
+        let mut longest_line = 0;
         loop {
-            lines.advance()?;
+            lines.advance(MAX_TRAILER_LEN)?;
             if lines.is_last()? {
                 break;
             }
 
             digest.update(&lines.line);
+            longest_line = longest_line.max(lines.end - line_start);
+            if longest_line > MAX_RECORD_LEN {
+                return Err(damaged(name, "an entry is too long"));
+            }
+            if lines.line.ends_with(b"\n") {
+                line_start = lines.end;
+            }
         }
 
         let Lines { line, end, .. } = lines;
-        let is_whole = line.len() <= MAX_TRAILER_LEN && line.ends_with(b"\n");
+        let is_whole = line.len() as u64 == end - line_start && line.ends_with(b"\n");
         let trailer: Option<Trailer> = if is_whole { serde_json::from_slice(&line).ok() } else { None };
         let trailer = trailer.ok_or_else(|| damaged(name, "it has no trailer"))?;
         if Digest::from(digest.finish()) != trailer.sha256 {
             return Err(damaged(name, "it does not match its checksum"));
         }
 
-        Ok(Manifest { name: name.to_owned(), trailer, file, length: end - line.len() as u64 })
+        Ok(Manifest { name: name.to_owned(), trailer, file, length: line_start, longest_line })
+    }
+
+    /// Returns `true` if reading the records may take more than a few megabytes.
+    pub(super) fn has_long_records(&self) -> bool {
+        self.longest_line > MAX_FIELDS_LEN
     }
 
     /// Returns the compressed text.
-    pub(super) fn frame(&self) -> io::Result<impl BufRead> {
-        self.file.reopen().map(BufReader::new)
+    pub(super) fn frame(&self) -> impl BufRead {
+        BufReader::new(FileReader { file: &self.file, offset: 0 })
     }
 
     /// Returns the records. Nothing follows an error.
@@ -351,7 +412,7 @@ impl Manifest {
                     return Ok(None);
                 }
 
-                lines.advance()?;
+                lines.advance(MAX_RECORD_LEN)?;
                 let record = lines.parse_record()?;
                 state = Some(Ok(lines));
                 Ok(Some(record))
@@ -361,10 +422,24 @@ impl Manifest {
     }
 }
 
+/// Reads a file at a position of its own, so that several readers can share it.
+struct FileReader<'a> {
+    file: &'a File,
+    offset: u64,
+}
+
+impl Read for FileReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.file.read_at(buffer, self.offset)?;
+        self.offset += length as u64;
+        Ok(length)
+    }
+}
+
 /// Reads the lines of a compressed manifest, in bounded memory.
 struct Lines<'a> {
     name: &'a str,
-    reader: BufReader<Decoder<'static, BufReader<File>>>,
+    reader: BufReader<Decoder<'static, BufReader<FileReader<'a>>>>,
     line: Vec<u8>,
     /// The offset in the text at which `line` ends.
     end: u64,
@@ -373,22 +448,24 @@ struct Lines<'a> {
 
 impl<'a> Lines<'a> {
     /// Reads the header.
-    fn open(name: &'a str, file: &NamedTempFile) -> Result<Lines<'a>, Error> {
-        let mut decoder = file.reopen().and_then(Decoder::new).map_err(temp_error)?;
+    fn open(name: &'a str, file: &'a File) -> Result<Lines<'a>, Error> {
+        let mut decoder = Decoder::new(FileReader { file, offset: 0 }).map_err(temp_error)?;
         decoder.window_log_max(MAX_WINDOW_LOG).map_err(temp_error)?;
 
         let mut lines =
             Lines { name, reader: BufReader::new(decoder), line: Vec::new(), end: 0, last_path: None };
-        lines.advance()?;
+        lines.advance(HEADER.len() as u64)?;
         if lines.line != HEADER {
             return Err(damaged(name, "it has no header that this release knows"));
         }
         Ok(lines)
     }
 
-    fn advance(&mut self) -> Result<(), Error> {
+    /// Reads to the end of the line, but at most `limit` bytes.
+    fn advance(&mut self, limit: u64) -> Result<(), Error> {
+        shutdown::check()?;
         self.line.clear();
-        let read = self.reader.by_ref().take(MAX_RECORD_LEN).read_until(b'\n', &mut self.line);
+        let read = self.reader.by_ref().take(limit).read_until(b'\n', &mut self.line);
         self.end += read.map_err(|error| read_error(self.name, error))? as u64;
         Ok(())
     }
@@ -399,7 +476,8 @@ impl<'a> Lines<'a> {
 
     fn parse_record(&mut self) -> Result<Record, Error> {
         // The parser's message could quote a whole line.
-        let line = self.line.strip_suffix(b"\n").and_then(|text| serde_json::from_slice::<Line>(text).ok());
+        let is_whole = self.line.ends_with(b"\n") && is_within_limits(&self.line);
+        let line: Option<Line> = if is_whole { serde_json::from_slice(&self.line).ok() } else { None };
         let record =
             line.and_then(Line::into_record).ok_or_else(|| damaged(self.name, "an entry is invalid"))?;
 
@@ -417,9 +495,9 @@ fn read_error(name: &str, error: io::Error) -> Error {
     if error.raw_os_error().is_some() { temp_error(error) } else { damaged(name, error) }
 }
 
-/// Creates a file that only its owner can read.
-pub(super) fn temp_file() -> Result<NamedTempFile, Error> {
-    NamedTempFile::with_prefix("berth-backup-").map_err(temp_error)
+/// Creates a file without a name, so that no plaintext remains after the process is killed.
+pub(super) fn temp_file() -> Result<File, Error> {
+    tempfile::tempfile().map_err(temp_error)
 }
 
 /// Returns a buffer for at most one object.
@@ -456,6 +534,23 @@ mod tests {
         Manifest::check("g", file)?.records().collect()
     }
 
+    #[test]
+    fn only_pieces_make_a_record_long() {
+        let pieces = vec![Piece::from((Digest::default(), 1, 1)); 20_000];
+        let entry = Entry { size: 20_000, ..Entry::at(b"a".to_vec()) };
+        let record = Record { entry, content: Content { pieces, slice: None } };
+
+        let mut writer = Writer::new(Trailer::default()).unwrap();
+        writer.push(record.clone()).unwrap();
+        let long_name = Entry { size: 20_000, ..Entry::at(vec![b'b'; 1 << 20]) };
+        assert!(writer.push(Record { entry: long_name, ..record.clone() }).is_err());
+        assert!(writer.push(Record::of(record.entry.clone())).is_err());
+
+        let manifest = Manifest::check("g", writer.finish("g").unwrap().file).unwrap();
+        assert!(manifest.has_long_records());
+        assert!(manifest.records().eq([Ok(record)]));
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
@@ -476,7 +571,8 @@ mod tests {
             let mut writer = Writer::new(Trailer::default()).unwrap();
             records.iter().for_each(|record| writer.push(record.clone()).unwrap());
             let manifest = writer.finish("g").unwrap();
-            let bytes = std::fs::read(manifest.file.path()).unwrap();
+            let mut bytes = Vec::new();
+            manifest.frame().read_to_end(&mut bytes).unwrap();
             prop_assert_eq!(download(&bytes), Ok(records));
             prop_assert!(download(&bytes[..cut.index(bytes.len())]).is_err());
         }

@@ -48,6 +48,8 @@ pub(super) struct Repository {
     keys: Arc<Keys>,
     /// The manifests that have been checked, by path, so that this process checks each version once.
     checked: Mutex<HashMap<String, Generation>>,
+    /// Held while a manifest with long records is checked, because only one such record may fit in memory.
+    long_records: Mutex<()>,
 }
 
 impl Repository {
@@ -73,6 +75,7 @@ impl Repository {
             spec,
             keys,
             checked: Mutex::default(),
+            long_records: Mutex::default(),
         })
     }
 
@@ -199,6 +202,7 @@ impl Repository {
         };
 
         let checked = self.decode(&file, stored).and_then(|manifest| {
+            let _guard = manifest.has_long_records().then(|| self.long_records.lock());
             manifest.records().try_for_each(|record| record.map(drop))?;
             Ok(manifest.trailer)
         });
@@ -271,7 +275,7 @@ impl Repository {
         // Restrict the directory rather than the file. A backup to a local disk copies the file's mode.
         let dir = privacy::temp_dir("berth-backup-").map_err(temp_error)?;
         let stored = dir.path().join("manifest");
-        let seal = || self.keys.seal(&path, manifest.frame()?, File::create(&stored)?);
+        let seal = || self.keys.seal(&path, manifest.frame(), File::create(&stored)?);
         seal().map_err(temp_error)?;
 
         let to = format!("{}{path}", self.location());

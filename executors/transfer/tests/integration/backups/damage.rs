@@ -61,6 +61,7 @@ fn hostile_manifest_changes_nothing_outside_destination() -> Result<()> {
         vec![link.clone(), file("link")],
         vec![file("link/file"), link.clone()],
         vec![huge],
+        vec![json!({ "type": "special", "path": "p", "note": "x".repeat(2 << 20) })],
         vec![foreign],
         vec![piece(3)],
         vec![piece(u32::MAX.into())],

@@ -7,7 +7,7 @@
 use anyhow::{Result, ensure};
 
 use super::{BACKUP, KEY, Paused, RESTORE, keyed, source};
-use crate::support::{Workspace, exit};
+use crate::support::{Run, Workspace, exit};
 
 const WITH_KEY: &str = "encryption_key k\n";
 const OTHER_KEY: &str = "1111111111111111111111111111111111111111111111111111111111111111";
@@ -139,5 +139,17 @@ fn planted_plain_manifest_downgrades_nothing() -> Result<()> {
         workspace.run(spec)?.expect(exit::INVALID, "manifests of two kinds")?;
     }
     ensure!(state(&workspace)? == before);
+    Ok(())
+}
+
+#[test]
+fn decrypted_manifest_has_no_name_that_could_outlive_the_restore() -> Result<()> {
+    let workspace = source("echo 1 > a; mkdir ../tmp")?;
+    workspace.run(&keyed(&workspace, BACKUP)?)?.expect(exit::OK, "")?;
+
+    let restore =
+        keyed(&workspace, "from bk/\nto pipe:cat > out; find tmp -type f > named\nrestore latest\n")?;
+    Run::of(workspace.command(&restore)?.env("TMPDIR", workspace.path("tmp")))?.expect(exit::OK, "1 file")?;
+    ensure!(workspace.read("named")?.is_empty());
     Ok(())
 }
