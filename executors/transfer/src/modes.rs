@@ -121,6 +121,11 @@ fn start(spec: &TransferSpec, plan: plan::Plan) -> Result<Outcome, Error> {
         return next(spec);
     }
 
+    // A dump can take hours, which a wrong key would waste.
+    if plan.staging.is_some() && matches!(plan.work, Work::Backup(_)) {
+        backup::check_key(spec)?;
+    }
+
     match plan.staging {
         Some(Staging::Command) => pipe::from(spec, plan.work, next),
         Some(Staging::Documents) => documents::stage(spec, plan.work, next),

@@ -162,7 +162,8 @@ pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
 /// Reads all objects of a generation, and compares it with the source unless the spec has a data version.
 pub(crate) fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
     let repository = Repository::open(spec, &spec.to)?;
-    let manifest = repository.manifest(verify::select(spec, &repository.generations()?)?)?;
+    let generations = repository.generations_to_read(&Selector::Latest, &spec.report)?;
+    let manifest = repository.manifest(verify::select(spec, &generations)?)?;
     let verification = check_objects(spec, &repository, &manifest)?;
     if spec.options.data_version.is_some() {
         return Ok(verification);
@@ -182,7 +183,7 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
 pub(crate) fn check(spec: &TransferSpec) -> Result<Verification, Error> {
     let selector = Selector::parse(spec.options.restore.as_deref().unwrap_or("latest"))?;
     let repository = Repository::open(spec, &spec.from)?;
-    let generations = repository.generations()?;
+    let generations = repository.generations_to_read(&selector, &spec.report)?;
     let generation = selector.select(&generations, &spec.from)?;
     task::progress::warn(&format!("checking generation {}", generation.name));
 
@@ -211,7 +212,8 @@ fn check_objects(
 
 /// Lists the generations in `spec.from`, from the oldest to the newest.
 pub(crate) fn generations(spec: &TransferSpec) -> Result<Vec<Generation>, Error> {
-    let generations = Repository::open(spec, &spec.from)?.generations()?;
+    let generations =
+        Repository::open(spec, &spec.from)?.generations_to_read(&Selector::Latest, &spec.report)?;
     if generations.is_empty() && !spec.options.allow_empty {
         let message =
             format!("cannot list the generations in {}: it has none; check the location", spec.from);
@@ -222,6 +224,11 @@ pub(crate) fn generations(spec: &TransferSpec) -> Result<Vec<Generation>, Error>
         spec.report.warn(format_args!("the manifest of generation {} is damaged", generation.name));
     }
     Ok(generations)
+}
+
+/// Fails unless the key of a backup is valid and is that of its location.
+pub(crate) fn check_key(spec: &TransferSpec) -> Result<(), Error> {
+    Repository::open(spec, &spec.to)?.check_key()
 }
 
 /// Returns `true` if a value of `restore` selects the same generation whatever backups finish meanwhile.

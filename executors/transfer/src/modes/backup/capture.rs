@@ -462,7 +462,7 @@ fn unreadable(file: &Entry, reason: String) -> Record {
 }
 
 /// Returns the message of a source's error if it concerns one entry. An outage fails the backup instead.
-fn reason_of(error: Error) -> Result<String, Error> {
+pub(super) fn reason_of(error: Error) -> Result<String, Error> {
     if error.origin == Origin::Account {
         return Err(error);
     }

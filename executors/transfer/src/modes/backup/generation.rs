@@ -33,7 +33,7 @@ pub struct Generation {
     /// The time and a random suffix, as in `2026-01-31T03-00-00Z-5f0c2a91d3e7`.
     pub name: String,
     pub trailer: Trailer,
-    /// True if the manifest has no valid trailer. Only the time is then known, from the name.
+    /// True if the manifest cannot be read or is invalid. Only the time is then known, from the name.
     pub is_damaged: bool,
     /// The manifest, as the store lists it.
     pub(super) file: Entry,

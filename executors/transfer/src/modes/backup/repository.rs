@@ -5,23 +5,25 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{BufReader, Seek as _, Write as _};
+use std::io::{self, BufReader, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use jiff::Timestamp;
 
+use super::capture::reason_of;
 use super::envelope;
-use super::generation::{self, Generation};
+use super::generation::{self, Generation, Selector};
 use super::keys::Keys;
-use super::manifest::{Manifest, Trailer, buffer_of, damaged, temp_error, temp_file};
+use super::manifest::{Manifest, Trailer, damaged, temp_error, temp_file};
 use super::parallel::map_in_order;
 use super::pieces::Pieces;
 use crate::error::{Error, Kind};
+use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::location::{self, Endpoints};
 use crate::spec::options::Options;
 use crate::store::{self, Entry, EntryKind, PART_SIZE, Prune, WriteOutcome};
-use crate::task::progress::Counts;
+use crate::task::progress::{self, Counts};
 use crate::{copy, privacy};
 
 pub(super) const OBJECTS: &str = "objects/";
@@ -114,14 +116,51 @@ impl Repository {
         self.leases.clone()
     }
 
-    /// Lists the generations from the oldest to the newest. One counts as damaged unless all of its manifest is valid.
+    /// Lists the generations from the oldest to the newest. One counts as damaged unless all of its manifest can
+    /// be read and is valid.
     ///
     /// # Errors
     /// Returns [`Kind::Invalid`] if a manifest does not have this backup's key.
     pub(super) fn generations(&self) -> Result<Vec<Generation>, Error> {
         let files = self.manifest_files()?;
         self.ensure_own_key(&files)?;
+        self.describe_all(files)
+    }
 
+    /// Like [`Repository::generations`], for an operation that writes nothing. It reads only the manifest that
+    /// `selector` names, if any, and passes over foreign files, which a locked store may not let anyone remove.
+    pub(super) fn generations_to_read(
+        &self,
+        selector: &Selector,
+        report: &Report,
+    ) -> Result<Vec<Generation>, Error> {
+        let mut files = self.manifest_files()?;
+        if let Selector::Name(name) = selector
+            && files.iter().any(|file| split_file_name(file).0 == name)
+        {
+            files.retain(|file| split_file_name(file).0 == name);
+        }
+
+        // Someone who has forgotten to give the key must not get a forged, unencrypted generation instead.
+        let lacks_key =
+            !self.is_encrypted() && files.iter().any(|file| file.path.ends_with(ENCRYPTED_SUFFIX));
+        if lacks_key || !files.iter().any(|file| self.is_own(file)) {
+            self.ensure_own_key(&files)?;
+        }
+
+        let (own, foreign): (Vec<Entry>, Vec<Entry>) = files.into_iter().partition(|file| self.is_own(file));
+        for Entry { path, .. } in foreign {
+            report.notice(format_args!("{GENERATIONS}{path} was ignored: it has another key or format"));
+        }
+        self.describe_all(own)
+    }
+
+    /// Fails if a manifest does not have this backup's key, without reading any.
+    pub(super) fn check_key(&self) -> Result<(), Error> {
+        self.ensure_own_key(&self.manifest_files()?)
+    }
+
+    fn describe_all(&self, files: Vec<Entry>) -> Result<Vec<Generation>, Error> {
         let mut generations = Vec::new();
         let add = |generation| {
             generations.extend(generation);
@@ -137,7 +176,7 @@ impl Repository {
     /// Lists the files that are named after a generation, whatever their key or format.
     fn manifest_files(&self) -> Result<Vec<Entry>, Error> {
         let is_unrelated = |file: &Entry| generation::time_of(split_file_name(file).0).is_none();
-        self.generations.files().filter(|file| !file.as_ref().is_ok_and(is_unrelated)).collect()
+        self.generations.entries().filter(|file| !file.as_ref().is_ok_and(is_unrelated)).collect()
     }
 
     /// Returns what follows the first dot in the file names of this backup's manifests.
@@ -145,23 +184,29 @@ impl Repository {
         self.keys.id().map_or_else(|| PLAIN_EXTENSION.to_owned(), |id| format!("{id}{ENCRYPTED_SUFFIX}"))
     }
 
+    fn is_own(&self, file: &Entry) -> bool {
+        split_file_name(file).1 == self.extension()
+    }
+
     /// Fails unless all manifests have this backup's key. Passing over one would have its objects deleted, and
     /// reading an unencrypted one despite a key would let the store forge it.
     fn ensure_own_key(&self, files: &[Entry]) -> Result<(), Error> {
-        let extension = self.extension();
-        let is_own = |file: &Entry| split_file_name(file).1 == extension;
+        let is_own = |file: &Entry| self.is_own(file);
         let Some(foreign) = files.iter().find(|file| !is_own(file)) else { return Ok(()) };
 
         let (cause, remedy) = match split_file_name(foreign).1 {
-            PLAIN_EXTENSION => {
-                ("is not encrypted", "omit the key, or use a new location for encrypted backups")
-            }
+            PLAIN_EXTENSION => (
+                "is not encrypted",
+                "if the location was written with a key, it has been tampered with, so do not restore from it; \
+                 otherwise, encrypted backups need a new location",
+            ),
             other if !other.ends_with(ENCRYPTED_SUFFIX) => ("has an unknown format", "use a new location"),
             _ if self.is_encrypted() => ("has another key", "use that key, or a new location for a new key"),
             _ => ("is encrypted", "give its key in `backup.encryption_key` (`--key-file`)"),
         };
         let remedy = if files.iter().any(is_own) {
-            "the location has manifests of two kinds, so find out who wrote them, and move the foreign ones elsewhere"
+            "the location has manifests of two kinds, so find out who wrote them, and move the foreign ones elsewhere; \
+             a generation can still be restored by its name"
         } else {
             remedy
         };
@@ -191,24 +236,27 @@ impl Repository {
         let name = split_file_name(&file).0.to_owned();
         let Some(time) = generation::time_of(&name) else { return Ok(None) };
 
-        let Some(stored) = self.download(&file)? else {
-            if self.generations.find(&file.path)?.is_none() {
-                return Ok(None);
-            }
-
-            // Overlooking a manifest that still exists would have its objects deleted.
-            let message = format!("cannot read generation {name}: its manifest has just changed; try again");
-            return Err(Error::new(Kind::Conflict, message));
-        };
-
-        let checked = self.decode(&file, stored).and_then(|manifest| {
+        let checked = self.download(&file).and_then(|manifest| {
             let _guard = manifest.has_long_records().then(|| self.long_records.lock());
             manifest.records().try_for_each(|record| record.map(drop))?;
             Ok(manifest.trailer)
         });
         let trailer = match checked {
             Ok(trailer) => Some(trailer),
-            Err(Error { kind: Kind::Rejected, .. }) => None,
+            Err(error @ Error { kind: Kind::Rejected, .. }) => {
+                progress::warn(&error.message);
+                None
+            }
+            Err(Error { kind: Kind::NotFound, .. }) => {
+                if self.generations.find(&file.path)?.is_none() {
+                    return Ok(None);
+                }
+
+                // Overlooking a manifest that still exists would have its objects deleted.
+                let message =
+                    format!("cannot read generation {name}: its manifest has just changed; try again");
+                return Err(Error::new(Kind::Conflict, message));
+            }
             Err(error) => return Err(error),
         };
 
@@ -232,39 +280,26 @@ impl Repository {
     /// Downloads the manifest of a generation.
     ///
     /// # Errors
-    /// Returns [`Kind::Rejected`] if it is damaged, and [`Kind::NotFound`] if it has been deleted.
-    pub(super) fn manifest(&self, Generation { name, file, .. }: &Generation) -> Result<Manifest, Error> {
-        let deleted =
-            || Error::new(Kind::NotFound, format!("cannot read generation {name}: it has just been deleted"));
-        self.decode(file, self.download(file)?.ok_or_else(deleted)?)
+    /// Returns [`Kind::Rejected`] if it is damaged or unreadable, and [`Kind::NotFound`] if it has been deleted.
+    pub(super) fn manifest(&self, generation: &Generation) -> Result<Manifest, Error> {
+        self.download(&generation.file)
     }
 
-    /// Copies a manifest to a temporary file. Returns `None` if it has changed or been deleted.
-    fn download(&self, file: &Entry) -> Result<Option<File>, Error> {
-        let mut stored = tempfile::tempfile().map_err(temp_error)?;
-        let mut offset = 0;
-        while offset < file.size {
-            let mut buffer = buffer_of(PART_SIZE.min(file.size - offset));
-            if self.generations.read(file, offset, &mut buffer)?.is_none() {
-                return Ok(None);
-            }
-
-            stored.write_all(&buffer).map_err(temp_error)?;
-            offset += buffer.len() as u64;
+    /// Authenticates all of a manifest, and only then parses it. A forged one fails with its first segment.
+    fn download(&self, file: &Entry) -> Result<Manifest, Error> {
+        let name = split_file_name(file).0;
+        if let EntryKind::Unreadable { reason } = &file.kind {
+            return Err(damaged(name, reason));
         }
 
-        stored.rewind().map_err(temp_error)?;
-        Ok(Some(stored))
-    }
-
-    /// Authenticates all of a downloaded manifest, and only then parses it.
-    fn decode(&self, file: &Entry, stored: File) -> Result<Manifest, Error> {
-        let name = split_file_name(file).0;
+        let capacity = usize::try_from(file.size.clamp(1, PART_SIZE)).expect("a part fits in memory");
+        let stored =
+            BufReader::with_capacity(capacity, Download { directory: &self.generations, file, offset: 0 });
         let frame = temp_file()?;
-        match self.keys.open(&format!("{GENERATIONS}{}", file.path), BufReader::new(stored), &frame) {
+        match self.keys.open(&format!("{GENERATIONS}{}", file.path), stored, &frame) {
             Ok(()) => Manifest::check(name, frame),
             Err(error @ envelope::Error::NotAuthentic) => Err(damaged(name, error)),
-            Err(envelope::Error::Io(error)) => Err(temp_error(error)),
+            Err(envelope::Error::Io(error)) => Err(error.downcast::<Error>().unwrap_or_else(temp_error)),
         }
     }
 
@@ -328,6 +363,31 @@ fn split_file_name(file: &Entry) -> (&str, &str) {
     file.path.split_once('.').unwrap_or((&file.path, ""))
 }
 
+/// Reads a stored manifest. Its I/O errors wrap those of [`Repository::manifest`].
+struct Download<'a> {
+    directory: &'a Directory,
+    file: &'a Entry,
+    offset: u64,
+}
+
+impl Read for Download<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let name = split_file_name(self.file).0;
+        let length = buffer.len().min(usize::try_from(self.file.size - self.offset).unwrap_or(usize::MAX));
+        let error = match self.directory.read(self.file, self.offset, &mut buffer[..length]) {
+            Ok(Some(())) => {
+                self.offset += length as u64;
+                return Ok(length);
+            }
+            Ok(None) => {
+                Error::new(Kind::NotFound, format!("cannot read generation {name}: it has just been deleted"))
+            }
+            Err(error) => reason_of(error).map_or_else(|outage| outage, |reason| damaged(name, reason)),
+        };
+        Err(io::Error::other(error))
+    }
+}
+
 /// One of the directories of a backup location. Clones share their connections.
 #[derive(Debug, Clone)]
 pub(super) struct Directory {
@@ -344,14 +404,19 @@ impl Directory {
         Ok(Directory { ends: Arc::new(location::open(&spec)?), spec, writer: super::random_id() })
     }
 
-    /// Lists the regular files, in any order. A directory that does not exist is empty.
+    /// Lists the regular files and the unreadable entries, in any order. A directory that does not exist is empty.
+    pub(super) fn entries(&self) -> impl Iterator<Item = Result<Entry, Error>> + '_ {
+        let is_other = |entry: &Entry| !matches!(entry.kind, EntryKind::File | EntryKind::Unreadable { .. });
+        self.ends.sink.list(Prune::default()).filter(move |entry| !entry.as_ref().is_ok_and(is_other))
+    }
+
+    /// Like [`Directory::entries`], but an unreadable entry is an error.
     pub(super) fn files(&self) -> impl Iterator<Item = Result<Entry, Error>> + '_ {
-        self.ends.sink.list(Prune::default()).filter_map(|entry| match entry {
+        self.entries().map(|entry| match entry {
             Ok(Entry { kind: EntryKind::Unreadable { reason }, .. }) => {
-                Some(Err(Error::new(Kind::AccessDenied, reason)))
+                Err(Error::new(Kind::AccessDenied, reason))
             }
-            Ok(entry) if !entry.is_file() => None,
-            entry => Some(entry),
+            entry => entry,
         })
     }
 

@@ -47,13 +47,17 @@ impl Snapshot {
     pub(crate) fn open(spec: &TransferSpec, selector: &str) -> Result<Snapshot, Error> {
         let selector = Selector::parse(selector)?;
         let repository = Repository::open(spec, &spec.from)?;
-        let generations = repository.generations()?;
+        let generations = repository.generations_to_read(&selector, &spec.report)?;
         let generation = selector.select(&generations, &spec.from)?;
 
         for caveat in selector.caveats(&generations, generation) {
             spec.report.warn(format_args!("{caveat}"));
         }
         progress::note(&format!("from generation {}", generation.name));
+        if !repository.is_encrypted() {
+            // This is not in the report, where it would fail an `exact` restore.
+            progress::warn("this backup is not encrypted or authenticated");
+        }
 
         let manifest = repository.manifest(generation)?;
         listing::ensure_matches(spec, &manifest)?;

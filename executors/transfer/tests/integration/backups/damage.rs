@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::{BACKUP, RESTORE, edit_manifest, generations, keyed, objects, source};
-use crate::support::{Workspace, exit, random_bytes};
+use crate::support::{Run, Workspace, exit, random_bytes};
 
 /// Shell words for the object that holds the file `s/a` and nothing else.
 const OBJECT_OF_A: &str = "$(find bk/objects -name $(sha256sum < s/a | cut -c 1-64))";
@@ -191,6 +191,24 @@ fn damaged_manifest_fails_restore_and_protects_objects() -> Result<()> {
         ensure!(objects(&workspace)? == "1 2 3");
     }
     Ok(())
+}
+
+#[test]
+fn unreadable_manifest_counts_as_damaged() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let run = |spec: &str| workspace.run_unprivileged(spec);
+    let restore = |backup: &Run| run(&format!("from bk/\nto out/\nrestore {}", backup.output("generation")));
+    let first = run(BACKUP)?.expect(exit::OK, "")?;
+    workspace.sh("chmod 0 bk/generations/*; echo 2 > s/a")?;
+
+    let second = run("from s/\nto bk/\ngenerations 1")?.expect(exit::OK, "no objects are deleted")?;
+    ensure!(objects(&workspace)? == "1 2");
+    run(RESTORE)?.expect(exit::OK, "Permission denied")?;
+    restore(&first)?.expect(exit::REJECTED, "Permission denied")?;
+
+    // A restore by name opens no other manifest.
+    ensure!(!restore(&second)?.expect(exit::OK, "")?.stderr.contains("Permission denied"));
+    workspace.sh("diff -r s out").map(drop)
 }
 
 #[test]

@@ -4,6 +4,8 @@
 //! restores the latest to `out`. `keyed(workspace, spec)` adds a key to either. `Paused` holds backups after they have
 //! listed their source, until `finish`.
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 
 use super::{BACKUP, KEY, Paused, RESTORE, keyed, source};
@@ -53,6 +55,9 @@ fn unusable_key_fails_without_being_shown() -> Result<()> {
         let run = workspace.run(&backup)?.expect(exit::INVALID, "berth transfer keygen")?;
         ensure!(key.trim().is_empty() || !run.stderr.contains(&key[..8]), "{run:?}");
     }
+    workspace
+        .run(&format!("from pipe:echo dump | tee bk\nto other/\ngenerations 1\n{WITH_KEY}"))?
+        .expect(exit::INVALID, "keygen")?;
     workspace.run(&keyed(&workspace, "from s/\nto bk/\n")?)?.expect(exit::INVALID, "only backups")?;
     workspace.sh("test ! -e bk").map(drop)
 }
@@ -62,7 +67,11 @@ fn wrong_missing_or_unexpected_key_changes_nothing() -> Result<()> {
     for (first, second, message) in [
         (Some(KEY), Some(OTHER_KEY), "has another key"),
         (Some(KEY), None, "is encrypted"),
-        (None, Some(KEY), "is not encrypted"),
+        (
+            None,
+            Some(KEY),
+            "is not encrypted; if the location was written with a key, it has been tampered with",
+        ),
     ] {
         let workspace = source("echo 1 > a")?;
         let run = |key: Option<&str>, spec: &str| {
@@ -72,7 +81,8 @@ fn wrong_missing_or_unexpected_key_changes_nothing() -> Result<()> {
         run(first, BACKUP)?.expect(exit::OK, "")?;
 
         let before = state(&workspace)?;
-        for spec in ["from s/\nto bk/\ngenerations 1\n", RESTORE, "from bk/\nto \nonly generations\n"] {
+        let dump = "from pipe:echo dump | tee out\nto bk/\ngenerations 1\n";
+        for spec in ["from s/\nto bk/\ngenerations 1\n", dump, RESTORE, "from bk/\nto \nonly generations\n"] {
             let run = run(second, spec)?.expect(exit::INVALID, message)?;
             ensure!(!run.stderr.contains("damaged") && state(&workspace)? == before, "{run:?}");
         }
@@ -86,6 +96,26 @@ fn manifest_of_an_unknown_format_protects_its_objects() -> Result<()> {
     let workspace = source("echo 1 > a")?;
     workspace.write("bk/generations/2026-01-31T03-00-00Z-5f0c2a91d3e7.ndjson", "{}\n")?;
     workspace.run(BACKUP)?.expect(exit::INVALID, "unknown format").map(drop)
+}
+
+#[test]
+fn foreign_file_stops_backups_but_no_reader() -> Result<()> {
+    for key in ["", WITH_KEY] {
+        let workspace = source("echo 1 > a")?;
+        workspace.write("spec/encryption_key", KEY)?;
+        let run = |spec: &str| workspace.run(&format!("{spec}{key}"));
+        run(BACKUP)?.expect(exit::OK, "")?;
+        workspace.sh("cd bk/generations; cp * $(ls).bak; : > 2190-01-01T00-00-00Z-0.x")?;
+
+        run(BACKUP)?.expect(exit::INVALID, "unknown format")?;
+        for spec in ["from bk/\nto \nonly generations\n".to_owned(), format!("{BACKUP}only verify\n")] {
+            run(&spec)?.expect(exit::OK, "")?;
+        }
+        let restore = run(&format!("{RESTORE}exact true\n"))?.expect(exit::OK, "-0.x was ignored")?;
+        ensure!(restore.stderr.contains("not encrypted or authenticated") == key.is_empty(), "{restore:?}");
+        workspace.sh("diff -r s out")?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -127,17 +157,36 @@ fn forged_manifest_is_not_restored_and_expires_nothing() -> Result<()> {
 }
 
 #[test]
+fn huge_forged_manifest_is_not_downloaded() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    workspace.run(&keyed(&workspace, BACKUP)?)?.expect(exit::OK, "")?;
+    workspace.sh("cd bk/generations; own=$(ls); truncate -s 1T 2001-01-01T00-00-00Z-0.${own#*.}")?;
+
+    // The limit ends a process that copies the file.
+    let mut restore = Command::new("prlimit");
+    let transfer = workspace.command(&keyed(&workspace, RESTORE)?)?;
+    restore.arg("--fsize=50000000").arg(transfer.get_program()).args(transfer.get_args());
+    Run::of(restore.current_dir(workspace.dir()))?.expect(exit::OK, "fails authentication").map(drop)
+}
+
+#[test]
 fn planted_plain_manifest_downgrades_nothing() -> Result<()> {
     let workspace = source("echo 1 > a")?;
     let backup = keyed(&workspace, BACKUP)?;
     workspace.run(&backup)?.expect(exit::OK, "")?;
-    workspace.run("from s/\nto plain/\ngenerations 1")?.expect(exit::OK, "")?;
+    workspace.write("s/a", "forged\n")?;
+    let plain = workspace.run("from s/\nto plain/\ngenerations 1")?.expect(exit::OK, "")?;
     workspace.sh("cp -r plain/objects plain/generations bk")?;
 
     let before = state(&workspace)?;
-    for spec in [&backup, BACKUP, &keyed(&workspace, RESTORE)?] {
+    for spec in [&backup, BACKUP, RESTORE] {
         workspace.run(spec)?.expect(exit::INVALID, "manifests of two kinds")?;
     }
+
+    let by_name = format!("from bk/\nto out/\nrestore {}\n", plain.output("generation"));
+    workspace.run(&keyed(&workspace, &by_name)?)?.expect(exit::INVALID, "tampered with")?;
+    workspace.run(&keyed(&workspace, RESTORE)?)?.expect(exit::OK, "was ignored")?;
+    ensure!(workspace.read("out/a")? == b"1\n");
     ensure!(state(&workspace)? == before);
     Ok(())
 }

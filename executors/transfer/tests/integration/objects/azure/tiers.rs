@@ -89,7 +89,7 @@ pub(super) fn backup_survives_archiving_or_names_what_to_exclude(fixture: &Fixtu
         back_up("")?.expect(exit::OK, "complete: 1 file")?.expect_output("copied", 0)?;
     }
 
-    // A backup does have to read the manifest of an earlier generation.
+    // An archived manifest counts as damaged.
     archive_all(fixture, "raw/bk/generations")?;
-    back_up("")?.expect(exit::REJECTED, "/bk/generations/ from the lifecycle rule").map(drop)
+    back_up("")?.expect(exit::OK, "/bk/generations/ from the lifecycle rule").map(drop)
 }
