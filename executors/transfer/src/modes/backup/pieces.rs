@@ -157,9 +157,10 @@ impl Pieces {
         let mut entries = BufWriter::new(tempfile::tempfile().map_err(temp_error)?);
         let mut slots = Vec::new();
         let mut entry_offset = 0;
-        for file in directory.files() {
+        for file in directory.entries() {
+            // An object that cannot be listed is not reused or deleted, and `read` looks it up by itself.
             let file = file?;
-            let Some(digest) = Digest::from_path(&file.path) else { continue };
+            let Some(digest) = Digest::from_path(&file.path).filter(|_| file.is_file()) else { continue };
 
             let json = serde_json::to_vec(&file).map_err(|error| temp_error(error.into()))?;
             entries.write_all(&json).map_err(temp_error)?;
@@ -325,7 +326,9 @@ impl Pieces {
         for _ in 0..MAX_ATTEMPTS {
             let file = match listed.take() {
                 Some(file) => file,
-                None => self.directory.find(&path)?.ok_or_else(|| fault("is missing"))?,
+                None => {
+                    self.directory.find(&path).map_err(lookup_error)?.ok_or_else(|| fault("is missing"))?
+                }
             };
 
             if file.size > MAX_STORED_SIZE {
@@ -364,6 +367,11 @@ impl Pieces {
     pub(super) fn sync(&self) -> Result<(), Error> {
         self.directory.sync()
     }
+}
+
+/// A failing directory affects only the objects in it, so its error must not stop a restore as a full disk does.
+fn lookup_error(error: Error) -> Error {
+    if error.kind == Kind::Disk { Error { kind: Kind::Rejected, ..error } } else { error }
 }
 
 fn saturate(length: u64) -> u32 {

@@ -8,21 +8,24 @@ use super::capture::report_omission;
 use super::generation::{Generation, Selector};
 use super::keys::Keys;
 use super::listing::{Cursor, Selection};
-use super::manifest::{Manifest, Record, buffer_of};
+use super::manifest::{Manifest, Record, Slice, buffer_of};
 use super::parallel::map_in_order;
-use super::pieces::{Piece, Pieces};
+use super::pieces::{Digest, Piece, Pieces};
 use crate::error::{Error, Kind, Origin, Rejections};
 use crate::spec::TransferSpec;
 use crate::store::{Entry, EntryKind, Source};
 use crate::task::RateLimiter;
 use crate::task::shutdown;
 
+/// Number of references to objects that are collected before those objects are read.
+const BATCH_LEN: usize = 1 << 16;
+
 /// How thoroughly objects are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Depth {
     /// Each is listed with the right size.
     Listing,
-    /// Each is read and has the right digest.
+    /// Each is read, and has the right digest, the right length and the files that the manifest says.
     Content,
 }
 
@@ -53,7 +56,22 @@ pub(super) fn select<'a>(
     })
 }
 
-/// Checks the objects that a manifest names. An object that several files share is read once.
+/// A file whose content is expected in a bundle.
+struct Bundled {
+    path: String,
+    size: u64,
+    slice: Slice,
+}
+
+impl Bundled {
+    fn is_in(&self, bundle: &[u8], keys: &Keys) -> bool {
+        let index = |position: u64| usize::try_from(position).unwrap_or(usize::MAX);
+        let content = bundle.get(index(self.slice.offset)..index(self.slice.offset + self.size));
+        content.is_some_and(|content| keys.digest(content).abbreviated() == self.slice.digest)
+    }
+}
+
+/// Checks the objects that a manifest names. A piece is read once, and a bundle once per batch that has files in it.
 pub(super) fn check_objects(
     spec: &TransferSpec,
     manifest: &Manifest,
@@ -70,36 +88,80 @@ pub(super) fn check_objects(
         Some(index) => !std::mem::replace(&mut is_seen[index], true),
         None => unlisted.insert(piece.digest),
     };
-    let jobs = manifest.records().flat_map(|record| match record {
-        Ok(record) => record.content.pieces.into_iter().filter(&mut needs_check).map(Ok).collect(),
-        Err(error) => vec![Err(error)],
-    });
 
-    let read = |piece: Piece| {
+    // Returns the fault of the object, or else the files that it does not have.
+    let read = |(piece, mut bundled): (Piece, Vec<Bundled>)| {
         rate_limiter.acquire(piece.size.into())?;
-        match pieces.read(piece.digest) {
+        let verdict = match pieces.read(piece.digest) {
+            Ok(content) if content.len() as u64 == u64::from(piece.size) => {
+                bundled.retain(|file| !file.is_in(&content, pieces.keys()));
+                Ok(bundled)
+            }
+            Ok(_) => {
+                let message =
+                    format!("object {} does not have the length that the manifest says", piece.digest);
+                Err(Error::new(Kind::Rejected, message))
+            }
+            Err(error) if error.origin == Origin::IntegrityCheck => Err(error),
             // An object that the store refuses to read, such as an archived one, may be intact.
-            Err(error) if error.origin == Origin::IntegrityCheck => Ok(Some((piece.digest, error))),
-            read => read.map(|_| None),
-        }
+            Err(error) => return Err(error),
+        };
+        Ok((piece.digest, verdict))
     };
 
     let mut errors = BTreeMap::new();
-    map_in_order(super::workers(&spec.options), jobs, read, |fault| {
-        errors.extend(fault);
-        Ok(())
-    })?;
+    let mut files = Rejections::default();
+    let mut records = manifest.records().peekable();
+    while records.peek().is_some() {
+        let mut batch: BTreeMap<Digest, (Piece, Vec<Bundled>)> = BTreeMap::new();
+        let mut length = 0;
+        while length < BATCH_LEN
+            && let Some(Record { entry, content }) = records.next().transpose()?
+        {
+            let slice = content.slice.filter(|_| depth == Depth::Content);
+            let mut bundled = slice.map(|slice| Bundled { path: entry.path, size: entry.size, slice });
+            for piece in content.pieces {
+                if needs_check(&piece) || bundled.is_some() {
+                    batch.entry(piece.digest).or_insert((piece, Vec::new())).1.extend(bundled.take());
+                    length += 1;
+                }
+            }
+        }
+
+        map_in_order(
+            super::workers(&spec.options),
+            batch.into_values().map(Ok),
+            read,
+            |(digest, verdict)| {
+                match verdict {
+                    Ok(absent) => {
+                        for Bundled { path, .. } in absent {
+                            files.add(format!(
+                                "{path}: object {digest} does not have it where the manifest says"
+                            ));
+                        }
+                    }
+                    Err(error) => {
+                        errors.insert(digest, error);
+                    }
+                }
+                Ok(())
+            },
+        )?;
+    }
     if errors.is_empty() {
-        return Ok(Faults::default());
+        return Ok(Faults { files, damaged: Vec::new() });
     }
 
-    let mut files = Rejections::default();
     for record in manifest.records() {
         let record = record?;
         if let Some(error) = record.objects().find_map(|digest| errors.get(&digest)) {
             files.add(format!("{}: {error}", record.entry.path));
         }
     }
+
+    // An intact object stays, even if this manifest is wrong about it.
+    errors.retain(|_, error| error.origin == Origin::IntegrityCheck);
     Ok(Faults { files, damaged: errors.keys().filter_map(|digest| pieces.index_of(*digest)).collect() })
 }
 

@@ -20,7 +20,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use super::walk::{self, walk};
-use crate::error::{Error, Kind};
+use crate::error::{Error, Kind, Origin};
 use crate::privacy::{self, Audience};
 use crate::store::{
     Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Loss, Owner, Parts, PrivateRoot,
@@ -247,7 +247,12 @@ impl Files {
             // `Rejected` fails only this file, so the rest of a directory is still copied. An error without
             // an OS code is not a disk failure, so it is `Rejected` even for a single file.
             Err(error) if self.only.is_none() || error.raw_os_error().is_none() => {
-                Err(Error::new(Kind::Rejected, format!("cannot read {}: {error}", path.display())))
+                // A bad sector, or a checksum or structure that the file system finds invalid.
+                let is_damaged =
+                    matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN));
+                let origin = if is_damaged { Origin::IntegrityCheck } else { Origin::Other };
+                Err(Error::new(Kind::Rejected, format!("cannot read {}: {error}", path.display()))
+                    .with_origin(origin))
             }
             result => result.map_err(|error| Error::from_disk(format!("read {}", path.display()), &error)),
         }

@@ -8,11 +8,24 @@
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{BACKUP, RESTORE, edit_manifest, generations, keyed, objects, source};
+use super::{BACKUP, RESTORE, decompress, edit_manifest, generations, keyed, objects, source};
 use crate::support::{Run, Workspace, exit, random_bytes};
 
 /// Shell words for the object that holds the file `s/a` and nothing else.
 const OBJECT_OF_A: &str = "$(find bk/objects -name $(sha256sum < s/a | cut -c 1-64))";
+
+/// A library for `LD_PRELOAD`, with which a file that has the sticky bit fails to be read, as with a bad sector.
+const BAD_SECTOR: &str = "
+    #include <errno.h>
+    #include <sys/stat.h>
+    #include <sys/syscall.h>
+    #include <unistd.h>
+    ssize_t pread64(int fd, void *buffer, size_t length, off_t offset) {
+        struct stat found;
+        if (fstat(fd, &found) == 0 && found.st_mode & S_ISVTX) { errno = EIO; return -1; }
+        return syscall(SYS_pread64, fd, buffer, length, offset);
+    }
+";
 
 /// Replaces the entries of a manifest, and gives it a valid checksum.
 fn forge(workspace: &Workspace, name: &str, entries: &[Value]) -> Result<()> {
@@ -140,6 +153,54 @@ fn damaged_swapped_or_forged_object_fails_only_its_own_files() -> Result<()> {
         run(&format!("{BACKUP}verify read_back\n"))?.expect(exit::OK, "")?;
         run(RESTORE)?.expect(exit::OK, "")?;
         workspace.sh("diff -r s out")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn bad_sector_fails_only_its_own_files_and_is_replaced_by_reading_back() -> Result<()> {
+    let workspace = source("seq 60000 > a; echo 2 > b")?;
+    workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    workspace.write("sector.c", BAD_SECTOR)?;
+    workspace.sh(&format!("cc -shared -fPIC -o sector.so sector.c; chmod +t {OBJECT_OF_A}"))?;
+    let run = |spec: &str| Run::of(workspace.command(spec)?.env("LD_PRELOAD", workspace.path("sector.so")));
+
+    run(RESTORE)?.expect(exit::REJECTED, "cannot restore a: ")?;
+    ensure!(workspace.sh("ls -A out")? == "b\n");
+    run(&format!("{BACKUP}only verify"))?.expect(exit::REJECTED, " a: cannot read ")?;
+    run(&format!("{BACKUP}verify read_back"))?.expect(exit::OK, "stored again")?;
+    run(RESTORE)?.expect(exit::OK, "")?;
+    workspace.sh("diff -r s out").map(drop)
+}
+
+#[test]
+fn unreadable_directory_of_objects_fails_only_its_own_files() -> Result<()> {
+    let workspace = source("seq 60000 > a; echo 2 > b")?;
+    workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    let dir = workspace.sh(&format!("dirname {OBJECT_OF_A}"))?;
+
+    workspace.sh(&format!("chmod 0 {dir}"))?;
+    let restore = workspace.run_unprivileged(RESTORE);
+    workspace.sh(&format!("chmod 700 {dir}"))?;
+    restore?.expect(exit::REJECTED, "a: cannot ")?;
+    ensure!(workspace.sh("ls -A out")? == "b\n");
+    Ok(())
+}
+
+#[test]
+fn verification_finds_a_manifest_that_is_wrong_about_an_intact_object() -> Result<()> {
+    let workspace = source("echo 1 > a; echo 2 > b")?;
+    let backup = workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    let name = backup.output("generation");
+    let text = decompress(&workspace, &format!("bk/generations/{name}.ndjson.zst"))?;
+    let a: Value = serde_json::from_str(text.lines().nth(1).context("it has no entry")?)?;
+
+    for (field, value, cause) in [("/slice/offset", 2, "does not have it"), ("/pieces/0/1", 3, "the length")]
+    {
+        let mut wrong = a.clone();
+        *wrong.pointer_mut(field).context(field)? = value.into();
+        forge(&workspace, name, &[wrong])?;
+        workspace.run(&format!("{BACKUP}only verify"))?.expect(exit::REJECTED, cause)?;
     }
     Ok(())
 }
