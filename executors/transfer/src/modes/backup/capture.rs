@@ -132,6 +132,12 @@ pub(super) fn is_unchanged(entry: &Entry, earlier: &Record, pieces: &Pieces) -> 
     entry.kind == known.kind && (has_version || !entry.is_file()) && pieces.contains_all(&earlier.content)
 }
 
+/// Returns `true` if a path has the component `..`. An object store accepts that in a name, but a server or proxy may
+/// resolve it to a path outside the destination of a restore.
+pub(super) fn has_parent_step(entry: &Entry) -> bool {
+    entry.path_bytes().split(|byte| *byte == b'/').any(|name| name == b"..")
+}
+
 /// Returns the number of reads for a file. An empty file takes one, for its properties.
 fn read_count(file: &Entry) -> u64 {
     if file.size <= PART_SIZE { 1 } else { file.size.div_ceil(BLOCK_SIZE) }
@@ -207,6 +213,12 @@ impl<'a> Capture<'a> {
     fn jobs(&self, earlier: Option<Record>, entry: Entry) -> Box<dyn Iterator<Item = Job>> {
         let known =
             |record, is_new| Box::new(std::iter::once(Job::Known { record: Box::new(record), is_new }));
+
+        if has_parent_step(&entry) {
+            let reason =
+                format!("cannot back up {}: its path contains `..`, which no restore writes", entry.path);
+            return known(unreadable(&entry, reason), true);
+        }
 
         // With `verify: read_back`, an unchanged version is not trusted, and every file with content is read
         // again.
@@ -350,7 +362,10 @@ impl<'a> Capture<'a> {
             Drift::None if rereads == 0 => {}
             Drift::None => self.report_change(&file, "its newer content was stored"),
             Drift::Grown => {
-                let reason = format!("it grew during the backup; its first {} bytes were stored", file.size);
+                let reason = format!(
+                    "it grew during the backup; {} bytes were stored, which may be inconsistent unless it was only appended to",
+                    file.size
+                );
                 self.spec.report.altered(&file.path, reason);
             }
             Drift::Modified => self.report_change(&file, "the stored content may be inconsistent"),
@@ -475,5 +490,49 @@ pub(super) fn reason_of(error: Error) -> Result<String, Error> {
         | Kind::NotFound
         | Kind::Disk => Ok(error.message),
         Kind::Failed | Kind::Unavailable | Kind::Stopped | Kind::TimedOut => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::modes::backup::listing;
+    use crate::modes::backup::manifest::Trailer;
+    use crate::modes::backup::repository::Repository;
+    use crate::store::{Entries, Prune};
+
+    /// Lists what only an object store can hold.
+    #[derive(Debug)]
+    struct OddObjects;
+
+    impl Source for OddObjects {
+        fn list(&self, _: Prune) -> Entries<'_> {
+            let kind = EntryKind::Special { description: "object with the name of the directory".to_owned() };
+            let entries = [Entry { kind, size: 4, ..Entry::at(".".into()) }, Entry::at("a/../b".into())];
+            Box::new(entries.into_iter().map(Ok))
+        }
+
+        fn read(&self, _: &Entry, _: u64, _: &mut [u8]) -> Result<Option<()>, Error> {
+            Ok(Some(()))
+        }
+    }
+
+    #[test]
+    fn odd_objects_give_a_valid_manifest_that_admits_what_cannot_be_restored() {
+        let home = tempfile::tempdir().unwrap();
+        let [from, to] = ["s", "bk"].map(|name| format!("{}/{name}/", home.path().display()));
+        let spec = TransferSpec { from, to, ..Default::default() };
+        let pieces = Repository::open(&spec, &spec.to).unwrap().pieces().unwrap();
+        let counts = Counts::default();
+
+        let selection = listing::select(&spec, &OddObjects, &counts).unwrap();
+        let mut writer = Writer::new(Trailer::default()).unwrap();
+        let capture = Capture::new(&spec, &OddObjects, &pieces, &counts, Timestamp::now());
+        let tally = capture.run(selection, None, &mut writer).unwrap();
+        let manifest = writer.finish("g").unwrap();
+
+        assert_eq!(manifest.records().map(Result::unwrap).count(), 2);
+        assert_eq!((manifest.trailer.complete, manifest.trailer.bytes), (false, 0));
+        assert!(tally.unreadable.examples().contains("a/../b: its path contains `..`"));
     }
 }

@@ -162,9 +162,8 @@ fn entry_of(Record { mut entry, content }: Record) -> Entry {
         *reason = format!("{} is not in this incomplete generation: {reason}", entry.path);
     }
 
-    // An object store accepts `..` in a name, but a server or proxy may resolve it to a path outside the
-    // destination.
-    if entry.path_bytes().split(|byte| *byte == b'/').any(|name| name == b"..") {
+    // Only a forged manifest has such a file.
+    if super::capture::has_parent_step(&entry) {
         let reason = format!("cannot restore {}: its path contains `..`; exclude it", entry.path);
         entry.kind = EntryKind::Unreadable { reason };
     }

@@ -26,7 +26,11 @@ fn changing_source_is_stored_as_of_its_listing() -> Result<()> {
 
     // `gone` is skipped, and `new` was not listed. `log` is cut to its listed size, whereas `edited` and
     // `replaced` are stored with their new contents.
-    ensure!(log.contains("log: it grew") && log.contains("1 skipped, 3 altered"), "{log}");
+    ensure!(
+        log.contains("log: it grew during the backup; 2 bytes were stored, which may be inconsistent"),
+        "{log}"
+    );
+    ensure!(log.contains("1 skipped, 3 altered"), "{log}");
     workspace.run(RESTORE)?.expect(exit::OK, "4 files")?;
     ensure!(workspace.sh("cd out; cat log edited replaced same")? == "1\n2\nlonger\n1\n");
     workspace.run(BACKUP)?.expect_output("altered", 0)?;
