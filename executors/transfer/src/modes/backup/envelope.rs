@@ -32,13 +32,24 @@ pub(super) enum Error {
 pub(super) fn seal(
     key: &[u8; 32],
     associated_data: &[u8],
-    mut input: impl BufRead,
-    mut output: impl Write,
+    input: impl BufRead,
+    output: impl Write,
 ) -> io::Result<()> {
     let mut header: Header = [HEADER_LEN; _];
     SystemRandom::new()
         .fill(&mut header[1..])
         .map_err(|_| io::Error::other("no random numbers are available"))?;
+    seal_with_header(key, header, associated_data, input, output)
+}
+
+/// `header` must never be used twice.
+fn seal_with_header(
+    key: &[u8; 32],
+    header: Header,
+    associated_data: &[u8],
+    mut input: impl BufRead,
+    mut output: impl Write,
+) -> io::Result<()> {
     output.write_all(&header)?;
 
     let key = file_key(key, &header, associated_data);
@@ -122,7 +133,11 @@ fn nonce(header: &Header, number: u32, is_last: bool) -> Nonce {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD as BASE64;
+
     use super::*;
+    use crate::modes::backup::pieces::Digest;
 
     const KEY: [u8; 32] = [7; 32];
     /// The plaintext that fits in the first segment.
@@ -149,6 +164,38 @@ mod tests {
             assert!(opened(&KEY, b"path", &sealed) == Some(plaintext), "{length}");
         }
         assert_ne!(sealed(b"same")[1..=SALT_LEN], sealed(b"same")[1..=SALT_LEN]);
+    }
+
+    /// The Python package `tink` 1.16.1 has encrypted bytes of the value 1 with `KEY`, the template
+    /// `AES256_GCM_HKDF_1MB` and the associated data `path`. Each vector has the length of the plaintext, the header
+    /// that Tink chose, and the SHA-256 of its whole ciphertext.
+    #[test]
+    fn agrees_with_tink() {
+        for (length, header, sha256) in [
+            (
+                0,
+                "KKYQ75ucn+IV+VQ5wFhJOGgT5bgKZbuO9M3jH/oKPL8+O/H1YyIVag==",
+                "c5968ea2fa1467ce6e2efc15b7b69abc2b9829dc9c1bf72776b5e018a13b180b",
+            ),
+            (
+                FIRST,
+                "KHpNuwMlLQ3Fk1OE2EL+AyYwRi9k0lOqRuR5dZczVyT/dlmkrj0FqQ==",
+                "faebc5459b9d01b7f170bf0a395e0f03c9c3faa557751ab85609933093de6a1f",
+            ),
+            (
+                2_500_000,
+                "KFKVUQRz68NyCi4HDyo28+rYv3KeE5cDjPz5oQFJ9DnDIRhGgR1qfw==",
+                "db8fcae2edaf8b08a65dfc4fd7aa1e2b2e73c4b60c25c64ea09aa76932f9a30c",
+            ),
+        ] {
+            let header = BASE64.decode(header).unwrap().try_into().unwrap();
+            let plaintext = vec![1; length];
+            let mut sealed = Vec::new();
+            seal_with_header(&KEY, header, b"path", plaintext.as_slice(), &mut sealed).unwrap();
+
+            assert_eq!(Digest::of(&sealed).to_string(), sha256, "{length}");
+            assert!(opened(&KEY, b"path", &sealed) == Some(plaintext), "{length}");
+        }
     }
 
     #[test]
