@@ -93,16 +93,23 @@ impl Backup {
     }
 }
 
-/// Returns the absolute path of the file that a setting names, if it can be opened.
+/// Returns the absolute path of the file that a setting names, if it can be opened. The error omits the value, which may
+/// be the secret itself by mistake.
 fn readable(setting: &str, path: &Path) -> Result<PathBuf, Failure> {
     File::open(path).and_then(|_| path::absolute(path)).map_err(|error| {
-        Failure::usage(format!("server.backup.{setting}: cannot read {}: {error}", path.display()))
+        Failure::usage(format!("cannot read the file that server.backup.{setting} names: {error}"))
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn key_in_place_of_its_file_is_not_quoted() {
+        let failure = format!("{:?}", readable("key_file", Path::new(&"5f".repeat(32))).unwrap_err());
+        assert!(failure.contains("server.backup.key_file") && !failure.contains("5f5f"), "{failure}");
+    }
 
     #[test]
     fn rejects_incomplete_or_unusable_settings() {

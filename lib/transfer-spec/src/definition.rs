@@ -294,6 +294,13 @@ mod tests {
     }
 
     #[test]
+    fn key_in_place_of_its_name_is_refused_without_being_quoted() {
+        let key = "5f".repeat(32);
+        let error = parse(at_path("backup.encryption_key").unwrap(), &[key.as_str()]).unwrap_err();
+        assert!(error.message.contains("looks like a key") && !error.message.contains("5f5f"), "{error:?}");
+    }
+
+    #[test]
     fn extract_applies_to_files_or_to_columns() {
         let extract = at_path("rows.extract").unwrap();
         let columns = parse(extract, &["body=html"]).unwrap();

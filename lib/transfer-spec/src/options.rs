@@ -312,7 +312,7 @@ impl Options {
             "backup.keep_monthly" => self.keep_monthly = setting.number()?,
             "backup.series" => self.series = Some(setting.text()?),
             "backup.restore" => self.restore = Some(setting.text()?),
-            "backup.encryption_key" => self.encryption_key = Some(setting.text()?),
+            "backup.encryption_key" => self.encryption_key = Some(setting.key_name()?),
             path => return Err(Error::new(path, format!("`{path}` is defined but not implemented"))),
         }
         Ok(())
@@ -373,6 +373,21 @@ impl Setting<'_> {
 
     fn text(self) -> Result<String, Error> {
         self.value.as_text().cloned().ok_or_else(|| self.invalid("a string"))
+    }
+
+    /// Returns the name of a key's secret. The key itself is refused without being quoted, as a name would be later.
+    fn key_name(self) -> Result<String, Error> {
+        let text = self.text()?;
+        let digits = text.trim();
+        if digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            let path = self.option.path();
+            let remedy = "store the key with `berth secret set NAME --file FILE`, and give that name";
+            return Err(Error::new(
+                &path,
+                format!("`{path}` looks like a key instead of a secret's name; {remedy}"),
+            ));
+        }
+        Ok(text)
     }
 
     fn choice<T: Copy>(self, words: &[(&str, T)]) -> Result<T, Error> {

@@ -216,7 +216,8 @@ fn generate_key(session: &Session, path: &Path) -> Result<Exit, Failure> {
     let write = || -> io::Result<()> {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
         writeln!(file, "{digits}")?;
-        file.sync_all()
+        file.sync_all()?;
+        berth_durable::sync_parent(path)
     };
     write().map_err(|error| Failure::cannot_write(path, &error))?;
 
