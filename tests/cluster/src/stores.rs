@@ -3,6 +3,7 @@
 mod cluster_backups;
 mod connections;
 mod examples;
+mod file_backups;
 mod node_policy;
 mod report;
 mod text_pipeline;
