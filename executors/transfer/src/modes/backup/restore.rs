@@ -45,13 +45,17 @@ impl Snapshot {
     pub(crate) fn open(spec: &TransferSpec, selector: &str) -> Result<Snapshot, Error> {
         let selector = Selector::parse(selector)?;
         let repository = Repository::open(spec, &spec.from)?;
-        let generations = repository.generations()?;
+        let generations = repository.generations_to_read(&selector, &spec.report)?;
         let generation = selector.select(&generations, &spec.from)?;
 
         for caveat in selector.caveats(&generations, generation) {
             spec.report.warn(format_args!("{caveat}"));
         }
         progress::note(&format!("from generation {}", generation.name));
+        if !repository.is_encrypted() {
+            // This is not in the report, where it would fail an `exact` restore.
+            progress::warn("this backup is not encrypted or authenticated");
+        }
 
         let manifest = repository.manifest(generation)?;
         listing::ensure_matches(spec, &manifest)?;
@@ -104,9 +108,8 @@ fn entry_of(Record { mut entry, content }: Record) -> Entry {
         *reason = format!("{} is not in this incomplete generation: {reason}", entry.path);
     }
 
-    // An object store accepts `..` in a name, but a server or proxy may resolve it to a path outside the
-    // destination.
-    if entry.path_bytes().split(|byte| *byte == b'/').any(|name| name == b"..") {
+    // Only a forged manifest has such a file.
+    if super::capture::has_parent_step(&entry) {
         let reason = format!("cannot restore {}: its path contains `..`; exclude it", entry.path);
         entry.kind = EntryKind::Unreadable { reason };
     }
