@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 
 use super::walk::{self, walk};
 use crate::error::{Error, Kind, Origin};
