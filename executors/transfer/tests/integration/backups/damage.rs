@@ -8,7 +8,7 @@
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{BACKUP, RESTORE, decompress, edit_manifest, generations, keyed, objects, source};
+use super::{BACKUP, RESTORE, decompress, edit_manifest, generations, keyed, objects, run_on, source};
 use crate::support::{Run, Workspace, exit, random_bytes};
 
 /// Shell words for the object that holds the file `s/a` and nothing else.
@@ -259,10 +259,13 @@ fn unreadable_manifest_counts_as_damaged() -> Result<()> {
     let workspace = source("echo 1 > a")?;
     let run = |spec: &str| workspace.run_unprivileged(spec);
     let restore = |backup: &Run| run(&format!("from bk/\nto out/\nrestore {}", backup.output("generation")));
-    let first = run(BACKUP)?.expect(exit::OK, "")?;
+
+    // Within one second, a damaged generation would count as the newest.
+    let first = run_on(&workspace, 1, &format!("{BACKUP}series s"))?.expect(exit::OK, "")?;
     workspace.sh("chmod 0 bk/generations/*; echo 2 > s/a")?;
 
-    let second = run("from s/\nto bk/\ngenerations 1")?.expect(exit::OK, "no objects are deleted")?;
+    let second =
+        run("from s/\nto bk/\ngenerations 1\nseries s")?.expect(exit::OK, "no objects are deleted")?;
     ensure!(objects(&workspace)? == "1 2");
     run(RESTORE)?.expect(exit::OK, "Permission denied")?;
     restore(&first)?.expect(exit::REJECTED, "Permission denied")?;
