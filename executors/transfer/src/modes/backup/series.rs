@@ -440,7 +440,8 @@ mod tests {
         let include = |patterns: &str| Scope { include: words(patterns), ..Scope::default() };
         let exclude = |patterns: &str| Scope { exclude: words(patterns), ..Scope::default() };
 
-        for part in [from, include, exclude] {
+        let parts: [&dyn Fn(&str) -> Scope; 3] = [&from, &include, &exclude];
+        for part in parts {
             assert_eq!(uncovered(["1", "2", "3", "4", "5", "6"].map(part)), [0, 1, 2]);
             assert_eq!(uncovered(["1", "2", "1", "2", "1", "2"].map(part)), [0, 1, 2, 3, 4]);
             assert_eq!(uncovered(["1", "2", "3", "4", "4", "5"].map(part)), [0, 1, 2, 4]);
