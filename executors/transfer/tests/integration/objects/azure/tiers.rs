@@ -89,7 +89,9 @@ pub(super) fn backup_survives_archiving_or_names_what_to_exclude(fixture: &Fixtu
         back_up("")?.expect(exit::OK, "complete: 1 file")?.expect_output("copied", 0)?;
     }
 
-    // An archived manifest counts as damaged.
+    // An archived manifest counts as damaged, so the source has to be readable again.
+    fixture.store.request("DELETE", "raw/kept/x", &[], &[])?;
+    fixture.store.put("raw/kept/x", &[], b"2")?;
     archive_all(fixture, "raw/bk/generations")?;
     back_up("")?.expect(exit::OK, "/bk/generations/ from the lifecycle rule").map(drop)
 }
