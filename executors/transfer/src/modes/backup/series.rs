@@ -422,6 +422,10 @@ mod tests {
         }
     }
 
+    fn words(text: &str) -> Vec<String> {
+        text.split(' ').map(String::from).collect()
+    }
+
     /// Returns the positions of the scopes that the next one does not cover.
     fn uncovered(history: impl IntoIterator<Item = Scope>) -> Vec<usize> {
         let mut scopes: Vec<Scope> = Vec::new();
@@ -434,7 +438,6 @@ mod tests {
 
     #[test]
     fn only_a_part_that_is_replaced_every_time_moves() {
-        let words = |text: &str| text.split(' ').map(String::from).collect::<Vec<_>>();
         let from =
             |name: &str| Scope { source: name.into(), source_template: name.into(), ..Scope::default() };
         let include = |patterns: &str| Scope { include: words(patterns), ..Scope::default() };
