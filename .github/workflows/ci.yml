@@ -23,7 +23,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - uses: ./.github/actions/xtask
@@ -43,13 +43,13 @@ jobs:
           mongodb, mysql, packages, python, remote, sdk-examples, search, service-examples, services, simulation, stores, sweep, systemd, upgrade, web
         ]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - uses: ./.github/actions/xtask
         with:
           arguments: test ${{ matrix.suite }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: failure()
         with:
           name: logs-${{ matrix.suite }}
@@ -67,7 +67,7 @@ jobs:
       COMMANDS: cargo run -- dev --run examples/wordcount.yaml && cargo xtask test --install
       DOCKER_RUN: docker run --rm --volume ${{ github.workspace }}:/berth --workdir /berth --env CARGO_INCREMENTAL
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - if: matrix.host == 'user'
@@ -89,7 +89,7 @@ jobs:
       matrix:
         arguments: [test simulation --long, bench all]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - uses: ./.github/actions/xtask
@@ -104,10 +104,10 @@ jobs:
       matrix:
         manifest: [Cargo.toml, executors/connect/Cargo.toml]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - uses: EmbarkStudios/cargo-deny-action@v2
+      - uses: EmbarkStudios/cargo-deny-action@91bf2b620e09e18d6eb78b92e7861937469acedb # v2.0.17
         with:
           manifest-path: ${{ matrix.manifest }}
           command: check advisories licenses

@@ -22,7 +22,7 @@ jobs:
           # The package tests run only on x86-64.
           - { architecture: aarch64, runner: ubuntu-24.04-arm, arguments: dist }
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - name: Check that the tag names the version of the programs and of the SDK
@@ -36,7 +36,7 @@ jobs:
       - uses: ./.github/actions/xtask
         with:
           arguments: ${{ matrix.arguments }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: ${{ matrix.architecture }}
           path: target/packages
@@ -52,7 +52,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           path: built
       # Both Linux builds contain the SDK's wheel, which is reproducible. The check fails if the two copies differ.

@@ -18,7 +18,7 @@ runs:
     # The images need current base packages, and some tests bootstrap Debian.
     - shell: bash
       run: sudo apt-get update && sudo apt-get install --yes debian-archive-keyring
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
     # The tests create cgroups, namespaces and mounts, and run tasks under other UIDs. Those must be able to reach the checkout,
     # and to create user namespaces, which Ubuntu restricts by default.
     - shell: bash
