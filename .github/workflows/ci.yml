@@ -96,6 +96,17 @@ jobs:
         with:
           arguments: ${{ matrix.arguments }}
 
+  api:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+          # The previous release is found by its tag.
+          fetch-depth: 0
+      - run: npm exec --yes --ignore-scripts --package @bufbuild/buf@1.76.0 --call proto/breaking
+
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
