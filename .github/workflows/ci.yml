@@ -4,6 +4,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  # A release waits for this workflow.
+  workflow_call:
   # The nightly run adds the long simulation and the benchmarks, and finds newly published advisories.
   schedule:
     - cron: "17 4 * * *"

@@ -37,6 +37,6 @@ jobs:
           tests/client/offline berth
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
-          name: macos
+          name: packages-macos
           path: target/packages
           if-no-files-found: error
