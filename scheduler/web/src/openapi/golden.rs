@@ -70,6 +70,20 @@ fn paths_are_never_removed() {
     compare(PATHS, &served.into_iter().collect::<String>());
 }
 
+/// Stability is marked per method, so a new method of an unstable service would be promised by accident.
+#[test]
+fn unstable_services_have_no_stable_method() {
+    let names =
+        ["History", "Keys", "Lineage", "Operator", "Placement", "Recovery", "Search", "Tasks", "Upgrades"];
+    for name in names {
+        let service = DESCRIPTORS.get_service_by_name(&format!("berth.v1.{name}")).unwrap();
+        for method in service.methods() {
+            let text = description(&method.parent_file(), method.path(), &method.options());
+            assert!(text.starts_with("**Unstable.**"), "{} needs `unstable_method`", method.full_name());
+        }
+    }
+}
+
 #[test]
 fn method_reference_is_up_to_date() {
     let mut page = INTRODUCTION.to_owned();
