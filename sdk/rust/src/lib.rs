@@ -36,6 +36,12 @@
 //!
 //! This crate contains no scheduling logic and no CLI-specific code. It stores nothing on disk and does not read
 //! environment variables, except for those that locate the host's trust store.
+//!
+//! # Compatibility
+//!
+//! This crate follows Cargo's rules for 0.x versions: a patch release is compatible, and a minor release, such as
+//! 0.2 after 0.1, may break callers, for example by adding a field to a struct. A program that is already built keeps
+//! working with later servers, unless it uses what the `.proto` files mark as unstable.
 
 mod client;
 mod error;
