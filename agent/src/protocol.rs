@@ -190,7 +190,6 @@ impl Rejection {
             RefusalCode::WrongCluster
             | RefusalCode::NameTaken
             | RefusalCode::Invalid
-            | RefusalCode::Protocol
             | RefusalCode::Full
             | RefusalCode::Replaced
             | RefusalCode::Removed => true,

@@ -11,10 +11,6 @@
 /// All messages and services as an encoded `FileDescriptorSet`, including the agent and peer protocols.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// The version of the protocol between agents and the leader, which rejects agents with a lower one.
-/// Increment it when older agents would misread the leader's messages.
-pub const AGENT_PROTOCOL_VERSION: u32 = 2;
-
 /// Generated packages, nested to match the paths that the generated code uses.
 #[allow(
     clippy::all,

@@ -162,7 +162,6 @@ fn hello(hello: &Hello) -> wire::Hello {
         epoch: hello.fence.epoch.0,
         incarnation: hello.incarnation.to_be_bytes().to_vec().into(),
         facts: Some(facts::to_proto_bounded(&hello.facts)),
-        protocol: berth_proto::AGENT_PROTOCOL_VERSION,
         term: hello.fence.term,
         cluster_epoch: hello.fence.cluster_epoch,
         version: hello.version.clone(),

@@ -15,7 +15,6 @@
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use berth_proto::AGENT_PROTOCOL_VERSION;
 use berth_proto::agent::{self, from_agent, rejected::Code, to_agent};
 use berth_proto::convert::{facts, report};
 use berth_types::command::event::StateEvent;
@@ -316,7 +315,7 @@ impl Session {
         if matches!(self.phase, Phase::Registering(_)) {
             return Action::reject(Code::Invalid, "duplicate hello");
         }
-        if let Some(rejection) = reject_if_incompatible(&hello, view, cluster) {
+        if let Some(rejection) = reject_if_wrong_cluster(&hello, view, cluster) {
             return rejection;
         }
 
@@ -507,16 +506,9 @@ impl Session {
     }
 }
 
-/// Rejects an agent whose protocol version or cluster does not match this server's.
-fn reject_if_incompatible(hello: &agent::Hello, view: &View, cluster: ClusterId) -> Option<Action> {
-    if hello.protocol < AGENT_PROTOCOL_VERSION {
-        let message = format!(
-            "the agent uses protocol version {}, but the server requires {AGENT_PROTOCOL_VERSION}; \
-             upgrade the agent to the server's release",
-            hello.protocol
-        );
-        return Some(Action::reject(Code::Protocol, &message));
-    }
+/// Rejects an agent that belongs to another cluster, or to a later epoch of this one. An agent's release is never a
+/// reason: its feature level only limits the tasks that it is given (ADR 31).
+fn reject_if_wrong_cluster(hello: &agent::Hello, view: &View, cluster: ClusterId) -> Option<Action> {
     if !hello.cluster_id.is_empty() && hello.cluster_id != cluster.0.to_be_bytes()[..] {
         let message = "the agent's data directory belongs to a different cluster";
         return Some(Action::reject(Code::WrongCluster, message));

@@ -20,6 +20,7 @@ use berth_raft::entry::EntryId;
 use berth_raft::machine::StateMachine;
 use berth_types::command::reply::Applied;
 use berth_types::command::{DeleteScope, Origin, Submit, TenantInTree};
+use berth_types::encoding::level;
 use berth_types::fixtures::{self, test_node, test_task};
 use berth_types::id::RequestId;
 use berth_types::job_spec::{JobSpec, Missed, OnDisconnect, Overlap, RuntimeOptions, Schedule, TaskSpec};
@@ -139,7 +140,6 @@ impl Cluster {
             node: "n1".into(),
             journal: vec![1; 16].into(),
             facts: Some(facts::to_proto(&facts)),
-            protocol: berth_proto::AGENT_PROTOCOL_VERSION,
             ..agent::Hello::default()
         };
         change(&mut hello);
@@ -267,14 +267,22 @@ fn reconnect_keeps_epoch_and_closes_old_session() {
     assert_eq!(cluster.leader.nodes_served(), 1);
 }
 
+/// During a rolling upgrade, an agent can be older or newer than the leader.
 #[test]
-fn rejects_older_protocol_version() {
-    let mut cluster = Cluster::new();
-    cluster.hello(1, |hello| hello.protocol -= 1);
-    assert_eq!(cluster.rejection(1), Some(Code::Protocol));
+fn serves_agents_of_earlier_and_later_releases() {
+    for agent_level in [level::MAX_SUPPORTED - 1, level::MAX_SUPPORTED, level::MAX_SUPPORTED + 1] {
+        let mut cluster = Cluster::new();
+        cluster.hello(1, |hello| {
+            hello.version = format!("0.{agent_level}.0");
+            let attributes = &mut hello.facts.as_mut().unwrap().attributes;
+            attributes.insert(level::ATTRIBUTE.to_owned(), agent_level.to_string());
+        });
+        assert_eq!(cluster.rejection(1), None);
+        assert_eq!(cluster.leader.nodes_served(), 1);
 
-    cluster.hello(2, |_| {});
-    assert_eq!(cluster.rejection(2), None);
+        let state = cluster.machine.state();
+        assert_eq!(state.node(state.node_named("n1").unwrap()).facts.level(), agent_level);
+    }
 }
 
 #[test]

@@ -144,7 +144,6 @@ impl FakeAgent {
             journal: vec![7; 16].into(),
             incarnation: vec![8; 16].into(),
             facts: Some(facts::to_proto(&facts)),
-            protocol: berth_proto::AGENT_PROTOCOL_VERSION,
             ..agent::Hello::default()
         };
         let message = Some(from_agent::Message::Hello(hello));

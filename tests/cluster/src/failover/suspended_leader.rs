@@ -59,7 +59,6 @@ impl Session {
             journal: vec![7; 16].into(),
             incarnation: vec![8; 16].into(),
             facts: Some(facts::to_proto(&test_node("a").facts)),
-            protocol: berth_proto::AGENT_PROTOCOL_VERSION,
             ..agent::Hello::default()
         };
         let (outbound, queue) = mpsc::channel(1);
