@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use berth_client::api::{NodeBinding, NodeView, ServiceInstanceState};
+use berth_client::api::{NodeBinding, NodeFacts, NodeView, ServiceInstanceState};
 use berth_client::{Client, Error, time};
 use berth_spec::Code;
+use berth_types::model;
 use berth_types::name::pluralize;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
@@ -221,14 +222,51 @@ async fn bind(
     binding: Option<NodeBinding>,
     paths: &[String],
 ) -> Result<Exit, Failure> {
+    // The server decides whether the name can be bound: a node that has joined need not have registered yet.
+    let facts_before = match client.node(name).await {
+        Err(Error::NotFound { .. }) => None,
+        found => found?.facts,
+    };
     client.bind_node(name, binding, paths).await?;
     let node = client.node(name).await?;
+
+    let dropped = match (&facts_before, &node.binding) {
+        (Some(facts), Some(binding)) => dropped_attributes(facts, binding),
+        _ => Vec::new(),
+    };
+    if !dropped.is_empty() {
+        let warning = format!(
+            "{name} loses these attributes, which are not in its binding: {}; to keep them, include them in --attributes",
+            dropped.join(",")
+        );
+        session.output.warn(&berth_spec::escape(&warning));
+    }
 
     let status = match &node.binding {
         Some(binding) => format!("{name}: bound to {}", view::binding(binding)),
         None => format!("{name}: unbound"),
     };
-    session.output.data(|| format!("{}\n", berth_spec::escape(&status)), || json::render(&node))
+    let json = || {
+        let mut document = json::render(&node);
+        document["dropped_attributes"] = json!(dropped);
+        document
+    };
+    session.output.data(|| format!("{}\n", berth_spec::escape(&status)), json)
+}
+
+/// Returns the attributes that a binding removes from a node, as `NAME=VALUE`. The node's facts after the change
+/// would not show this if it is disconnected, because they are then updated only when it registers again.
+fn dropped_attributes(facts: &NodeFacts, binding: &NodeBinding) -> Vec<String> {
+    let binding = model::NodeBinding {
+        pool: binding.pool.clone(),
+        attributes: binding.attributes.clone(),
+        tenants: BTreeSet::new(),
+    };
+    let mut bound = model::NodeFacts { attributes: facts.attributes.clone(), ..model::NodeFacts::default() };
+    binding.apply_to(&mut bound);
+
+    let dropped = facts.attributes.iter().filter(|(name, _)| !bound.attributes.contains_key(*name));
+    dropped.map(|(name, value)| format!("{name}={value}")).collect()
 }
 
 /// Warns about volumes on a draining node, because tasks that use them cannot run anywhere else.
@@ -381,5 +419,28 @@ mod tests {
         };
         assert_eq!(status_line(&node(3)), "n1: ready, draining, 3 tasks");
         assert_eq!(status_line(&node(0)), "n1: ready, drained, no tasks");
+    }
+
+    #[test]
+    fn names_exactly_the_attributes_that_a_binding_removes() {
+        let pair = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
+        let reported = [
+            (model::POOL_ATTRIBUTE, "edge"),
+            ("arch", "x86_64"),
+            ("berth.level", "1"),
+            ("rack", "7"),
+            ("zone", "a"),
+        ];
+        let facts = NodeFacts { attributes: reported.map(pair).into(), ..NodeFacts::default() };
+
+        let mut binding = NodeBinding { pool: "core".into(), ..NodeBinding::default() };
+        assert_eq!(dropped_attributes(&facts, &binding), ["rack=7", "zone=a"]);
+
+        // An attribute that gets another value is not lost.
+        binding.attributes.insert("zone".into(), "b".into());
+        assert_eq!(dropped_attributes(&facts, &binding), ["rack=7"]);
+
+        binding.attributes.insert("rack".into(), "7".into());
+        assert!(dropped_attributes(&facts, &binding).is_empty());
     }
 }
