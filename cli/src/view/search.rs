@@ -48,12 +48,9 @@ pub(crate) fn groups(groups: &[ErrorGroup]) -> String {
 }
 
 /// Renders a summary of the search: a histogram over time, the match count, and a hint on how to see more.
-pub(crate) fn summary(found: &FindReply, shows_hits: bool) -> Vec<String> {
-    if found.lines == 0 && !found.partial.is_empty() {
-        return vec!["no matches in the part that was searched".to_owned()];
-    }
+pub(crate) fn summary(found: &FindReply, query: &str, shows_hits: bool) -> Vec<String> {
     if found.lines == 0 {
-        return vec!["no matches; terms match whole words, so use `word*` to match a prefix".to_owned()];
+        return explain_no_matches(found, query);
     }
 
     let at_least = if found.partial.is_empty() { "" } else { "at least " };
@@ -64,6 +61,41 @@ pub(crate) fn summary(found: &FindReply, shows_hits: bool) -> Vec<String> {
         count += &format!("; showing the newest {} (use --limit to see more)", found.hits.len());
     }
     histogram(found).into_iter().chain([count]).collect()
+}
+
+/// Says that nothing matched, and what in the query may be the cause.
+fn explain_no_matches(found: &FindReply, query: &str) -> Vec<String> {
+    let excluded = excluded_terms(query);
+    let result = if !found.partial.is_empty() {
+        "no matches in the part that was searched"
+    } else if excluded.is_empty() {
+        "no matches; terms match whole words, so use `word*` to match a prefix"
+    } else {
+        "no matches"
+    };
+
+    let mut lines = vec![result.to_owned()];
+    for term in excluded {
+        let term = escape(term);
+        lines.push(format!(
+            "`-{term}` excludes the lines that match `{term}`; to search for a term that starts with `-`, put it in double quotes"
+        ));
+    }
+    lines
+}
+
+/// Returns the terms that a query negates, without their `-`. A client may be built without the servers' parser, so a
+/// test compares the two.
+fn excluded_terms(query: &str) -> Vec<&str> {
+    let mut is_quoted = false;
+    let parts = query.split(|ch: char| {
+        is_quoted ^= ch == '"';
+        ch.is_whitespace() && !is_quoted
+    });
+
+    // `--force` is searched for, and mere punctuation is ignored.
+    let terms = parts.filter_map(|part| part.strip_prefix('-'));
+    terms.filter(|term| !term.starts_with('-') && term.contains(char::is_alphanumeric)).collect()
 }
 
 /// Describes where a hit came from, such as `2026-03-01T10:00:00Z acme/orders 3kd9a0 load[3] node-a`.
@@ -129,6 +161,34 @@ mod tests {
         let found =
             FindReply { histogram: bars.into(), bucket: Some(time::duration(1000)), ..FindReply::default() };
         assert!(histogram(&found).unwrap().contains(" █▄ ▁ "));
+    }
+
+    #[test]
+    fn empty_result_names_the_exclusions() {
+        let explain = |query: &str| summary(&FindReply::default(), query, true).join("\n");
+
+        let text = explain("exited with code -9");
+        assert!(
+            text.contains("`-9` excludes the lines that match `9`") && !text.contains("prefix"),
+            "{text}"
+        );
+
+        let text = explain("\"exited with code -9\"");
+        assert!(text.contains("prefix") && !text.contains("excludes"), "{text}");
+    }
+
+    #[cfg(feature = "daemons")]
+    #[test]
+    fn finds_the_same_exclusions_as_the_servers() {
+        let parts = ["a", "-9", "--force", "-", "->", "a-b", "\"a -9\"", "-\"a b\"", "-job:etl-*", "-conn*"];
+        for first in parts {
+            for second in parts {
+                let text = format!("word {first} {second}");
+                let query = berth_logstore::query::Query::parse(&text, 0).unwrap();
+                let negated = query.clauses.iter().filter(|clause| clause.is_negated).count();
+                assert_eq!(excluded_terms(&text).len(), negated, "{text}");
+            }
+        }
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl Search {
         let exit = session.output.data(text, || json::render(&found))?;
 
         if !session.output.is_json() {
-            for line in view::summary(&found, !self.groups) {
+            for line in view::summary(&found, &self.query.join(" "), !self.groups) {
                 session.output.info(&line);
             }
         }
