@@ -82,7 +82,7 @@ impl Api for Livy {
     fn log(&self, timeout: Duration) -> Result<Option<String>, Error> {
         // A request cannot be interrupted, so a slow one is left to its thread.
         let (client, url) = (Arc::clone(&self.client), self.log_url.clone());
-        let (sender, receiver) = mpsc::channel();
+        let (sender, receiver) = mpsc::sync_channel(1);
         thread::spawn(move || sender.send(client.get(&url)).is_ok());
 
         let Ok(response) = receiver.recv_timeout(timeout) else {

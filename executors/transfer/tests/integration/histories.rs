@@ -18,6 +18,7 @@ use anyhow::{Context as _, Result, ensure};
 ///
 /// # Errors
 /// Returns an error if a history fails, or if no history reaches one of the `required` outcomes.
+#[expect(clippy::print_stderr, reason = "the counts show what the histories have reached")]
 fn check_histories(
     short_seeds: u64,
     required: &[&str],

@@ -127,7 +127,8 @@ impl Files {
 
         // A directory that is yet to be created is as open as its parent, unless it will be private.
         let dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
-        let existing = dir.ancestors().find(|dir| self.new_root.is_some() || dir.exists());
+        let existing =
+            dir.ancestors().find(|dir| self.new_root.is_some() || berth_durable::exists(dir).unwrap_or(true));
         existing.is_some_and(|dir| root::must_close_to_group(dir, mode))
     }
 

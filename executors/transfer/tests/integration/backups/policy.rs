@@ -156,7 +156,7 @@ fn named_series_with_a_new_host_every_time_pins_only_its_first_generations() -> 
     for number in 1..=10 {
         let run = run_with(&workspace, &[("BERTH_NODE", &format!("container-{number}"))], &spec)?;
         let run = run.expect(exit::OK, "")?;
-        ensure!(run.output("warnings").is_empty() == !(2..=6).contains(&number), "{number}: {run:?}");
+        ensure!(run.output("warnings").is_empty() != (2..=6).contains(&number), "{number}: {run:?}");
     }
     ensure!(names(&workspace, "bk/")?.len() == 2);
     Ok(())
