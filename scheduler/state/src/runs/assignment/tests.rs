@@ -208,7 +208,9 @@ fn backup_gets_its_templates_and_the_name_of_the_original_job() {
 
         let mut job = test_job("count", vec![task]);
         job.metadata.labels.extend(original.map(|name| (Metadata::COPY_OF.to_owned(), name.to_owned())));
-        let launch = launch_of(Scenario::of_job(job).assignment(0, 1).unwrap());
+        let mut scenario = Scenario::of_job(job);
+        scenario.start(0, 0);
+        let launch = launch_of(scenario.assignment(0, 1).unwrap());
         transfer_of(&launch).attempt.backup.unwrap()
     };
 
