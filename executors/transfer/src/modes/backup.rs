@@ -53,6 +53,7 @@ mod lease;
 mod listing;
 mod losses;
 mod manifest;
+mod owners;
 mod packer;
 mod parallel;
 mod pieces;
@@ -274,6 +275,10 @@ impl<'a> Backup<'a> {
             ..Trailer::default()
         };
         series::ensure_owns(&trailer, &earlier, repository.location())?;
+
+        if let Some(root) = &mut trailer.root {
+            owners::forget_temporary(&mut root.owner);
+        }
 
         let mut time = logical_date().unwrap_or(started);
         if generation::is_future(time.as_millisecond(), &trailer) {

@@ -12,6 +12,7 @@ use berth_transfer_spec::selection;
 use jiff::Timestamp;
 
 use super::manifest::{Manifest, Record};
+use super::owners;
 use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::filter::Filter;
@@ -19,7 +20,7 @@ use crate::spec::options::Options;
 use crate::spec::{TransferSpec, location};
 use crate::store::sort::Sorter;
 use crate::store::{Entries, Entry, EntryKind, Source};
-use crate::task::progress::Counts;
+use crate::task::progress::{self, Counts};
 
 /// Lists the selected entries of the source and the directories above them, sorted by path.
 ///
@@ -37,8 +38,9 @@ pub(super) fn select(spec: &TransferSpec, source: &dyn Source, counts: &Counts) 
 
     let mut sorter = Sorter::default();
     let mut is_empty = true;
+    let mut ownerless = 0;
     for entry in listed {
-        let entry = entry?;
+        let mut entry = entry?;
         // Keep all directories for now: only the sorted listing shows which have selected contents. The
         // exception is the empty path, an object store's marker for the listed directory itself.
         let is_kept = if entry.is_dir() { !entry.path.is_empty() } else { filter.matches(&entry)? };
@@ -46,6 +48,7 @@ pub(super) fn select(spec: &TransferSpec, source: &dyn Source, counts: &Counts) 
             continue;
         }
 
+        ownerless += u64::from(owners::forget_temporary(&mut entry.owner));
         is_empty &= entry.is_dir() || matches!(entry.kind, EntryKind::Special { .. });
         counts.files.fetch_add(is_counted(&entry).into(), Relaxed);
         counts.bytes.fetch_add(entry.size, Relaxed);
@@ -53,6 +56,12 @@ pub(super) fn select(spec: &TransferSpec, source: &dyn Source, counts: &Counts) 
     }
 
     counts.is_listed.store(true, Relaxed);
+    if ownerless > 0 {
+        progress::warn(&format!(
+            "entries that appear to belong to this run's temporary user are stored without an owner ({ownerless}); \
+             they will belong to whoever restores them"
+        ));
+    }
     if is_empty {
         accept_empty(spec)?;
     }

@@ -88,7 +88,8 @@ pub(super) struct SourceDirectory {
 
 impl SourceDirectory {
     pub(super) fn of(report: &Report, root: Entry) -> SourceDirectory {
-        let root = Entry { path: "./".to_owned(), ..root };
+        let mut root = Entry { path: "./".to_owned(), ..root };
+        super::owners::forget_temporary(&mut root.owner);
         super::capture::report_omission(report, &root);
 
         let mtime_ns = root.modified.and_then(|time| time.as_nanosecond().try_into().ok());

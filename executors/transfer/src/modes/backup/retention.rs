@@ -76,7 +76,8 @@ pub(super) fn apply(
         return Ok(deleted);
     }
 
-    match Lease::hold(repository, Purpose::Sweep, |lease| sweep(spec, repository, lease)) {
+    let is_first = generations.len() == 1;
+    match Lease::hold(repository, Purpose::Sweep, |lease| sweep(spec, repository, lease, is_first)) {
         // A concurrent backup has deleted a generation while it was being read. That backup sweeps instead.
         Ok(_) | Err(Error { kind: Kind::NotFound, .. }) => {}
         Err(error) if is_refusal(&error) => {
@@ -116,7 +117,8 @@ fn is_refusal(error: &Error) -> bool {
     matches!(error.kind, Kind::AccessDenied | Kind::Conflict | Kind::Rejected)
 }
 
-fn sweep(spec: &TransferSpec, repository: &Repository, lease: &Lease) -> Result<(), Error> {
+/// Deletes the objects that no generation names. `is_first` says that the location had no manifest before this backup.
+fn sweep(spec: &TransferSpec, repository: &Repository, lease: &Lease, is_first: bool) -> Result<(), Error> {
     // The other backup sweeps when it has finished.
     if lease.has_other_holder(Purpose::Backup)? {
         return Ok(());
@@ -131,6 +133,16 @@ fn sweep(spec: &TransferSpec, repository: &Repository, lease: &Lease) -> Result<
                 is_referenced[index] = true;
             }
         }
+    }
+
+    // These may be the objects of manifests that someone has moved aside, or has yet to copy here.
+    if is_first && is_referenced.contains(&false) {
+        spec.report.notice(format_args!(
+            "{} has objects of earlier backups, but none of their manifests; put those back if they exist, because \
+             the next backup deletes the objects",
+            repository.location()
+        ));
+        return Ok(());
     }
 
     // If the lease has lapsed, another backup may have started to use unmarked objects.

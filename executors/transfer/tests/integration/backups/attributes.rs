@@ -316,3 +316,18 @@ fn directory_that_only_an_acl_opens_is_restored_without_a_warning() -> Result<()
     }
     ensure_same(&workspace)
 }
+
+#[test]
+fn temporary_user_of_a_run_gets_no_restored_files() -> Result<()> {
+    if !Capability::Mounts.require() {
+        return Ok(());
+    }
+    let workspace = source("echo 1 > a; chmod 700 .")?;
+
+    workspace
+        .run_as(0x7000_0005, &format!("{BACKUP}exact true"))?
+        .expect(exit::OK, "without an owner (1)")?;
+    run_exact(&workspace, RESTORE)?;
+    ensure!(workspace.sh("stat -c %u:%g out out/a")? == "0:0\n0:0\n");
+    Ok(())
+}

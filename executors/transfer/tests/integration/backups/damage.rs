@@ -287,3 +287,16 @@ fn verification_compares_with_source_unless_given_data_version() -> Result<()> {
         .expect(exit::OK, "verified: 1 file")?;
     verify("data_version 0")?.expect(exit::NOT_FOUND, "has been deleted").map(drop)
 }
+
+#[test]
+fn first_backup_keeps_the_objects_of_manifests_that_were_moved_aside() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    workspace.sh("mkdir aside; mv bk/generations/* aside; echo 22 > s/a")?;
+
+    workspace.run(BACKUP)?.expect(exit::OK, "none of their manifests")?;
+    workspace.sh("rm bk/generations/*; mv aside/* bk/generations")?;
+    workspace.run(RESTORE)?.expect(exit::OK, "")?;
+    ensure!(workspace.read("out/a")? == b"1\n");
+    Ok(())
+}

@@ -97,14 +97,16 @@ impl Workspace {
     /// Runs a spec as a user to whom file modes apply. As root, it gives the workspace to that user.
     pub(crate) fn run_unprivileged(&self, spec: &str) -> Result<Run> {
         const NOBODY: u32 = 65_534;
-        if !nix::unistd::geteuid().is_root() {
-            return self.run(spec);
-        }
+        if nix::unistd::geteuid().is_root() { self.run_as(NOBODY, spec) } else { self.run(spec) }
+    }
+
+    /// Gives the workspace to the user and group `id`, and runs a spec as that user.
+    pub(crate) fn run_as(&self, id: u32, spec: &str) -> Result<Run> {
         // The build directory may be private.
         let program = self.command(spec)?.get_program().display().to_string();
-        self.sh(&format!("cp -u '{program}' transfer; chown -R {NOBODY}:{NOBODY} ."))?;
+        self.sh(&format!("cp -u '{program}' transfer; chown -R {id}:{id} ."))?;
         let mut command = Command::new("setpriv");
-        command.args([format!("--reuid={NOBODY}"), format!("--regid={NOBODY}")]).arg("--clear-groups");
+        command.args([format!("--reuid={id}"), format!("--regid={id}")]).arg("--clear-groups");
         Run::of(command.arg("./transfer").arg(self.spec_dir()).current_dir(self.dir()))
     }
 
