@@ -38,9 +38,11 @@ jobs:
             fi
           done
       - id: names
+        env:
+          HOST: ${{ vars.CONTAINER_REGISTRY }}
         run: |
           echo "version=${GITHUB_REF_NAME#v}" >> "$GITHUB_OUTPUT"
-          echo "registry=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >> "$GITHUB_OUTPUT"
+          echo "registry=${HOST:?set the repository variable CONTAINER_REGISTRY}/${GITHUB_REPOSITORY_OWNER,,}" >> "$GITHUB_OUTPUT"
 
   # The lints and every suite. This also builds the packages for macOS.
   ci:
@@ -188,7 +190,7 @@ jobs:
         env:
           TOKEN: ${{ github.token }}
         run: |
-          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
+          docker login "${IMAGE%%/*}" --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
           for architecture in amd64 arm64; do
             docker load --input "$NAME-$VERSION-$architecture.image.tar.gz"
             docker tag "$NAME:$VERSION" "$IMAGE:$VERSION-$architecture"
@@ -224,7 +226,7 @@ jobs:
         env:
           TOKEN: ${{ github.token }}
         run: |
-          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
+          helm registry login "${CHARTS%%/*}" --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
           helm push "berth-$VERSION.tgz" "oci://$CHARTS" 2>&1 | tee push.log
           digest=$(grep -Eo 'sha256:[0-9a-f]{64}' push.log)
           echo "digest=$digest" >> "$GITHUB_OUTPUT"
