@@ -268,7 +268,7 @@ impl Service {
         let kind = if is_permanent { Kind::Invalid } else { Kind::Unavailable };
 
         // What looks like the path of a download may be the rest of a password with an unescaped slash.
-        let path = self.name.match_indices('/').nth(2).filter(|_| self.name.starts_with("http"));
+        let path = if self.name.starts_with("http") { self.name.match_indices('/').nth(2) } else { None };
         let name = path.map_or(&self.name[..], |(start, _)| &self.name[..start]);
         match tls::http_error(name, error) {
             Some(error) => error.with_origin(Origin::Account),

@@ -347,7 +347,8 @@ fn each_file(
     // As in a shell, `in/*` does not match the files in `in/old/`, which therefore need not be read.
     let names_files = !include.is_empty() && !location.ends_with('/');
     let is_bounded = names_files && !location.contains("**");
-    let exclude = include.iter().filter(|_| is_bounded).map(|pattern| format!("{pattern}/")).collect();
+    let exclude =
+        if is_bounded { include.iter().map(|pattern| format!("{pattern}/")).collect() } else { Vec::new() };
     let selection = Selection::new(&include, &[])?;
 
     let options =

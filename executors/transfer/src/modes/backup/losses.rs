@@ -28,7 +28,7 @@ pub(super) fn report(spec: &TransferSpec, manifest: &Manifest) -> Result<(), Err
     let mut losses = Losses::default();
 
     let is_first_shard = spec.options.shard.is_none_or(|shard| shard.index == 0);
-    if let Some(root) = manifest.trailer.directory.as_ref().filter(|_| is_first_shard) {
+    if is_first_shard && let Some(root) = &manifest.trailer.directory {
         let found = if capabilities.attributes {
             location::open_destination(spec)?.root()?
         } else {

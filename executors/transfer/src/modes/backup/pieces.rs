@@ -160,7 +160,10 @@ impl Pieces {
         for file in directory.entries() {
             // An object that cannot be listed is not reused or deleted, and `read` looks it up by itself.
             let file = file?;
-            let Some(digest) = Digest::from_path(&file.path).filter(|_| file.is_file()) else { continue };
+            if !file.is_file() {
+                continue;
+            }
+            let Some(digest) = Digest::from_path(&file.path) else { continue };
 
             let json = serde_json::to_vec(&file).map_err(|error| temp_error(error.into()))?;
             entries.write_all(&json).map_err(temp_error)?;

@@ -141,7 +141,11 @@ impl Source for Snapshot {
     }
 
     fn hole_length(&self, file: &Entry, offset: u64) -> Result<u64, Error> {
-        let extents = file.version.rsplit_once(' ').filter(|_| file.attributes.is_sparse);
+        if !file.attributes.is_sparse {
+            return Ok(0);
+        }
+
+        let extents = file.version.rsplit_once(' ');
         Ok(extents.map_or(0, |(extents, _)| self.reader.count_zeros(extents, offset)))
     }
 

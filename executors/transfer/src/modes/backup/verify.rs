@@ -119,7 +119,7 @@ pub(super) fn check_objects(
         while length < BATCH_LEN
             && let Some(Record { entry, content }) = records.next().transpose()?
         {
-            let slice = content.slice.filter(|_| depth == Depth::Content);
+            let slice = if depth == Depth::Content { content.slice } else { None };
             let mut bundled = slice.map(|slice| Bundled { path: entry.path, size: entry.size, slice });
             for piece in content.pieces {
                 if needs_check(&piece) || bundled.is_some() {

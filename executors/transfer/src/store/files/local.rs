@@ -298,7 +298,7 @@ impl Files {
     /// Puts a completed partial file in place, and notes whether it has the mode of its source.
     fn commit(&self, target: &Target, file: &File, source: &Entry) -> io::Result<WriteOutcome> {
         let found = target.commit(file, source, self.fidelity(source))?;
-        let expected = source.file_mode().filter(|_| !self.restores_acl(source));
+        let expected = if self.restores_acl(source) { None } else { source.file_mode() };
         let changed = expected.map_or(0, |mode| (mode ^ found.mode()) & 0o777);
         if changed & !root::GROUP_BITS != 0 || (changed != 0 && !self.closes_to_group(source)) {
             self.ignores_modes.store(true, Relaxed);
