@@ -1,9 +1,11 @@
 //! `cargo xtask lint`: checks the formatting, the dependency graph, the `.proto` files, clippy's lints and the web UI.
+//! `cargo xtask fmt` formats the Rust and Markdown files.
 //!
 //! These checks are not part of `cargo xtask test`, so that a newer clippy cannot fail a user's tests.
 
 mod features;
 mod layers;
+mod markdown;
 mod web_ui;
 
 use anyhow::{Result, ensure};
@@ -11,13 +13,15 @@ use anyhow::{Result, ensure};
 use crate::command::{cargo, command, run as run_command};
 use crate::connect;
 use crate::host::Host;
+use crate::setup::Venv;
 
 type Check = fn() -> Result<()>;
 
 const BUF: &str = "@bufbuild/buf@1.76.0";
 
-const CHECKS: [(&str, Check); 6] = [
+const CHECKS: [(&str, Check); 7] = [
     ("formatting", check_formatting),
+    ("Markdown", markdown::check),
     ("layers", layers::check),
     ("features", features::check),
     ("protobuf", run_buf),
@@ -27,9 +31,11 @@ const CHECKS: [(&str, Check); 6] = [
 
 /// Runs all checks, even if one fails.
 pub(crate) fn run(host: &Host) -> Result<()> {
-    // Without npm, the checks that use it fail below, and the others still run.
-    if let Err(error) = host.require(&[("npm", "npm")]) {
-        eprintln!("{error:#}");
+    // Without npm or Python, the checks that use them fail below, and the others still run.
+    for installed in [host.require(&[("npm", "npm")]), Venv::require(host)] {
+        if let Err(error) = installed {
+            eprintln!("{error:#}");
+        }
     }
 
     let mut failed = Vec::new();
@@ -42,6 +48,14 @@ pub(crate) fn run(host: &Host) -> Result<()> {
     }
     ensure!(failed.is_empty(), "these checks failed: {}", failed.join(", "));
     Ok(())
+}
+
+pub(crate) fn format(host: &Host) -> Result<()> {
+    run_command(&mut cargo(&["fmt", "--all"]))?;
+    run_command(&mut cargo(&["fmt", connect::MANIFEST]))?;
+
+    Venv::require(host)?;
+    markdown::format()
 }
 
 fn check_formatting() -> Result<()> {

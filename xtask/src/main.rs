@@ -33,6 +33,7 @@ usage: cargo xtask COMMAND [--install]
       --long                 run much larger versions of the tests; this takes hours
   test-cloud TARGET          run the object store tests in your own account; TARGET is az, s3://BUCKET or
                              gs://BUCKET, and docs/reference/stores.md lists the variables for credentials
+  fmt                        format the Rust and Markdown files
   lint                       check the formatting, the dependency graph, the .proto files, clippy's lints and the web UI
   setup [SUITE]              prepare for running `cargo test` directly, and leave a Docker engine running
   setup --stop               stop that engine
@@ -79,8 +80,9 @@ fn run(arguments: &[&str], host: Host) -> Result<()> {
         ["test", rest @ ..] => test::run(rest, host),
         ["test-cloud", rest @ ..] => test::cloud::run(rest, host),
         [test::RUN_STEP, name] => test::run_custom_step(name),
+        ["fmt"] => lint::format(&host),
         ["lint"] => lint::run(&host),
-        ["lint", ..] => bail!("`cargo xtask lint` takes no arguments"),
+        [name @ ("fmt" | "lint"), ..] => bail!("`cargo xtask {name}` takes no arguments"),
         ["setup", rest @ ..] => setup::run(rest, host),
         ["guest", rest @ ..] => guest::run(rest, &host),
         ["sim"] => bail!("`cargo xtask sim` needs --seed, --seeds or --explore; see `cargo xtask help`"),
