@@ -405,6 +405,8 @@ impl Drop for Agent {
         // Kill the agent first, so that it launches nothing while its shims are being killed.
         self.daemon.take();
         attempts::kill_all(&self.data_dir);
+        // A killed agent leaves its in-memory file system for secrets mounted.
+        berth_executors::secrets::unmount(&self.data_dir.join("secrets"));
         cgroups::remove(&self.cgroup);
     }
 }

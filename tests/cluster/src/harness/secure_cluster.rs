@@ -186,8 +186,8 @@ impl Drop for Node {
     fn drop(&mut self) {
         // Kill the agent first, so that it launches nothing new.
         let _ = self.crash();
-        // A killed agent leaves its in-memory secrets filesystem mounted.
-        let _ = Command::new("umount").args(["-q", "-l"]).arg(self.data_dir.join("secrets")).output();
+        // A killed agent leaves its in-memory file system for secrets mounted.
+        berth_executors::secrets::unmount(&self.data_dir.join("secrets"));
         cgroups::remove(&self.cgroup);
     }
 }
