@@ -25,10 +25,11 @@ pub const FACT_TEXT_MAX: usize = 4096;
 /// cluster then fits in 64 bits.
 pub const CAPACITY_MAX: u64 = 1 << 48;
 
-/// Validates and converts node facts.
+/// Validates and converts node facts. The agent may be of a later release, so an unknown executor is left out, and
+/// one that lacks an unknown isolation feature is not ready.
 ///
 /// # Errors
-/// If a name is invalid, a limit is exceeded, or an executor is unknown or duplicated.
+/// If a name is invalid, a limit is exceeded, or an executor is unspecified or duplicated.
 pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
     check_len(facts.encoded_len(), FACTS_BYTES_MAX, "facts")?;
     check_len(facts.attributes.len(), ATTRIBUTES_MAX, "attributes")?;
@@ -70,18 +71,40 @@ fn executors_from_proto(
     let mut executors = BTreeMap::new();
     for (index, status) in statuses.into_iter().enumerate() {
         let locate = |error: Error| error.at_index(index).in_field("executors");
-        let kind = ExecutorKind::from_proto(status.kind, "kind").map_err(locate)?;
-        check_text(&status.detail, FACT_TEXT_MAX, "detail").map_err(locate)?;
-        let missing = status.missing.into_iter().map(|feature| Isolation::from_proto(feature, "missing"));
-        let missing = missing.collect::<Result<_, _>>().map_err(locate)?;
+        let kind = match ExecutorKind::from_proto(status.kind, "kind") {
+            Err(Error { kind: ErrorKind::UnknownValue(_), .. }) => continue,
+            kind => kind.map_err(locate)?,
+        };
 
-        let status = ExecutorStatus { ready: status.ready, detail: status.detail, missing };
+        let status = executor_status_from_proto(status).map_err(locate)?;
         if executors.insert(kind, status).is_some() {
             return Err(locate(Error::at("kind", ErrorKind::Duplicate(kind.as_str().to_owned()))));
         }
     }
 
     Ok(executors)
+}
+
+fn executor_status_from_proto(message: v1::ExecutorStatus) -> Result<ExecutorStatus, Error> {
+    check_text(&message.detail, FACT_TEXT_MAX, "detail")?;
+    let mut status =
+        ExecutorStatus { ready: message.ready, detail: message.detail, missing: BTreeSet::new() };
+
+    for feature in message.missing {
+        match Isolation::from_proto(feature, "missing") {
+            // This release cannot tell which tasks need the feature.
+            Err(Error { kind: ErrorKind::UnknownValue(_), .. }) => {
+                status.ready = false;
+                status.detail =
+                    "lacks an isolation feature that the servers do not know; upgrade them".to_owned();
+            }
+            feature => {
+                status.missing.insert(feature?);
+            }
+        }
+    }
+
+    Ok(status)
 }
 
 pub fn to_proto(facts: &NodeFacts) -> v1::NodeFacts {

@@ -16,12 +16,13 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use berth_proto::agent::{self, from_agent, rejected::Code, to_agent};
-use berth_proto::convert::{facts, report};
+use berth_proto::convert::{self, facts, report};
+use berth_proto::v1;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Rejection;
 use berth_types::command::{NodeReport, Registration};
 use berth_types::id::{ClusterId, JournalId, NodeEpoch, NodeHandle};
-use berth_types::model::{DEFAULT_POOL, DataHost, FileLocation, NodeState, POOL_ATTRIBUTE};
+use berth_types::model::{DEFAULT_POOL, DataHost, FileLocation, NodeFacts, NodeState, POOL_ATTRIBUTE};
 use berth_types::name::NameKind;
 use prost::bytes::Bytes;
 
@@ -386,7 +387,7 @@ impl Session {
     fn on_facts(&mut self, changed: agent::FactsChanged) -> Action {
         let Phase::Serving { registration, renewal, .. } = &mut self.phase else { return Action::Nothing };
 
-        match facts::from_proto(changed.facts.unwrap_or_default()) {
+        match parse_facts(&registration.name, changed.facts.unwrap_or_default()) {
             Ok(facts) if facts == registration.facts => Action::Nothing,
             Ok(facts) => {
                 *renewal = Renewal::Proposed;
@@ -546,12 +547,23 @@ fn warn_of_overridden_attributes(view: &View, Registration { name, facts, .. }: 
 fn parse_registration(hello: agent::Hello) -> Result<Registration, String> {
     let journal =
         <[u8; 16]>::try_from(&hello.journal[..]).map_err(|_| "a journal ID must be 16 bytes".to_owned())?;
-    let facts = facts::from_proto(hello.facts.unwrap_or_default()).map_err(|error| error.to_string())?;
     if !NameKind::Node.is_valid(&hello.node) {
         return Err(format!("a node name must have {}", NameKind::Node.rule()));
     }
+    let facts =
+        parse_facts(&hello.node, hello.facts.unwrap_or_default()).map_err(|error| error.to_string())?;
 
     Ok(Registration { name: hello.node, journal: JournalId(u128::from_be_bytes(journal)), facts })
+}
+
+fn parse_facts(node: &str, message: v1::NodeFacts) -> Result<NodeFacts, convert::Error> {
+    let reported = message.executors.len();
+    let facts = facts::from_proto(message)?;
+
+    if facts.executors.len() < reported {
+        tracing::warn!(node, "ignoring executors that this release does not know; upgrade the servers");
+    }
+    Ok(facts)
 }
 
 fn empty_update(view: &View, term: u64) -> agent::DesiredState {

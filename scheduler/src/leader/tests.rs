@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 
 use berth_proto::agent::{from_agent, rejected::Code, to_agent};
 use berth_proto::convert::facts;
+use berth_proto::v1;
 use berth_raft::entry::EntryId;
 use berth_raft::machine::StateMachine;
 use berth_types::command::reply::Applied;
@@ -23,7 +24,9 @@ use berth_types::command::{DeleteScope, Origin, Submit, TenantInTree};
 use berth_types::encoding::level;
 use berth_types::fixtures::{self, test_node, test_task};
 use berth_types::id::RequestId;
-use berth_types::job_spec::{JobSpec, Missed, OnDisconnect, Overlap, RuntimeOptions, Schedule, TaskSpec};
+use berth_types::job_spec::{
+    ExecutorKind, JobSpec, Missed, OnDisconnect, Overlap, RuntimeOptions, Schedule, TaskSpec,
+};
 use berth_types::model::{NodeFacts, NodeState};
 use berth_types::time::Timestamp;
 
@@ -283,6 +286,29 @@ fn serves_agents_of_earlier_and_later_releases() {
         let state = cluster.machine.state();
         assert_eq!(state.node(state.node_named("n1").unwrap()).facts.level(), agent_level);
     }
+}
+
+#[test]
+fn serves_an_agent_with_unknown_executors_and_isolation_features() {
+    const UNKNOWN: i32 = 999;
+    let mut cluster = Cluster::new();
+    cluster.hello(1, |hello| {
+        let ready = v1::ExecutorStatus { ready: true, ..v1::ExecutorStatus::default() };
+        let executors = &mut hello.facts.as_mut().unwrap().executors;
+        executors.insert(0, v1::ExecutorStatus { kind: UNKNOWN, ..ready.clone() });
+        executors.push(v1::ExecutorStatus {
+            kind: v1::ExecutorKind::Exec.into(),
+            missing: vec![UNKNOWN],
+            ..ready
+        });
+    });
+    assert_eq!(cluster.rejection(1), None);
+
+    let state = cluster.machine.state();
+    let executors = &state.node(state.node_named("n1").unwrap()).facts.executors;
+    assert_eq!(executors.len(), 2);
+    assert!(executors[&ExecutorKind::Fake].ready);
+    assert!(!executors[&ExecutorKind::Exec].ready);
 }
 
 #[test]
