@@ -53,6 +53,7 @@ use node_load::NodeLoad;
 use session::{Action, NAME_TAKEN_RETRY_MS, Presence, Session};
 use tasks::{LeaderTask, LeaderTasks};
 
+pub(crate) use assignments::level_for;
 pub use protocol::{ConnectionId, Input, NotApplied, Output, ProposalId, Proposer, redirect_to_leader};
 
 /// The leader is considered stalled if the time between two inputs exceeds the node lease duration divided by

@@ -85,10 +85,10 @@ pub(super) fn assignment_for(state: &State, handle: AttemptHandle) -> Option<age
     Some(convert::assignment::to_proto(&resolved, level_for(state, attempt)))
 }
 
-/// Returns the feature level at which to encode an assignment. Fields unknown to the agent are omitted unless
+/// Returns the feature level at which to encode an attempt's launch. Fields unknown to the agent are omitted unless
 /// the task needs them, which can happen if the agent was downgraded after placement. The agent then rejects
 /// the assignment and reports why.
-fn level_for(state: &State, attempt: &Attempt) -> u32 {
+pub(crate) fn level_for(state: &State, attempt: &Attempt) -> u32 {
     let cluster = state.tables().header.feature_level;
     let agent = state.node(attempt.node).facts.level();
     if agent >= cluster {

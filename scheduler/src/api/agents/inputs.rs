@@ -30,6 +30,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::blobs::{BlobStore, Error};
+use crate::leader::level_for;
 
 /// The number of parts that may be queued for an agent. The sender then waits for up to [`SEND_TIMEOUT`].
 pub(super) const QUEUE_MAX: usize = 2;
@@ -61,7 +62,7 @@ impl InputSender {
             self.send_values(position, segments, directory).await?;
         }
 
-        let level = inputs.state.tables().header.feature_level;
+        let level = level_for(inputs.state, inputs.state.attempt(inputs.attempt));
         self.send(Part::Launch(stored::write(&launch, level).into())).await
     }
 
