@@ -88,10 +88,19 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      # A pattern would also match what a test job has uploaded.
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
-          pattern: packages-*
-          path: built
+          name: packages-x86_64
+          path: built/x86_64
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: packages-aarch64
+          path: built/aarch64
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: packages-macos
+          path: built/macos
       - name: Merge the packages
         run: |
           mkdir release
@@ -111,6 +120,9 @@ jobs:
         run: |
           sha256sum "berth-$VERSION.tgz" compose.yaml | sort --unique - ../built/*/SHA256SUMS > SHA256SUMS
           sha256sum --check --strict SHA256SUMS
+
+          # No file may be without a checksum.
+          diff <(cut --characters=67- SHA256SUMS | sort) <(find . -mindepth 1 ! -name SHA256SUMS -printf '%P\n' | sort)
       - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
         with:
           subject-path: release/*
