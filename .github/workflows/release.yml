@@ -1,11 +1,13 @@
 # Publishes a release for a tag, once every suite has passed. This has never run; see docs/contributing/releasing.md.
 #
-#   version --> ci, build --> assemble --> pypi, crates, images and then chart --> announce
+#   version --> ci, build, build-crates --> assemble --> images --> chart --> pypi --> crates --> announce
 name: Release
 
 on:
   push:
     tags: ["v[0-9]*"]
+  # A rehearsal, which stops after `assemble` and attests nothing.
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -22,6 +24,9 @@ jobs:
   version:
     runs-on: ubuntu-24.04
     timeout-minutes: 5
+    permissions:
+      contents: read
+      packages: read
     outputs:
       version: ${{ steps.names.outputs.version }}
       registry: ${{ steps.names.outputs.registry }}
@@ -29,20 +34,42 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - name: Check that the tag names the version of the programs and of the SDK
-        run: |
-          for manifest in Cargo.toml executors/connect/Cargo.toml sdk/python/pyproject.toml; do
-            if ! grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" "$manifest"; then
-              echo "cannot release $GITHUB_REF_NAME: $manifest has another version" >&2
-              exit 1
-            fi
-          done
+          # The tag is compared with main.
+          fetch-depth: 0
       - id: names
         env:
           HOST: ${{ vars.CONTAINER_REGISTRY }}
         run: |
-          echo "version=${GITHUB_REF_NAME#v}" >> "$GITHUB_OUTPUT"
+          version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
+          echo "version=$version" >> "$GITHUB_OUTPUT"
           echo "registry=${HOST:?set the repository variable CONTAINER_REGISTRY}/${GITHUB_REPOSITORY_OWNER,,}" >> "$GITHUB_OUTPUT"
+      - name: Check that the programs and the SDK have the same version
+        env:
+          VERSION: ${{ steps.names.outputs.version }}
+        run: |
+          for manifest in executors/connect/Cargo.toml sdk/python/pyproject.toml; do
+            if ! grep -Fx "version = \"$VERSION\"" "$manifest"; then
+              echo "cannot release $VERSION: $manifest has another version" >&2
+              exit 1
+            fi
+          done
+      - name: Check the tag
+        if: github.event_name == 'push'
+        env:
+          VERSION: ${{ steps.names.outputs.version }}
+        run: |
+          refuse() {
+            echo "cannot release $GITHUB_REF_NAME: $1" >&2
+            exit 1
+          }
+          [ "$GITHUB_REF_NAME" = "v$VERSION" ] || refuse "Cargo.toml has the version $VERSION"
+          git merge-base --is-ancestor HEAD origin/main || refuse "its commit is not on main"
+          grep -E "^## ${VERSION//./\\.}( |$)" CHANGELOG.md || refuse "CHANGELOG.md has no heading for it"
+      - name: Check that the container registry accepts this workflow
+        env:
+          HOST: ${{ vars.CONTAINER_REGISTRY }}
+          TOKEN: ${{ github.token }}
+        run: docker login "$HOST" --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
 
   # The lints and every suite. This also builds the packages for macOS.
   ci:
@@ -72,9 +99,24 @@ jobs:
           path: target/packages
           if-no-files-found: error
 
+  build-crates:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - name: Install the same compiler as the other jobs
+        run: |
+          version=$(sed -n 's/^instructions_toolchain = "rustc \([0-9.]*\) .*/\1/p' tests/counts/counts.toml)
+          rustup toolchain install "$version" --profile minimal
+          rustup default "$version"
+      - run: cargo package --locked --package berth-api --package berth-client
+
   # Every job that publishes depends on this one, and so on all tests.
   assemble:
-    needs: [version, ci, build]
+    needs: [version, ci, build, build-crates]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -124,6 +166,7 @@ jobs:
           # No file may be without a checksum.
           diff <(cut --characters=67- SHA256SUMS | sort) <(find . -mindepth 1 ! -name SHA256SUMS -printf '%P\n' | sort)
       - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
+        if: github.event_name == 'push'
         with:
           subject-path: release/*
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
@@ -132,51 +175,9 @@ jobs:
           path: release
           if-no-files-found: error
 
-  pypi:
-    needs: assemble
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    environment: release
-    permissions:
-      id-token: write
-    steps:
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
-        with:
-          name: release
-      # The SDK's wheel comes last. If it were alone on the index, installers would choose it and get no programs.
-      - run: |
-          pipx install uv==0.13.15
-          uv publish --trusted-publishing always ./*-manylinux*.whl ./*-macosx*.whl
-          uv publish --trusted-publishing always ./*-any.whl
-
-  crates:
-    needs: assemble
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    environment: release
-    permissions:
-      contents: read
-      id-token: write
-      attestations: write
-    steps:
-      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-        with:
-          persist-credentials: false
-      - name: Install the same compiler as the other jobs
-        run: |
-          version=$(sed -n 's/^instructions_toolchain = "rustc \([0-9.]*\) .*/\1/p' tests/counts/counts.toml)
-          rustup toolchain install "$version" --profile minimal
-          rustup default "$version"
-      - run: cargo package --locked --package berth-api --package berth-client
-      - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
-        with:
-          subject-path: target/package/*.crate
-      # The crates were built above, so no build script runs with the token.
-      - run: cargo publish --locked --no-verify --package berth-api --package berth-client
-        env:
-          CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
-
+  # The other jobs that publish follow this one, so a rehearsal skips them too.
   images:
+    if: github.event_name == 'push'
     needs: [version, assemble]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
@@ -247,9 +248,54 @@ jobs:
           subject-name: ${{ env.CHARTS }}/berth
           subject-digest: ${{ steps.push.outputs.digest }}
 
+  # An image or a chart can be pushed again. These two registries never accept other contents for a version.
+  pypi:
+    needs: chart
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    environment: release
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: release
+      # The SDK's wheel comes last. If it were alone on the index, installers would choose it and get no programs.
+      - run: |
+          pipx install uv==0.13.15
+          uv publish --trusted-publishing always ./*-manylinux*.whl ./*-macosx*.whl
+          uv publish --trusted-publishing always ./*-any.whl
+
+  crates:
+    needs: pypi
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    environment: release
+    permissions:
+      contents: read
+      id-token: write
+      attestations: write
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - name: Install the same compiler as the other jobs
+        run: |
+          version=$(sed -n 's/^instructions_toolchain = "rustc \([0-9.]*\) .*/\1/p' tests/counts/counts.toml)
+          rustup toolchain install "$version" --profile minimal
+          rustup default "$version"
+      # `build-crates` has built them, so no build script runs with a token.
+      - run: cargo package --locked --no-verify --package berth-api --package berth-client
+      - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
+        with:
+          subject-path: target/package/*.crate
+      - run: cargo publish --locked --no-verify --package berth-api --package berth-client
+        env:
+          CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
+
   # The release appears last, so that whoever sees it can install everything.
   announce:
-    needs: [pypi, crates, chart]
+    needs: crates
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     environment: release
@@ -264,4 +310,8 @@ jobs:
           GH_REPO: ${{ github.repository }}
         run: |
           notes="See the [changelog]($GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
-          gh release create "$GITHUB_REF_NAME" --verify-tag --title "Berth ${GITHUB_REF_NAME#v}" --notes "$notes" ./*
+          options=(--verify-tag --title "Berth ${GITHUB_REF_NAME#v}" --notes "$notes")
+          if [[ $GITHUB_REF_NAME == *-* ]]; then
+            options+=(--prerelease)
+          fi
+          gh release create "$GITHUB_REF_NAME" "${options[@]}" ./*
