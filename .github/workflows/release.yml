@@ -93,6 +93,10 @@ jobs:
       - uses: ./.github/actions/xtask
         with:
           arguments: ${{ matrix.arguments }}
+      - name: Run a job with the tarball
+        run: |
+          tar -xf target/packages/berth-*-linux-*.tar.gz -C "$RUNNER_TEMP" --strip-components=1
+          "$RUNNER_TEMP/bin/berth" dev --run examples/wordcount.yaml
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: packages-${{ matrix.architecture }}
