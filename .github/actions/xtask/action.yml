@@ -9,6 +9,9 @@ inputs:
 runs:
   using: composite
   steps:
+    # A runner guarantees only 14 GB of free space, which is too little for the builds and the tests' servers.
+    - shell: bash
+      run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet /opt/ghc /usr/local/.ghcup
     # The instruction counts hold for one compiler, so this installs the version that they were recorded with.
     - shell: bash
       run: |
