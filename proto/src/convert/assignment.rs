@@ -3,6 +3,7 @@
 use berth_types::assignment::{Assignment, Intent};
 use berth_types::encoding::stored;
 use berth_types::id::AttemptHandle;
+use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
 use super::field::required;
@@ -46,7 +47,13 @@ fn intent_from_proto(intent: agent::assignment::Intent) -> Result<Intent, Error>
         }
         agent::assignment::Intent::Stop(stop) => {
             let reason = required(stop.reason, "stop.reason")?;
-            let reason = reason::from_proto(reason).map_err(|error| error.in_field("stop.reason"))?;
+            let reason = match reason::from_proto(reason) {
+                // The leader is of a later release. It records its own reason, whichever one the agent reports.
+                Err(Error { kind: ErrorKind::UnknownValue(_), .. }) => {
+                    EndReason::Failed("stopped by the servers".into())
+                }
+                reason => reason.map_err(|error| error.in_field("stop.reason"))?,
+            };
             Ok(Intent::Stop { grace: Millis(stop.grace_ms), reason })
         }
     }

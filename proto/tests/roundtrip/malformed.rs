@@ -3,6 +3,8 @@
 
 use berth_proto::convert::{Error, ErrorKind, assignment, facts, job_spec, reason, report, status};
 use berth_proto::{agent, v1};
+use berth_types::assignment::Intent;
+use berth_types::time::Millis;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
@@ -35,6 +37,21 @@ fn rejects_unspecified_enum_value() {
 fn rejects_unknown_enum_value() {
     let reason = v1::EndReason { kind: 999, ..v1::EndReason::default() };
     assert_eq!(reason::from_proto(reason).unwrap_err().kind, ErrorKind::UnknownValue(999));
+}
+
+#[test]
+fn stop_for_an_unknown_reason_keeps_its_grace_period() {
+    let reason = v1::EndReason { kind: 999, ..v1::EndReason::default() };
+    let stop = agent::Stop { grace_ms: 30_000, reason: Some(reason) };
+    let message = agent::Assignment {
+        attempt: 1,
+        name: "a".to_owned(),
+        intent: Some(agent::assignment::Intent::Stop(stop)),
+        ..agent::Assignment::default()
+    };
+
+    let intent = assignment::from_proto(message).unwrap().intent;
+    assert!(matches!(intent, Intent::Stop { grace: Millis(30_000), .. }), "{intent:?}");
 }
 
 #[test]
