@@ -309,9 +309,12 @@ fn trial_respects_the_deployed_job() {
         write(cluster, "one.yaml", &spec("one", "concurrency: 1"))?;
         berth(cluster, "job apply one.yaml", exit::OK, &[])?;
         write(cluster, "one.yaml", &spec("one", "concurrency: 1\npriority: 7"))?;
-        berth(cluster, "job run one.yaml", exit::OK, &["one-trial"])?;
+        let with_key = "job run one.yaml --idempotency-key 0123456789abcdef0123456789abcdef";
+        let trial = berth(cluster, with_key, exit::OK, &["one-trial"])?;
+        berth(cluster, "job run one.yaml", exit::CONFLICT, &["at its limit", "counting trials"])?;
 
         berth(cluster, "job run one", exit::OK, &[])?;
+        ensure!(berth(cluster, with_key, exit::OK, &[])? == trial, "a retry must return the same run");
         berth(cluster, "job run one.yaml", exit::CONFLICT, &["at its limit", "--force"])?;
         berth(cluster, "job run one.yaml --force", exit::OK, &["one-trial"])?;
 
@@ -322,6 +325,14 @@ fn trial_respects_the_deployed_job() {
         berth(cluster, "job run two --as-of 2020-01-01", exit::OK, &["waiting"])?;
         write(cluster, "two.yaml", &spec("two", "concurrency: 2\nafter: [one]\npriority: 7"))?;
         berth(cluster, "job run two.yaml", exit::OK, &["two-trial"])?;
+
+        // The deployed job alone is at its limit.
+        write(cluster, "three.yaml", &spec("three", "concurrency: 1"))?;
+        berth(cluster, "job apply three.yaml", exit::OK, &[])?;
+        berth(cluster, "job run three", exit::OK, &[])?;
+        write(cluster, "three.yaml", &spec("three", "concurrency: 1\npriority: 7"))?;
+        let with_key = "job run three.yaml --idempotency-key fedcba9876543210fedcba9876543210";
+        berth(cluster, with_key, exit::CONFLICT, &["at its limit"])?;
 
         write(cluster, "tpl.yaml", &spec("tpl", "for_each_tenant: true"))?;
         berth(cluster, "job apply tpl.yaml", exit::OK, &[])?;

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_client::api::{JobView, RunStatus, wait_reason};
+use berth_client::api::{JobView, RunStatus, RunView, wait_reason};
 use berth_client::{Client, Error, IdempotencyKey, RunFilter, Submit, Submitted};
 use berth_proto::convert::job_spec;
 use berth_spec::Code;
@@ -270,26 +270,50 @@ pub(crate) async fn without_triggers(client: &Client, job: JobSpec) -> Result<Jo
     })
 }
 
-/// Refuses a trial while the deployed job is at its concurrency limit, because both work on the same data.
-async fn check_concurrency(client: &Client, deployed: &JobView) -> Result<(), Failure> {
-    let Some(limit) = deployed.concurrency_limit else { return Ok(()) };
-
-    // Unlike `active_runs`, this leaves out the runs that are waiting.
+/// Returns the runs of a job that count toward its concurrency limit. Unlike `active_runs`, this leaves out the runs
+/// that are waiting.
+async fn running_runs(client: &Client, tenant: &str, job: &str) -> Result<Vec<RunView>, Error> {
     let filter = RunFilter {
-        tenant: Some(deployed.tenant.clone()),
-        job: Some(deployed.name.clone()),
+        tenant: Some(tenant.to_owned()),
+        job: Some(job.to_owned()),
         statuses: vec![RunStatus::Running],
         ..RunFilter::default()
     };
-    let running = client.runs(filter).collect().await?;
+    client.runs(filter).collect().await
+}
+
+/// Refuses a trial while the deployed job and its earlier trials are at its concurrency limit, because they all work
+/// on the same data. `trial` is the name of the trial job, if that exists.
+async fn check_concurrency(
+    client: &Client,
+    deployed: &JobView,
+    trial: Option<&str>,
+    options: &StartOptions,
+) -> Result<(), Failure> {
+    let Some(limit) = deployed.concurrency_limit else { return Ok(()) };
+    if options.force {
+        return Ok(());
+    }
+
+    let mut running = match trial {
+        Some(trial) => running_runs(client, &deployed.tenant, trial).await?,
+        None => Vec::new(),
+    };
+    // This may be a retry of the request that started a running trial, which only the servers can tell. If it is
+    // not, they apply the trial job's own limit.
+    if options.key.is_some() && !running.is_empty() {
+        return Ok(());
+    }
+
+    running.extend(running_runs(client, &deployed.tenant, &deployed.name).await?);
     if running.len() < limit as usize {
         return Ok(());
     }
     let Some(run) = running.first() else { return Ok(()) };
 
     let message = format!(
-        "cannot start a trial of `{}`: the deployed job is at its limit of {}, and the trial would use the same \
-         volumes and connections",
+        "cannot start a trial of `{}`: the deployed job is at its limit of {}, counting trials, and the trial \
+         would use the same volumes and connections",
         deployed.name,
         pluralize(limit, "run")
     );
@@ -298,7 +322,11 @@ async fn check_concurrency(client: &Client, deployed: &JobView) -> Result<(), Fa
 }
 
 /// Rewrites `spec` as a trial if submitting it would change a deployed job. Returns true if it did.
-async fn rename_if_deployed(client: &Client, spec: &mut Spec, force: bool) -> Result<bool, Failure> {
+async fn rename_if_deployed(
+    client: &Client,
+    spec: &mut Spec,
+    options: &StartOptions,
+) -> Result<bool, Failure> {
     let job = &mut spec.parsed.job;
     let deployed = match client.job(&job.tenant, &job.name, 0).await {
         Err(Error::NotFound { .. }) => return Ok(false),
@@ -324,9 +352,6 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec, force: bool) -> Re
     if job.service.is_some() || job.data.is_some() {
         return Ok(false);
     }
-    if !force {
-        check_concurrency(client, &deployed).await?;
-    }
 
     let stem_len = job.name.len().min(NAME_MAX - TRIAL_SUFFIX.len());
     let name = format!("{}{TRIAL_SUFFIX}", &job.name[..stem_len]);
@@ -337,13 +362,16 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec, force: bool) -> Re
         Err(Error::NotFound { .. }) => None,
         found => registered_spec(&found?)?,
     };
-    if existing.is_some_and(|other| other.metadata.description != job.metadata.description) {
+    if existing.as_ref().is_some_and(|other| other.metadata.description != job.metadata.description) {
         return Err(Failure::usage(format!(
             "cannot try `{}` as `{name}`: another job has that name",
             job.name
         ))
         .help("give the job in the file another name, or replace the deployed job with `berth job apply`"));
     }
+
+    let trial = existing.is_some().then_some(name.as_str());
+    check_concurrency(client, &deployed, trial, options).await?;
 
     spec.warnings.push(format!(
         "`{}` is deployed and stays as it is, so this file runs as the job `{name}`, without \
@@ -367,15 +395,16 @@ pub(crate) async fn start(
     client: &Client,
     target: Target<'_>,
     configure: impl FnOnce(Submit) -> Submit,
-    StartOptions { key, force }: StartOptions,
+    options: StartOptions,
 ) -> Result<Started, Failure> {
+    let StartOptions { key, force } = options;
     let configure = |submit: Submit| configure(if force { submit.force() } else { submit });
     let (submitted, warnings) = match target {
         Target::File(spec) => {
             let batch = Batch { specs: vec![*spec], ..Batch::default() };
             let (mut spec, mut validation) = batch.sorted()?.validate(session, client).await?.remove(0);
             let is_trial =
-                validation.changes && Box::pin(rename_if_deployed(client, &mut spec, force)).await?;
+                validation.changes && Box::pin(rename_if_deployed(client, &mut spec, &options)).await?;
             if is_trial {
                 validation = client.validate(&job_spec::to_proto(&spec.parsed.job)).await?;
             }
