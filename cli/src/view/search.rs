@@ -78,7 +78,8 @@ fn explain_no_matches(found: &FindReply, query: &str) -> Vec<String> {
     for term in excluded {
         let term = escape(term);
         lines.push(format!(
-            "`-{term}` excludes the lines that match `{term}`; to search for a term that starts with `-`, put it in double quotes"
+            "`-{term}` excludes the lines that match `{term}`; to search for a term that starts with `-`, \
+             put it in double quotes, and the query in single quotes for the shell: '\"code -9\"'"
         ));
     }
     lines
@@ -172,6 +173,7 @@ mod tests {
             text.contains("`-9` excludes the lines that match `9`") && !text.contains("prefix"),
             "{text}"
         );
+        assert!(text.contains(r#"'"code -9"'"#), "{text}");
 
         let text = explain("\"exited with code -9\"");
         assert!(text.contains("prefix") && !text.contains("excludes"), "{text}");
