@@ -7,3 +7,4 @@ mod guides;
 mod imports;
 mod inspect;
 mod interpreter;
+mod nodes;

@@ -227,8 +227,16 @@ async fn bind(
         Err(Error::NotFound { .. }) => None,
         found => found?.facts,
     };
+    let outcome = if binding.is_some() { "bound" } else { "unbound" };
     client.bind_node(name, binding, paths).await?;
-    let node = client.node(name).await?;
+
+    let node = match client.node(name).await {
+        Err(Error::NotFound { .. }) => {
+            let text = format!("{}: {outcome}; it has not registered yet\n", berth_spec::escape(name));
+            return session.output.data(|| text, || json!({ "name": name, "dropped_attributes": [] }));
+        }
+        found => found?,
+    };
 
     let dropped = match (&facts_before, &node.binding) {
         (Some(facts), Some(binding)) => dropped_attributes(facts, binding),
