@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use berth_client::{Client, Config, Error};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::args::duration::DurationArg;
@@ -33,11 +34,17 @@ pub(crate) struct Session {
     global: Global,
     /// Shared by all of a command's requests, so that they reuse connections.
     client: OnceLock<Client>,
+    client_created: Notify,
 }
 
 impl Session {
     pub(crate) fn new(global: &Global) -> Session {
-        Session { output: global.output(), global: global.clone(), client: OnceLock::new() }
+        Session {
+            output: global.output(),
+            global: global.clone(),
+            client: OnceLock::new(),
+            client_created: Notify::new(),
+        }
     }
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {
@@ -46,6 +53,7 @@ impl Session {
         }
 
         let client = Client::connect(self.config()?)?;
+        self.client_created.notify_one();
         Ok(self.client.get_or_init(|| client).clone())
     }
 
@@ -120,7 +128,11 @@ impl Session {
 
     /// After a short delay, reports which servers the command is waiting for, unless one has responded.
     pub(crate) async fn report_slow_response(&self) {
+        // A command can block for seconds before its first request, for example to import a Python file. This
+        // resumes only when the command yields, so that time does not count.
+        self.client_created.notified().await;
         sleep(SLOW_RESPONSE_DELAY).await;
+
         let Some(client) = self.client.get().filter(|client| !client.has_responded()) else { return };
         let servers = client.config().endpoints.join(", ");
         self.output.info(&format!("no response from {servers} yet; retrying"));
@@ -152,12 +164,15 @@ fn report_outage(error: &Error) {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
     use std::process::Command;
+    use std::time::Duration;
     use std::{env, fs};
 
     use clap::{CommandFactory, Parser};
+    use tokio::time::timeout;
 
-    use super::{Global, Session};
+    use super::{Global, SLOW_RESPONSE_DELAY, Session};
     use crate::commands::cli::Cli;
 
     const VECTORS: &str = include_str!("../../sdk/tests/vectors/config.toml");
@@ -202,6 +217,19 @@ mod tests {
         let config = config.unwrap();
         assert_eq!(toml::Value::from(config.endpoints), case["servers"]);
         assert_eq!(config.token.as_deref(), case.get("token").and_then(toml::Value::as_str));
+    }
+
+    #[tokio::test]
+    async fn time_before_the_first_request_is_not_a_slow_response() {
+        let cli = Cli::parse_from(["berth", "--server", "127.0.0.1:1", "node", "list"]);
+        let session = Session::new(&cli.global);
+        let mut report = pin!(session.report_slow_response());
+        timeout(2 * SLOW_RESPONSE_DELAY, &mut report).await.unwrap_err();
+
+        // The whole delay is still ahead.
+        session.client().unwrap();
+        timeout(Duration::ZERO, &mut report).await.unwrap_err();
+        report.await;
     }
 
     #[test]
