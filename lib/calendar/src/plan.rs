@@ -8,13 +8,14 @@
 //! busy. Work is therefore counted and limited in evaluations, each being one look at a pattern or exception.
 //! A schedule's owner is its tenant, job and business calendar, on which its times can depend.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use berth_types::code::Code;
 use berth_types::encoding::canonical::Digested;
 use berth_types::job_spec::{Calendar, Pattern, Recurrence, ScheduleOwner};
 use berth_types::time::business::BusinessCalendar;
 use berth_types::time::{Millis, Timestamp};
+use indexmap::IndexMap;
 use jiff::tz::TimeZone;
 
 use crate::business::Adjustment;
@@ -213,7 +214,10 @@ const MEMO_SIZE: usize = 4;
 pub struct ScheduleCache {
     /// The key is the whole schedule. With a checksum, one tenant could craft a collision and so change the
     /// fire times of another tenant's job.
-    entries: HashMap<Recurrence, HashMap<OwnerKey, CacheEntry>>,
+    entries: IndexMap<Recurrence, BTreeMap<OwnerKey, CacheEntry>>,
+    /// The position in `entries` of the latest query. Each job needs several queries in a row, and comparing its
+    /// schedule costs much less than hashing it.
+    latest: usize,
     /// The number of patterns and exceptions in `entries`.
     patterns: usize,
     /// When the cache is next cleared.
@@ -222,7 +226,7 @@ pub struct ScheduleCache {
 }
 
 /// The parts of a [`ScheduleOwner`] that a schedule's fire times depend on. The others are `None`.
-#[derive(Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct OwnerKey {
     tenant: Option<String>,
     job: Option<String>,
@@ -253,11 +257,15 @@ struct CacheEntry {
 
 impl ScheduleCache {
     fn entry(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> &mut CacheEntry {
-        if !self.entries.contains_key(when) {
-            self.entries.insert(when.clone(), HashMap::new());
+        let is_latest = self.entries.get_index(self.latest).is_some_and(|(latest, _)| latest == when);
+        if !is_latest {
+            self.latest = match self.entries.get_index_of(when) {
+                Some(position) => position,
+                None => self.entries.insert_full(when.clone(), BTreeMap::new()).0,
+            };
         }
 
-        let by_owner = self.entries.get_mut(when).expect("the schedule was just added");
+        let by_owner = &mut self.entries[self.latest];
         let key = OwnerKey::of(when, owner);
         if by_owner.get(&key).is_some_and(|entry| entry.calendar.as_ref() != owner.calendar) {
             by_owner.remove(&key);
