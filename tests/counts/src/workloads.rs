@@ -4,21 +4,24 @@
 //! Each `prepare` function does the setup, and returns a closure with the work to measure.
 
 use std::any::Any;
+use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use berth_calendar::ScheduleCache;
 use berth_planner::placement::Planner;
 use berth_state::apply::apply;
 use berth_state::testing::submit;
-use berth_state::{State, snapshot};
+use berth_state::{State, due, snapshot};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{
-    AttemptReport, AttemptUpdate, Command, Envelope, NodeReport, Origin, TenantInTree,
+    AttemptReport, AttemptUpdate, Command, Envelope, NodeReport, Origin, Submit, TRANSITIONS_MAX,
+    TenantInTree,
 };
 use berth_types::encoding::level;
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, EntryId, RequestId};
-use berth_types::job_spec::{Count, JobSpec, TaskSpec};
+use berth_types::job_spec::{Count, JobSpec, Overlap, Pattern, Recurrence, Schedule, TaskSpec};
 use berth_types::model::Usage;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
@@ -31,6 +34,8 @@ const NODES: u32 = 100;
 const TENANTS: u32 = 10;
 /// A server publishes a view of the state after each batch of commands. The next batch must copy what it changes.
 const COMMANDS_PER_VIEW: usize = 64;
+/// An arbitrary date in 2023.
+const START: Timestamp = Timestamp(1_700_000_000_000);
 const SPECS: u32 = 50;
 const SPEC: &str = include_str!("../spec.yaml");
 
@@ -52,9 +57,10 @@ impl Workload {
     }
 }
 
-pub(crate) const WORKLOADS: [Workload; 6] = [
+pub(crate) const WORKLOADS: [Workload; 7] = [
     Workload { name: "apply single-task jobs", unit: "task", units: TASKS, prepare: || replay(1) },
     Workload { name: "apply arrays", unit: "task", units: TASKS, prepare: || replay(100) },
+    Workload { name: "fire schedules", unit: "run", units: TASKS, prepare: fire_schedules },
     Workload { name: "placement", unit: "task", units: TASKS, prepare: place },
     Workload { name: "snapshot", unit: "task", units: TASKS * SNAPSHOTS, prepare: write_snapshots },
     Workload { name: "restore", unit: "task", units: TASKS, prepare: restore_snapshot },
@@ -75,6 +81,24 @@ fn replay(tasks_per_job: u32) -> Result<Work> {
         }
         ensure!(state.index().active_runs().is_empty(), "some runs have not finished");
         Ok(Box::new(state))
+    }))
+}
+
+/// Finds the schedules that are due at the same time, and creates their runs.
+fn fire_schedules() -> Result<Work> {
+    let due_at = Timestamp(START.0 + 3_600_000);
+    let mut cluster = Cluster::new()?;
+    cluster.schedule_jobs(due_at)?;
+
+    // This only computes each schedule's first time.
+    cluster.fire()?;
+
+    Ok(Box::new(move || {
+        let mut cluster =
+            Cluster { state: cluster.state.clone(), log: Log::new(), index: cluster.index, now: due_at };
+        cluster.fire()?;
+        ensure!(cluster.state.tables().runs().len() == TASKS as usize, "some schedules have not fired");
+        Ok(Box::new(cluster))
     }))
 }
 
@@ -152,11 +176,15 @@ fn record_log(tasks_per_job: u32) -> Result<(State, Log)> {
 struct Cluster {
     state: State,
     log: Log,
+    /// The index of the latest entry.
+    index: u64,
+    /// Advances by a millisecond with each entry.
+    now: Timestamp,
 }
 
 impl Cluster {
     fn new() -> Result<Cluster> {
-        let mut cluster = Cluster { state: State::new(), log: Log::new() };
+        let mut cluster = Cluster { state: State::new(), log: Log::new(), index: 0, now: START };
 
         // Allow the state 1 TiB, so that its size limit rejects nothing.
         cluster.execute(Origin::Client, Command::SetStateMemory { bytes: 1 << 40 })?;
@@ -181,6 +209,33 @@ impl Cluster {
             self.execute(Origin::Client, submit(spec, Some(RequestId(u128::from(job) + 1))))?;
         }
         Ok(())
+    }
+
+    /// Registers [`TASKS`] jobs that are each scheduled once.
+    fn schedule_jobs(&mut self, at: Timestamp) -> Result<()> {
+        for number in 0..TASKS {
+            let tenant = format!("tenant-{}", number % TENANTS);
+            let job = format!("job-{number}");
+            let schedule = Some(Schedule::new(Recurrence::new(Pattern::At(at)), Overlap::Skip));
+            let spec =
+                JobSpec { tenant: tenant.clone(), schedule, ..test_job(&job, vec![test_task("work", &[])]) };
+
+            let submit = Submit { tenant, job, spec: Some(Arc::new(spec)), ..Submit::default() };
+            self.execute(Origin::Client, Command::Submit(submit))?;
+        }
+        Ok(())
+    }
+
+    /// Fires all due schedules in successive commands, as the leader does.
+    fn fire(&mut self) -> Result<()> {
+        let mut calendar = ScheduleCache::default();
+        loop {
+            let fires = due::fires(&self.state, &mut calendar, self.now, TRANSITIONS_MAX);
+            if fires.is_empty() {
+                return Ok(());
+            }
+            self.execute(Origin::Leader, Command::Fire(fires))?;
+        }
     }
 
     /// Places and starts all tasks, and returns their attempts.
@@ -210,13 +265,15 @@ impl Cluster {
     }
 
     fn execute(&mut self, origin: Origin, command: Command) -> Result<Applied> {
-        let entry = EntryId { term: 1, index: self.log.len() as u64 + 1 };
+        self.index += 1;
+        self.now = Timestamp(self.now.0 + 1);
+
+        let entry = EntryId { term: 1, index: self.index };
         let envelope = Envelope {
             feature_level: level::MAX_SUPPORTED,
             cluster_epoch: self.state.tables().header.cluster_epoch,
             term: entry.term,
-            // An arbitrary date in 2023, plus a millisecond per entry.
-            time: Timestamp(1_700_000_000_000 + entry.index),
+            time: self.now,
             request: if let Command::Submit(submit) = &command { submit.start } else { None },
             actor: "ann".to_owned(),
             origin,
