@@ -1,8 +1,8 @@
 """Function tasks that are forked from a preloader.
 
-A preloader imports libraries once, and forks each task. The job below detects that by comparing two tasks:
+A preloader imports libraries once, and forks each task. The job below detects that by comparing its tasks:
 forks of one process have the same `hash("seed")` and `id(numpy)`, but must still draw different random
-numbers.
+numbers. A slot ends if the next task takes seconds to arrive, so not all tasks need to share a preloader.
 """
 
 import os
@@ -23,9 +23,9 @@ import berth
 import numpy.random
 
 @berth.task
-def draw(earlier=None):
+def draw(earlier=()):
     assert berth.params["day"] == "monday"
-    return hash("seed"), id(numpy), random.random(), numpy.random.rand()
+    return [*earlier, ((hash("seed"), id(numpy)), random.random(), numpy.random.rand())]
 
 def square(number):
     return number * number
@@ -38,13 +38,15 @@ def compare(earlier):
         with multiprocessing.get_context(method).Pool(1) as pool:
             assert pool.apply(draw)
     subprocess.run([sys.executable, "-c", "import flows"], check=True)
-    own = draw.__wrapped__()
-    assert (own[:2] == earlier[:2]) == IS_FORKED and own[2] != earlier[2] and own[3] != earlier[3]
+    draws = draw.__wrapped__(earlier)
+    processes, plain_numbers, numpy_numbers = map(set, zip(*draws))
+    assert (len(processes) < len(draws)) == IS_FORKED, draws
+    assert len(plain_numbers) == len(numpy_numbers) == len(draws), draws
 
 @berth.job(requirements=["numpy"], OPTIONS)
 def forked(day: str = "monday"):
     # The first task downloads NumPy, which ends its slot.
-    compare(draw(draw()))
+    compare(draw(draw(draw(draw(draw())))))
 """
 
 
