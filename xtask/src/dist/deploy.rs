@@ -1,6 +1,8 @@
-//! The `deploy` suite: builds the images from debug binaries, and runs the scripts in `tests/deploy` with them.
+//! Runs the scripts in `tests/deploy`: the `deploy` suite with images of debug binaries, and the `rehearsal` suite with
+//! the release packages.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Context as _, Result};
@@ -9,28 +11,65 @@ use super::archive::write;
 use super::binaries::{self, MAIN};
 use super::images::{self, DEBIAN_GLIBC_MINOR, NOTICES};
 use super::tree::VERSION;
-use crate::command::{cargo, command, run};
+use crate::command::{cargo, command, quiet, run};
+use crate::setup::Venv;
 use crate::workspace;
 
 /// The variable that names the directory with the programs of Kubernetes, Helm and Compose.
 pub(crate) const TOOLS_VARIABLE: &str = "BERTH_TEST_KUBERNETES";
 
+/// What the rehearsal's jobs install: the dependencies of `examples/sales`, and the default release of DuckDB.
+const PYTHON_PACKAGES: [&str; 3] = ["pandas", "pyarrow", "duckdb==2.0.1"];
+/// The version of Python in the agent's image.
+const AGENT_PYTHON: &str = "3.11";
+
 pub(crate) fn test() -> Result<()> {
     let images = build_images()?;
-    let tools = env::var(TOOLS_VARIABLE).with_context(|| format!("{TOOLS_VARIABLE} is not set"))?;
-    let search_path = format!("{tools}:{}:/usr/sbin:/sbin", env::var("PATH")?);
+    let test_on = |platform: &str| {
+        run(isolate(platform)?.arg(format!("tests/deploy/{platform}")).arg(VERSION).arg(&images))
+    };
 
     // A failure on one platform must not hide the result of the other.
-    let [compose, kubernetes] = ["compose", "kubernetes"].map(|name| test_on(name, &images, &search_path));
+    let [compose, kubernetes] = ["compose", "kubernetes"].map(test_on);
     compose.and(kubernetes)
 }
 
-/// Runs the script of a platform, whose daemons leave their logs in `target/deploy/PLATFORM/log`.
-fn test_on(platform: &str, images: &Path, search_path: &str) -> Result<()> {
-    let work = workspace::fresh_dir(&format!("deploy/{platform}"))?;
+/// Rehearses production for `BERTH_TEST_MINUTES`. Builds the packages, unless `BERTH_TEST_PACKAGES` names their directory.
+pub(crate) fn rehearse() -> Result<()> {
+    let minutes = env::var("BERTH_TEST_MINUTES").unwrap_or_else(|_| "60".to_owned());
+    let packages = match env::var("BERTH_TEST_PACKAGES") {
+        Ok(dir) => fs::canonicalize(&dir).with_context(|| format!("cannot find {dir}"))?,
+        Err(_) => super::build_packages(&binaries::build_all("release")?)?,
+    };
+    let wheels = download_wheels(&packages)?;
+
+    // The machine starts with an empty environment, and the script needs the paths of the stores.
+    let variables = env::vars().filter(|(name, _)| name.starts_with("BERTH_TEST_"));
+    let mut machine = isolate("rehearsal")?;
+    machine.arg("env").args(variables.map(|(name, value)| format!("{name}={value}")));
+    run(machine.args(["tests/deploy/rehearsal", VERSION]).args([packages, wheels]).arg(minutes))
+}
+
+/// Returns a command that runs its arguments in a machine, whose daemons leave their logs in `target/deploy/NAME/log`.
+fn isolate(name: &str) -> Result<Command> {
+    let tools = env::var(TOOLS_VARIABLE).with_context(|| format!("{TOOLS_VARIABLE} is not set"))?;
+    let work = workspace::fresh_dir(&format!("deploy/{name}"))?;
+
     let mut isolate = command("bash", &["tests/deploy/isolate"]);
-    isolate.arg(work).arg(format!("tests/deploy/{platform}")).arg(VERSION).arg(images);
-    run(isolate.env("PATH", search_path))
+    isolate.arg(work).env("PATH", format!("{tools}:{}:/usr/sbin:/sbin", env::var("PATH")?));
+    Ok(isolate)
+}
+
+/// Collects the packaged SDK and everything that the rehearsal installs, because its machine has no network.
+fn download_wheels(packages: &Path) -> Result<PathBuf> {
+    let wheels = workspace::fresh_dir("deploy/wheels")?;
+    let sdk = packages.join(format!("berth_scheduler-{VERSION}-py3-none-any.whl"));
+
+    let options = ["download", "--only-binary=:all:", "--python-version", AGENT_PYTHON, "--dest"];
+    let mut download = Venv::named("dist")?.command("pip", &options);
+    // Jobs are resolved for all platforms, and pandas needs `tzdata` on some.
+    quiet(download.args([&wheels, &sdk]).args(PYTHON_PACKAGES).arg("tzdata"))?;
+    Ok(wheels)
 }
 
 /// Builds the images without `berth-connect`, and returns their directory.

@@ -532,6 +532,29 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[custom("deploy", 12, &[Orchestrators], dist::deploy::test).exclusive()],
     },
     Suite {
+        name: "rehearsal",
+        about: "an hour of production on the release images: customers run the examples while an operator maintains the cluster",
+        steps: &[standalone(
+            "rehearsal",
+            120,
+            &[
+                Orchestrators,
+                Python,
+                Postgres,
+                MariaDb,
+                MongoDb,
+                Cassandra,
+                Solr,
+                Azurite,
+                Rclone,
+                ConnectorClients,
+                BackupPython,
+            ],
+            dist::deploy::rehearse,
+        )
+        .exclusive()],
+    },
+    Suite {
         name: "packages",
         about: "a release build, installed from each package in Docker and on a clean Debian",
         steps: &[standalone("packages", 60, &[PackagingTools, Docker], dist::build_and_test).exclusive()],
