@@ -28,9 +28,9 @@ sample() {
     local pid
     [ -e $SAMPLES ] || tr ' ' '\t' <<<'second daemon pid rss_mib anon_mib threads fds mounts processes disk_mib cpu_s' >$SAMPLES
 
-    # A process or a file can disappear at any time.
+    # A process can disappear at any time, and `$(<FILE)` then ends the shell that it is in.
     for pid in $(pgrep --full '^\S*berth( server| agent| proxy|-search)\b'); do
-        sample_process "$pid" >>$SAMPLES 2>/dev/null || true
+        (sample_process "$pid") >>$SAMPLES 2>/dev/null || true
     done
 
     # This shows which directories grow.
