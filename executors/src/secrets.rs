@@ -298,7 +298,11 @@ impl Store {
 
     /// Returns the directory in an existing tmpfs where an agent that cannot mount one stores secrets.
     fn user_dir(&self) -> io::Result<Option<PathBuf>> {
-        let runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
+        // After `su`, the variable still names the directory of the previous user.
+        let runtime_dir = match std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from) {
+            Some(dir) if is_own_dir(&dir)? => Some(dir),
+            Some(_) | None => None,
+        };
         for parent in runtime_dir.into_iter().chain([PathBuf::from("/dev/shm")]) {
             if is_tmpfs(&parent)? {
                 let name = self.dir.to_string_lossy().replace('/', "-");

@@ -87,8 +87,8 @@ def _check_fields(table: dict[str, Any], known: set[str]) -> None:
 def _local_server() -> str:
     if os.name == "posix":
         user = os.geteuid()
-        user_dirs = [os.environ.get("XDG_RUNTIME_DIR") or f"/tmp/berth-{user}"] if user else []
-        for directory in [*user_dirs, "/run"]:
+        user_dirs = [os.environ.get("XDG_RUNTIME_DIR"), f"/tmp/berth-{user}"] if user else []
+        for directory in filter(None, [*user_dirs, "/run"]):
             with suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
                 # Any user can create this directory in /tmp, so check its owner.
                 if os.lstat(directory).st_uid in (0, user):
