@@ -200,7 +200,9 @@ impl Python {
 fn unpack_sdk() -> Result<TempDir, Failure> {
     // The virtual environments in this directory may have compiled modules.
     let parent = temp_dir::for_programs().unwrap_or_else(env::temp_dir);
-    let dir = tempfile::Builder::new().prefix("berth-python-").tempdir_in(parent)?;
+    let dir = tempfile::Builder::new().prefix("berth-python-").tempdir_in(&parent).map_err(|error| {
+        Failure::cannot_write(&parent, &error).help("set TMPDIR to a directory that you can write to")
+    })?;
     for (path, text) in SDK {
         let path = dir.path().join("sdk").join(path);
         let cannot_write = |error: std::io::Error| Failure::cannot_write(&path, &error);

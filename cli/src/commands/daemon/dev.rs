@@ -232,7 +232,11 @@ impl Dev {
 
         let mut writable_paths = Vec::new();
         for dir in &self.writable {
-            writable_paths.push(create_writable_dir(dir)?.into());
+            let created = create_writable_dir(dir).map_err(|error| {
+                Failure::other(format!("cannot create {} for --writable: {error}", dir.display()))
+                    .help("choose a directory that you can write to, or have root create this one for you")
+            })?;
+            writable_paths.push(created.into());
         }
 
         let user_path = std::env::var_os("PATH").unwrap_or_default();
@@ -266,9 +270,12 @@ impl Dev {
     /// The host directory that tasks may read: the spec's directory, or else the working directory.
     fn mounted_dir(&self) -> Result<PathBuf, Failure> {
         let Some(file) = self.run.as_deref().filter(|file| *file != "-") else {
-            return Ok(std::env::current_dir()?);
+            return std::env::current_dir().map_err(|error| {
+                Failure::other(format!("cannot find the working directory: {error}"))
+                    .help("start `berth dev` in another directory")
+            });
         };
-        let file = Path::new(file).canonicalize()?;
+        let file = Path::new(file).canonicalize().map_err(|error| cannot_read(file, &error))?;
         Ok(file.parent().unwrap_or(&file).to_owned())
     }
 
