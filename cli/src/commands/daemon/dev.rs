@@ -478,10 +478,10 @@ fn print_banner(
     let export = if is_default {
         String::new()
     } else {
-        format!(
-            "export BERTH_SERVER={}   # otherwise commands go to another cluster\n  ",
-            local_socket::address(socket)
-        )
+        // Quoting fails only for a NUL byte, which the path of a socket cannot contain.
+        let address = local_socket::address(socket);
+        let quoted = shlex::try_quote(&address).unwrap_or_default();
+        format!("export BERTH_SERVER={quoted}   # otherwise commands go to another cluster\n  ")
     };
 
     info(&format!(
