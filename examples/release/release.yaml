@@ -3,6 +3,7 @@
 #   berth semaphore set registry 2
 #   berth job apply examples/release/deploy.yaml
 #   berth job run examples/release/release.yaml
+#   berth run show release      # repeat until sign-off is waiting for approval
 #   berth run approve release --comment "staging looks good"
 apiVersion: berth/v1
 kind: Job

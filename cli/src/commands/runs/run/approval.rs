@@ -6,7 +6,7 @@ use clap::Args;
 use futures_util::TryStreamExt;
 use serde_json::json;
 
-use super::RunArg;
+use super::{RunArg, is_finished};
 use crate::commands::runs::task_name::resolve;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -103,6 +103,12 @@ fn only_pending(run: &RunView) -> Result<&ApprovalView, Failure> {
     let id = labels::short_id(&run.id);
     match pending[..] {
         [only] => Ok(only),
+        [] if !is_finished(run) => {
+            let message = format!("no task of run {id} is waiting for approval yet");
+            let help =
+                format!("the run has not finished; try again when `berth run show {id}` lists such a task");
+            Err(Failure::new(Exit::NotFound, None, message).help(help))
+        }
         [] => Err(Failure::new(
             Exit::NotFound,
             None,
