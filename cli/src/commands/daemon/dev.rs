@@ -311,8 +311,8 @@ impl Dev {
 fn temp_parent() -> PathBuf {
     temp_dir::for_programs().unwrap_or_else(|| {
         warn(
-            "the temporary directory is mounted noexec, so tasks cannot run their own programs or compiled Python \
-             packages; set TMPDIR to another directory",
+            "the temporary directory is mounted noexec or has a colon in its path, so tasks may be unable to run \
+             their own programs or import Python packages; set TMPDIR to another directory",
         );
         std::env::temp_dir()
     })
