@@ -511,15 +511,12 @@ impl Executor for ExecExecutor {
     fn offered_kinds(&self) -> Vec<(Kind, Health)> {
         let health = self.health();
         let transfer = match (&self.host.config.transfer_program, &health) {
-            (Some(_), Health::Ready { missing, .. }) => {
-                Health::Ready { detail: "berth-transfer".to_owned(), missing: missing.clone() }
-            }
             (None, Health::Ready { .. }) => Health::Unavailable {
                 reason: "berth-transfer not found next to the berth binary; run `cargo build --bin berth-transfer` with \
             the same build profile"
                     .to_owned(),
             },
-            (_, Health::Unavailable { .. }) => health.clone(),
+            (Some(_), Health::Ready { .. }) | (_, Health::Unavailable { .. }) => health.clone(),
         };
         vec![(Kind::Exec, health), (Kind::Transfer, transfer)]
     }

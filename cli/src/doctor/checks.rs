@@ -475,7 +475,7 @@ fn executors(nodes: &[NodeView], findings: &mut Vec<Finding>) {
 
     for ((kind, (check, problem)), nodes) in group_by_key(by_problem) {
         let (first, detail) = nodes[0];
-        let remedy = format!("see what `berth node show {first}` says is missing: {detail}");
+        let remedy = format!("see `berth node show {first}`, which reports: {detail}");
         let Some(names) = format_names("node", nodes.into_iter().map(|(node, _)| node)) else { continue };
         findings.push(Finding::note(check, format!("`{kind}` {problem} on {names}"), remedy));
     }

@@ -226,7 +226,8 @@ impl Isolation {
             Err(cause) => (format!("plain: no writable cgroups{user}: {cause}"), None),
         };
         let sandbox_detail = match (namespaces, sandbox) {
-            (_, true) => format!("sandbox{user}"),
+            (_, true) if user.is_empty() => "sandbox".to_owned(),
+            (_, true) => format!("sandbox active{user}"),
             (true, false) => format!("pid namespace, no sandbox{user}"),
             (false, false) => format!("no pid namespace{user}"),
         };
@@ -326,7 +327,7 @@ mod tests {
     #[test]
     fn reports_features_missing_from_probe() {
         let all = isolation(Ok(ALL));
-        assert_eq!(all.detail.trim_end_matches(" (not root)"), "cgroup v2, sandbox");
+        assert_eq!(all.detail.trim_end_matches(" active (not root)"), "cgroup v2, sandbox");
         assert_eq!(all.missing, [Missing::Network].into());
 
         let no_cgroup_spawn = isolation(Ok(Probe { clone_into_cgroup: false, ..ALL }));

@@ -201,7 +201,7 @@ fn rootless_task_is_sandboxed_and_allows_exec() {
         check_output(&shown, exit::OK, &["`exec` tasks have reduced isolation on node dev", "(not root)"])?;
 
         let nodes = programs::command("berth").args(["node", "show", "dev", "--server", &listen]).output()?;
-        if !String::from_utf8_lossy(&nodes.stdout).contains("sandbox (not root)") {
+        if !String::from_utf8_lossy(&nodes.stdout).contains("sandbox active (not root)") {
             skip("needs unprivileged user namespaces: run on a host that allows them");
             return Ok(());
         }
