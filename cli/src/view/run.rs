@@ -267,7 +267,7 @@ pub(crate) fn why(step: &StepView, now_ms: u64) -> String {
 
     let marks = step.index_marks.iter().filter_map(|IndexMark { index, mark }| {
         let mark = mark.as_ref()?;
-        Some(format!("[{index}] marked by {}: {}", mark.by, mark.note))
+        Some(format!("index {index} marked by {}: {}", mark.by, mark.note))
     });
     let parts = std::iter::once(explain_state(step, now_ms)).chain(marks);
     Vec::from_iter(parts.filter(|part| !part.is_empty())).join("; ")

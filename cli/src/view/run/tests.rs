@@ -262,8 +262,8 @@ fn shows_who_has_marked_an_index() {
     let mark = berth_client::api::TaskMark { by: "ann".into(), note: "by hand".into(), time: None };
     let index_marks = vec![IndexMark { index: 1, mark: Some(mark) }];
     let done = StepView { index_marks, ..step("a", StepState::Succeeded, Some(3), 3) };
-    assert_eq!(why(&done, 0), "[1] marked by ann: by hand");
+    assert_eq!(why(&done, 0), "index 1 marked by ann: by hand");
 
     let failed = StepView { state: StepState::Failed.into(), first_failure: exit(3), ..done };
-    assert_eq!(why(&failed, 0), "failed(exit code 3); [1] marked by ann: by hand");
+    assert_eq!(why(&failed, 0), "failed(exit code 3); index 1 marked by ann: by hand");
 }
