@@ -324,7 +324,7 @@ fn semaphore(tenant: &str, name: &str, permits: u32) -> Command {
 fn guarantees() -> Command {
     let tenants = TENANTS[1..].iter().map(|name| {
         let mut tenant = TenantInTree::new(name);
-        tenant.policy.guarantee.insert(CPU.to_owned(), CPU_MAX);
+        tenant.policy.guarantee.insert(CPU.to_owned(), 2 * CPU_MAX);
         tenant.spec.limit.insert(CPU.to_owned(), 6_000);
         tenant
     });
@@ -351,8 +351,8 @@ impl Simulation {
 
         let seconds = u32::try_from(self.client.random.between(5, 9)).expect("the value is small");
         self.submit_request(Command::SetStopAfter { seconds }, 100);
-        // Only some clusters have guarantees.
-        if seconds % 2 == 1 {
+        // Only work within a guarantee preempts, so four in five clusters have some.
+        if seconds != 6 {
             self.submit_request(guarantees(), 3_000);
         }
 
