@@ -197,7 +197,7 @@ pub(crate) async fn start_agent(
     let health = Health::new();
 
     // Open the directory first, so that a second agent reports the lock instead of a port conflict.
-    let data_dir = open_data_dir(AGENT, &config.data_dir)?;
+    let data_dir = open_data_dir(&config.data_dir)?;
     let listen = config.metrics_listen;
     let metrics =
         serve_metrics(listen, config.metrics_public || config.insecure, &registry, &health, tasks).await?;
@@ -458,10 +458,10 @@ fn startup_error(component: &str, error: &dyn std::error::Error) -> Failure {
     Failure::other(text)
 }
 
-/// Creates and locks the data directory of a server or an agent.
-pub(crate) fn open_data_dir(component: &str, path: &Path) -> Result<DataDir, Failure> {
+/// Creates and locks an agent's data directory.
+fn open_data_dir(path: &Path) -> Result<DataDir, Failure> {
     DataDir::open(path).map_err(|error| {
-        let failure = startup_error(component, &error);
+        let failure = startup_error(AGENT, &error);
         match error {
             datadir::Error::Create { .. } | datadir::Error::Lock { .. } => {
                 failure.help("use --data-dir to choose a directory that this user can write to")

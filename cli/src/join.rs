@@ -24,6 +24,7 @@ use std::time::{Duration, SystemTime};
 use berth_agent::servers::save_servers;
 use berth_client::internal::IssuedCertificate;
 use berth_client::{Client, Config, Error, IdempotencyKey, JoinedServer};
+use berth_daemon::datadir::DataDir;
 use berth_daemon::listen;
 use berth_durable::{create_private_dir, write_private_file};
 use berth_proto::bearer;
@@ -340,7 +341,8 @@ pub(crate) async fn listed_server(
         return Ok(saved);
     }
 
-    let _lock = crate::daemons::open_data_dir("server", data_dir)?;
+    let _lock = DataDir::open(data_dir)
+        .map_err(|error| Failure::other(format!("cannot start the server: {error}")))?;
     if Credentials::open(dir).map_err(credentials_error)?.is_some() {
         // These may be the only copy of a cluster's keys, put here for a restore.
         let message = format!("cannot start the server: {} has keys, but no log", data_dir.display());
