@@ -72,7 +72,7 @@ fn fire_without_compare_and_set_runs_a_wrong_time() {
     assert_detected(Case {
         bug: Some(Bug::FireWithoutCompare),
         scenario: Scenario::ScheduleChurn,
-        seed: 1,
+        seed: 2,
         symptom: "was due",
     });
 }
@@ -122,7 +122,7 @@ fn unlocking_an_abandoned_attempt_leaves_two_holders() {
     assert_detected(Case {
         bug: Some(Bug::UnlockOnAbandon),
         scenario: Scenario::Services,
-        seed: 4,
+        seed: 5,
         symptom: "not linearizable",
     });
 }
