@@ -1,10 +1,8 @@
 //! Formats the Markdown files with mdformat, whose settings are in `.mdformat.toml`.
 
-use std::process::Command;
+use anyhow::{Context as _, Result, ensure};
 
-use anyhow::{Context as _, Result};
-
-use crate::command::{command, quiet, run};
+use crate::command::{command, quiet};
 use crate::setup::Venv;
 
 const MDFORMAT: [&str; 2] = ["mdformat==1.0.0", "mdformat-gfm==1.0.0"];
@@ -20,20 +18,24 @@ const GENERATED: [&str; 6] = [
 ];
 
 pub(super) fn check() -> Result<()> {
-    run(mdformat()?.arg("--check")).context("some Markdown files are not formatted; run `cargo xtask fmt`")
+    run_mdformat(&["--check"])
+        .context("cannot confirm the format of the Markdown files; run `cargo xtask fmt`")
 }
 
 pub(super) fn format() -> Result<()> {
-    run(&mut mdformat()?)
+    run_mdformat(&[])
 }
 
-/// Installs mdformat, and returns the command that formats all handwritten pages.
-fn mdformat() -> Result<Command> {
+/// Installs mdformat, and runs it on all handwritten pages.
+fn run_mdformat(options: &[&str]) -> Result<()> {
     let venv = Venv::named("markdown")?;
     venv.install(&MDFORMAT)?;
 
     let pages = quiet(&mut command("git", &["ls-files", "*.md"]))?;
-    let mut mdformat = venv.command("mdformat", &[]);
-    mdformat.args(pages.lines().filter(|page| !GENERATED.contains(page)));
-    Ok(mdformat)
+    let pages = pages.lines().filter(|page| !GENERATED.contains(page));
+
+    // The command line has hundreds of paths, so it is not printed.
+    let status = venv.command("mdformat", options).args(pages).status().context("cannot start mdformat")?;
+    ensure!(status.success(), "mdformat failed: {status}");
+    Ok(())
 }
