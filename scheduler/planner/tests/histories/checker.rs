@@ -155,6 +155,7 @@ impl Checker {
             self.violate("dismissed after its success", &self.describe(job, date));
         }
         self.given_up.insert((job, date));
+        self.model.release_date(job, date);
 
         // A day without a run has no fixed date.
         if !self.model.jobs[job].joined().is_empty() {
@@ -230,6 +231,9 @@ impl Checker {
             self.abandoned.insert((job, date));
             if ending == Ending::WithoutInput || self.is_dismissing {
                 self.given_up.insert((job, date));
+            }
+            if self.is_dismissing && !self.is_done(job, date) {
+                self.model.release_date(job, date);
             }
         }
         self.failed.insert(run);

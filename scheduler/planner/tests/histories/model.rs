@@ -2,7 +2,7 @@
 //!
 //! Times are milliseconds since the Unix epoch, and jobs are named by their position.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::civil::{Date, Weekday};
 use jiff::tz::TimeZone;
@@ -112,6 +112,8 @@ pub(crate) struct Model {
     pub(crate) fixed_dates: BTreeMap<(usize, Date), u64>,
     /// The same, by date.
     fixed_days: BTreeMap<(usize, u64), Date>,
+    /// The days whose run a dismissal has replaced with a skip. Their next run fixes their date anew.
+    released_days: BTreeSet<(usize, Date)>,
 }
 
 impl Model {
@@ -131,7 +133,17 @@ impl Model {
     pub(crate) fn fix_date(&mut self, job: usize, date: u64) {
         let day = self.day_of(job, date);
         self.fixed_days.insert((job, date), day);
+        if self.released_days.remove(&(job, day)) {
+            self.fixed_dates.remove(&(job, day));
+        }
         self.fixed_dates.entry((job, day)).or_insert(date);
+    }
+
+    pub(crate) fn release_date(&mut self, job: usize, date: u64) {
+        let day = self.day_of(job, date);
+        if self.fixed_dates.get(&(job, day)) == Some(&date) {
+            self.released_days.insert((job, day));
+        }
     }
 
     /// Returns true if a job has at most one time a day, and a date on every Monday.
