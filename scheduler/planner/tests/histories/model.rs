@@ -117,17 +117,19 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    fn zone_at(&self, job: usize, time: u64) -> &'static str {
-        match (self.jobs[job].rule_at(time), self.jobs[job].joined().first()) {
-            (Some(rule), _) => rule.zone,
-            (None, Some(&first)) => self.zone_at(first, time),
-            (None, None) => "UTC",
-        }
-    }
-
+    /// Returns the day of a date. An inherited date is on the same day as upstream, where a run may have fixed it in a
+    /// former time zone.
     pub(crate) fn day_of(&self, job: usize, time: u64) -> Date {
-        let fixed = self.fixed_days.get(&(job, time)).copied();
-        fixed.unwrap_or_else(|| instant(time).in_tz(self.zone_at(job, time)).unwrap().date())
+        if let Some(day) = self.fixed_days.get(&(job, time)) {
+            return *day;
+        }
+
+        let zone = match (self.jobs[job].rule_at(time), self.jobs[job].joined().first()) {
+            (Some(rule), _) => rule.zone,
+            (None, Some(&first)) => return self.day_of(first, time),
+            (None, None) => "UTC",
+        };
+        instant(time).in_tz(zone).unwrap().date()
     }
 
     pub(crate) fn fix_date(&mut self, job: usize, date: u64) {
