@@ -925,6 +925,21 @@ fn daily_jobs_in_two_zones_are_joined_on_every_day() {
 }
 
 #[test]
+fn weekly_job_shares_its_day_with_a_daily_one_that_runs_more_than_a_day_later() {
+    // Monday at 02:00 in Tokyo precedes even Sunday at 21:00 in New York.
+    let mut site = Site::new("2027-06-01T00");
+    site.apply("daily", &[&cron_in("0 21 * * *", "America/New_York")]);
+    site.apply("weekly", &[&cron_in("0 2 * * MON", "Asia/Tokyo")]);
+    site.apply("both", &["after: [daily, weekly]"]);
+
+    let timetable = Timetable::of(&site.cluster.state, site.job("both"));
+    let mut calendar = LimitedCalendar::for_run(&mut site.calendar);
+    let times = timetable.times(&mut calendar, timestamp("2027-06-02T00")..=timestamp("2027-06-16T00"), 10);
+    assert_eq!(times, ["2027-06-08T01", "2027-06-15T01"].map(timestamp));
+    assert!(!timetable.is_disjoint(&mut calendar, timestamp("2027-06-02T00")));
+}
+
+#[test]
 fn edits_repeat_no_day_of_a_downstream_job() {
     let mut site = Site::new("2027-03-01T00");
     site.apply("a", &[&cron("0 2 * * *")]);

@@ -74,7 +74,10 @@ impl<'a> Timetable<'a> {
                 Some(first) if source.job != lead || *first == time => {}
                 Some(_) => earliest = earliest.max(time + Millis(1)),
                 None => {
-                    let next = source.next_after(self.state, calendar, time)?;
+                    // In a zone that is ahead of the lead's, the next day can have had its time already.
+                    let next_day_begins = *around(day + Millis(DAY_MS)).start();
+                    let after = time.min(next_day_begins - Millis(1));
+                    let next = source.next_after(self.state, calendar, after)?;
                     earliest = earliest.max(time + Millis(1)).max(next - Millis(3 * DAY_MS));
                 }
             }
