@@ -203,6 +203,12 @@ impl Model {
         if has_lost { vec![self.midnight(job, day)] } else { Vec::new() }
     }
 
+    /// Returns a job's last scheduled time on a day, or the date of a run that former upstream jobs gave it on that day.
+    fn last_date_on(&self, job: usize, day: Date) -> Option<u64> {
+        let former = self.fixed_dates.get(&(job, day)).filter(|_| !self.released_days.contains(&(job, day)));
+        self.scheduled_on(job, day).pop().or(former.copied())
+    }
+
     /// Returns the first instant at which a job's wall clock shows a day.
     fn midnight(&self, job: usize, day: Date) -> u64 {
         let rules = &self.jobs[job].rules;
@@ -270,7 +276,7 @@ impl Model {
                 let mut times = self.dates_on(*upstream, day);
                 if times.is_empty() {
                     let mut earlier = day.series(jiff::Span::new().days(-1));
-                    times.extend(earlier.find_map(|day| self.scheduled_on(*upstream, day).pop()));
+                    times.extend(earlier.find_map(|day| self.last_date_on(*upstream, day)));
                 }
                 of(*upstream, times).collect()
             }
