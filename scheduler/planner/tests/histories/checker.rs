@@ -138,12 +138,19 @@ impl Checker {
         }
     }
 
-    /// Checks that a cause is reported once. Two reports that ask for the same commands have the same cause.
-    pub(crate) fn observe_report(&mut self, key: u64, text: String) {
+    /// Checks that a cause is reported once. Two reports that ask for the same commands have the same cause. The report
+    /// of a job that is paused or stopped is not kept up to date, so another job may repeat it.
+    pub(crate) fn observe_report(&mut self, key: u64, text: String, now: u64) {
         self.count("report");
         let remedy_of = |text: &str| text.split_once('`').map(|(_, remedy)| remedy.to_owned());
         let remedy = remedy_of(&text);
-        let is_repeated = |(other, old): (&u64, &String)| *other != key && remedy_of(old) == remedy;
+        let is_suspended = |text: &str| {
+            self.pauses
+                .iter()
+                .any(|(job, pause)| pause.contains(&now) && text.starts_with(&format!("j{job}:")))
+        };
+        let is_repeated =
+            |(other, old): (&u64, &String)| *other != key && remedy_of(old) == remedy && !is_suspended(old);
         if remedy.is_some() && self.reports.iter().any(is_repeated) {
             self.violate("reported twice", &text);
         }

@@ -176,7 +176,7 @@ impl Cluster {
                 NotificationEvent::Failed { .. } => drop(self.checker.failing.insert(job)),
                 NotificationEvent::Recovered { .. } => drop(self.checker.failing.remove(&job)),
                 NotificationEvent::Stalled { id, description, .. } => {
-                    self.checker.observe_report(*id, format!("j{job}: {description}"));
+                    self.checker.observe_report(*id, format!("j{job}: {description}"), self.now);
                 }
                 NotificationEvent::StallEnded { id, .. } => {
                     self.checker.count("resolution");
