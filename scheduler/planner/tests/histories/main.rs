@@ -15,7 +15,7 @@ mod cluster;
 mod generate;
 mod model;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 
 use self::checker::Checker;
@@ -31,6 +31,8 @@ const CHECK_INTERVAL: u64 = 4 * HOUR;
 const SHORT_DAYS: u64 = 14;
 /// The days at the end of a history, in which nothing goes wrong and every report is acted on.
 const CLOSING_DAYS: u64 = 3;
+/// The seeds whose years have found bugs. `BERTH_TEST_SIZE=full` plays them too.
+const REGRESSION_SEEDS: [u64; 2] = [43, 59];
 
 type Counts = BTreeMap<&'static str, u64>;
 
@@ -72,7 +74,8 @@ fn variable(name: &str) -> Option<String> {
 /// years must also reach the `rare` ones.
 fn check_histories(has_trouble: bool, short_seeds: u64, common: &[&str], rare: &[&str]) {
     let number = |name: &str| variable(name).map(|text| text.parse::<u64>().unwrap());
-    let (seeds, days) = match variable("BERTH_TEST_SIZE").as_deref() {
+    let size = variable("BERTH_TEST_SIZE");
+    let (seeds, days) = match size.as_deref() {
         Some("long") => (200, 365),
         Some("full") => (12, 365),
         _ => (short_seeds, SHORT_DAYS),
@@ -81,10 +84,15 @@ fn check_histories(has_trouble: bool, short_seeds: u64, common: &[&str], rare: &
     let days = number("BERTH_TEST_DAYS").unwrap_or(days);
     let only = number("BERTH_TEST_SEED");
 
+    let first = only.or_else(|| number("BERTH_TEST_FIRST_SEED")).unwrap_or(0);
+    let mut selected = BTreeSet::from_iter(first..first + if only.is_some() { 1 } else { seeds });
+    if has_trouble && only.is_none() && size.as_deref() == Some("full") {
+        selected.extend(REGRESSION_SEEDS);
+    }
+
     let mut counts = Counts::new();
     let mut failed_seeds = Vec::new();
-    let first = only.or_else(|| number("BERTH_TEST_FIRST_SEED")).unwrap_or(0);
-    for seed in first..first + if only.is_some() { 1 } else { seeds } {
+    for seed in selected {
         let checker = play(seed, days, has_trouble);
         for (name, count) in &checker.counts {
             *counts.entry(name).or_default() += count;

@@ -42,6 +42,10 @@ const OPEN_JOINS_MAX: usize = 1_000;
 const PENDING_JOINS_MIN: usize = 64;
 /// Maximum number of dates that are searched for a newer success, or for the previous date.
 const NEARBY_DATES_MAX: usize = 16;
+/// Maximum number of dates that stay due when a job gets other upstream jobs.
+const KEPT_DATES_MAX: usize = 100;
+/// Maximum number of former upstream jobs, direct or indirect, that are searched for those dates.
+const FORMER_JOBS_MAX: usize = 32;
 
 /// The input of `join: same_run`. See [`WorkItem::Join`].
 #[derive(Debug, Clone, Copy)]
@@ -248,16 +252,23 @@ fn previous_regular_date(state: &State, job: JobHandle, date: Timestamp) -> Opti
 /// the former triggers had yet to start its run. A day that has had a run is not repeated. The dates that the former
 /// upstream jobs were due for stay due.
 pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle, former: Option<&UpstreamJobs>) {
-    const KEPT_DATES_MAX: usize = 100;
     const HALF_DAY: Millis = Millis::from_secs(12 * 3600);
     let spec = Arc::clone(cx.state.spec(cx.state.job(job).spec));
     let Some(after) = spec.after.as_ref().filter(|after| after.joins_by_date()) else { return };
 
     let mut reads = 0;
-    let owed = runs::inherited_open_dates(cx.state, job, former, &mut reads);
-    let owed = Vec::from_iter(owed.into_keys().rev().take(KEPT_DATES_MAX).map(|stalled| stalled.date));
+    let inherited = runs::inherited_open_dates(cx.state, job, former, &mut reads);
+    let mut owed = BTreeSet::from_iter(inherited.into_keys().map(|stalled| stalled.date));
+
+    // The job will not hear of the results that are still to come, unless it keeps one of its upstream jobs.
+    if let Some(former) = former.filter(|former| !former.jobs.iter().any(|name| after.jobs.contains(name))) {
+        let mut jobs_left = FORMER_JOBS_MAX;
+        let awaited = awaited_dates(cx.state, job, former, &mut jobs_left, &mut reads);
+        owed.extend(awaited.range(cx.state.job(job).created..).filter(|date| **date <= cx.now));
+    }
+
     cx.spend_on_reads(reads);
-    for date in owed {
+    for date in owed.into_iter().rev().take(KEPT_DATES_MAX) {
         runs::open_date(cx, job, date);
     }
 
@@ -286,6 +297,57 @@ pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle, former: Op
             ask_leader(cx, after, join, false);
         }
     }
+}
+
+/// Returns the dates for which `job` waits while none of the jobs in `after` has a result. Once one has, the date is open.
+///
+/// Only the leader can tell which days several jobs share, so the one that is least behind stands for all of them.
+fn awaited_dates(
+    state: &State,
+    job: JobHandle,
+    after: &UpstreamJobs,
+    jobs_left: &mut usize,
+    reads: &mut usize,
+) -> BTreeSet<Timestamp> {
+    if !after.joins_by_date() {
+        return BTreeSet::new();
+    }
+
+    let tenant = state.job(job).tenant;
+    let mut backlogs = Vec::new();
+    for upstream in after.jobs.iter().filter_map(|name| state.job_named(tenant, name)) {
+        if *jobs_left == 0 {
+            break;
+        }
+        *jobs_left -= 1;
+
+        let mut dates = unfinished_dates(state, upstream, reads);
+        if let Some(after) = &state.spec(state.job(upstream).spec).after {
+            dates.extend(awaited_dates(state, upstream, after, jobs_left, reads));
+        }
+        backlogs.push(dates);
+    }
+    backlogs.into_iter().min_by_key(BTreeSet::len).unwrap_or_default()
+}
+
+/// Returns some of the regular dates for which a job is open, or has an unfinished run that will trigger other jobs.
+fn unfinished_dates(state: &State, job: JobHandle, reads: &mut usize) -> BTreeSet<Timestamp> {
+    let mut dates = BTreeSet::new();
+    for run in state.index.active_runs_of(job).take(KEPT_DATES_MAX).map(|run| state.run(run)) {
+        *reads += 1;
+        let is_regular = !runs::is_ad_hoc(state, run) && runs::params_key(state, run) == ParamsKey::DEFAULTS;
+        if is_regular && !run.no_downstream {
+            dates.insert(run.logical_date);
+        }
+    }
+
+    for (open, _) in runs::open_dates(state, job).take(KEPT_DATES_MAX) {
+        *reads += 1;
+        if open.key == ParamsKey::DEFAULTS {
+            dates.insert(open.date);
+        }
+    }
+    dates
 }
 
 /// Withdraws from jobs with `join: latest` the successes that a retry undoes. `is_rerun` tells whether the step at

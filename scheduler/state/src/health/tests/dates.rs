@@ -976,6 +976,44 @@ fn day_that_has_run_before_an_edit_of_after_is_not_needed_again() {
 }
 
 #[test]
+fn days_for_which_the_former_upstream_jobs_were_behind_stay_due() {
+    for former in ["after: [old]", "after: [middle]", "after: [old, middle]"] {
+        let mut site = Site::new("2027-03-01T00");
+        site.apply("old", &[&cron("0 2 * * *"), "depends_on_past: true"]);
+        site.apply("middle", &["after: [old]"]);
+        site.apply("new", &[&cron("0 6 * * *")]);
+        site.apply("report", &[former]);
+
+        // The runs of `old` for 2 to 4 March wait behind its failure, and none of them has ended.
+        site.failing.insert("old");
+        site.until("2027-03-04T12");
+        site.apply("report", &["after: [new]"]);
+        assert_eq!(site.succeeded("report"), ["03-04T06:00"], "{former}");
+        assert_contains(&site.health("report"), "--from 2027-03-01T06:00:00Z --until 2027-03-03T06:00:00Z");
+
+        site.backfill("report", &["2027-03-01T06", "2027-03-02T06", "2027-03-03T06"]);
+        site.until("2027-03-05T12");
+        assert_eq!((site.succeeded("report").len(), site.health("report")), (5, String::new()), "{former}");
+    }
+}
+
+#[test]
+fn edit_of_after_during_a_run_of_the_former_upstream_job_reports_nothing() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("old", &[&cron("0 2 * * *")]);
+    site.apply("new", &[&cron("0 6 * * *")]);
+    site.apply("report", &["after: [old]"]);
+    site.until("2027-03-02T00");
+    site.hanging.insert("old");
+    site.until("2027-03-02T02");
+
+    site.apply("report", &["after: [new]"]);
+    site.until("2027-03-04T12");
+    assert_eq!(site.succeeded("report"), ["03-01T02:00", "03-02T06:00", "03-03T06:00", "03-04T06:00"]);
+    assert!(site.sent().iter().all(|sent| sent.starts_with("old")), "{:?}", site.sent());
+}
+
+#[test]
 fn day_that_an_edit_has_moved_while_it_was_half_joined_runs_once() {
     let mut site = Site::new("2027-02-28T00");
     site.apply("a", &[&cron("0 15 * * *")]);
