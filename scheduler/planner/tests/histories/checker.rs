@@ -138,6 +138,11 @@ impl Checker {
         }
     }
 
+    /// A run that is retried has no longer failed, and can wait for its inputs again.
+    pub(crate) fn observe_retry(&mut self, run: &RunKey) {
+        self.failed.remove(run);
+    }
+
     /// Checks that a cause is reported once. Two reports that ask for the same commands have the same cause. The report
     /// of a job that is paused or stopped is not kept up to date, so another job may repeat it.
     pub(crate) fn observe_report(&mut self, key: u64, text: String, now: u64) {
@@ -393,7 +398,10 @@ impl Checker {
         let days = Vec::from_iter(days.into_iter().filter(|(job, date, _)| !self.is_excused(*job, *date)));
         self.model.jobs[edited].follows = Follows::After(upstream);
 
-        for (job, _, day) in days {
+        for (job, date, day) in days {
+            if !self.is_done(job, date) {
+                self.model.kept_days.insert((job, day));
+            }
             self.open.extend(self.model.dates_on(job, day).into_iter().map(|date| (job, date)));
         }
         self.rejoined.extend(affected.into_iter().map(|job| (job, now)));

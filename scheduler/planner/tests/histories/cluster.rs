@@ -512,6 +512,9 @@ impl Cluster {
                 ["job", "resume", job] => self.resume(position_of(job)),
                 ["run", "retry", id] => {
                     let run = id.parse().unwrap();
+                    let key = self.key_of(self.state.run(self.state.run_with_id(run).unwrap()));
+                    self.checker.observe_retry(&key);
+
                     let retry =
                         RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
                     self.execute(Command::RetryRun(retry));

@@ -114,6 +114,8 @@ pub(crate) struct Model {
     fixed_days: BTreeMap<(usize, u64), Date>,
     /// The days whose run a dismissal has replaced with a skip. Their next run fixes their date anew.
     released_days: BTreeSet<(usize, Date)>,
+    /// The days for which a job was due at an edit of `after`. They stay so, even if its schedules no longer share them.
+    pub(crate) kept_days: BTreeSet<(usize, Date)>,
 }
 
 impl Model {
@@ -209,6 +211,14 @@ impl Model {
         self.scheduled_on(job, day).pop().or(former.copied())
     }
 
+    /// Returns true if all schedules from which a job now gets its dates have a day, or have lost it to an edit.
+    fn schedules_share(&self, job: usize, day: Date) -> bool {
+        match self.jobs[job].joined() {
+            [] => !self.dates_on(job, day).is_empty(),
+            joined => joined.iter().all(|&upstream| self.schedules_share(upstream, day)),
+        }
+    }
+
     /// Returns the first instant at which a job's wall clock shows a day.
     fn midnight(&self, job: usize, day: Date) -> u64 {
         let rules = &self.jobs[job].rules;
@@ -243,7 +253,10 @@ impl Model {
         let mut times = self.times(upstream, previous, date);
         let days = self.day_of(upstream, previous).yesterday().unwrap().series(jiff::Span::new().days(1));
         for day in days.take_while(|day| day_start(*day) < date + DAY) {
-            if self.scheduled_on(upstream, day).is_empty() && self.is_daily(upstream) {
+            let is_owed = self.fixed_dates.contains_key(&(upstream, day))
+                || self.kept_days.contains(&(upstream, day))
+                || self.schedules_share(upstream, day);
+            if self.scheduled_on(upstream, day).is_empty() && self.is_daily(upstream) && is_owed {
                 times.extend(
                     self.dates_on(upstream, day).into_iter().filter(|time| previous < *time && *time <= date),
                 );
