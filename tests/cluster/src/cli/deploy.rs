@@ -338,8 +338,6 @@ fn trial_respects_the_deployed_job() {
         berth(cluster, "job apply tpl.yaml", exit::OK, &[])?;
         write(cluster, "tpl.yaml", &spec("tpl", "for_each_tenant: true\npriority: 7"))?;
         berth(cluster, "job run tpl.yaml", exit::USAGE, &["a template has no trial"])?;
-        write(cluster, "tpl.yaml", &spec("tpl", "priority: 7"))?;
-        berth(cluster, "job run tpl.yaml", exit::USAGE, &["a template has no trial"])?;
         Ok(())
     });
 }

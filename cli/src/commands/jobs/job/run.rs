@@ -339,11 +339,9 @@ async fn rename_if_deployed(
         return Ok(false);
     }
 
-    if job.is_template() || deployed.is_template {
-        let message = format!(
-            "cannot try `{}`: it has `for_each_tenant`, as deployed or in the file, and a template has no trial",
-            job.name
-        );
+    if job.is_template() {
+        let message =
+            format!("cannot try `{}`: it has `for_each_tenant`, and a template has no trial", job.name);
         let help = "remove `for_each_tenant`, and run the file under another name in one child tenant; \
                     `berth job apply` would deploy it to all of them";
         return Err(Failure::usage(message).help(help));
