@@ -207,7 +207,8 @@ impl Model {
 
     /// Returns a job's last scheduled time on a day, or the date of a run that former upstream jobs gave it on that day.
     fn last_date_on(&self, job: usize, day: Date) -> Option<u64> {
-        let former = self.fixed_dates.get(&(job, day)).filter(|_| !self.released_days.contains(&(job, day)));
+        let is_released = self.released_days.contains(&(job, day));
+        let former = if is_released { None } else { self.fixed_dates.get(&(job, day)) };
         self.scheduled_on(job, day).pop().or(former.copied())
     }
 
