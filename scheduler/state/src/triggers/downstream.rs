@@ -248,9 +248,9 @@ fn previous_regular_date(state: &State, job: JobHandle, date: Timestamp) -> Opti
     earlier.rev().take(NEARBY_DATES_MAX).find(|(_, outcome)| !outcome.ad_hoc).map(|((_, date), _)| *date)
 }
 
-/// Joins the current day again after a job has got other upstream jobs. They may have succeeded for it already, while
-/// the former triggers had yet to start its run. A day that has had a run is not repeated. The dates that the former
-/// upstream jobs were due for stay due.
+/// Joins the current day again after a job has got other upstream jobs. They may have succeeded or failed for it
+/// already, while the former triggers had yet to start its run. A day that has had a run is not repeated. The dates that
+/// the former upstream jobs were due for stay due.
 pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle, former: Option<&UpstreamJobs>) {
     const HALF_DAY: Millis = Millis::from_secs(12 * 3600);
     let spec = Arc::clone(cx.state.spec(cx.state.job(job).spec));
@@ -282,20 +282,18 @@ pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle, former: Op
         let is_daily =
             previous_regular_date(state, upstream, date).is_none_or(|other| date.since(other) > HALF_DAY);
         let is_closed = state.tables.outcomes().get(&(job, date)).is_some_and(runs::closes_date);
-        let success = state
-            .tables
-            .outcomes()
-            .get(&(upstream, date))
-            .filter(|outcome| outcome.succeeded && !outcome.no_downstream);
-        if let Some(&Outcome { kind: OutcomeKind::Run(id), .. }) = success
-            && let Some(run) = state.run_with_id(id)
-            && is_current
-            && is_daily
-            && !is_closed
-        {
-            let join = DateJoin::of(state, job, run).pending(cx);
-            ask_leader(cx, after, join, false);
+        if !is_current || !is_daily || is_closed {
+            continue;
         }
+
+        let outcome = state.tables.outcomes().get(&(upstream, date)).filter(|outcome| !outcome.no_downstream);
+        let Some(&Outcome { kind: OutcomeKind::Run(id), .. }) = outcome else { continue };
+        let join = match (runs::status_of(state, outcome), state.run_with_id(id)) {
+            (DateStatus::Succeeded, Some(run)) => DateJoin::of(state, job, run).pending(cx),
+            (DateStatus::Failed(_), _) => PendingJoin { job, upstream, time: date, input: JoinInput::Failed },
+            (DateStatus::Succeeded | DateStatus::Missing | DateStatus::Unfinished(_), _) => continue,
+        };
+        ask_leader(cx, after, join, false);
     }
 }
 
