@@ -43,7 +43,7 @@ pub(crate) use self::admission::admit::{
     ALL_DATES, admit, apply_overlap_policy, dispatch_queue, end_jitter, fill_free_slots, readmit, retime,
     set_run_interval, start_run, wake_runs, wake_runs_from,
 };
-pub(crate) use self::admission::explain::{Need, command_for, unmet_needs};
+pub(crate) use self::admission::explain::{Need, backfill_command, command_for, unmet_needs};
 pub(crate) use self::admission::past::{depends_on_past, unmet_past};
 pub(crate) use self::admission::{
     WAITING_MAX, busy_cost, has_too_many_waiting, is_busy, upstream_by_timetable,
@@ -92,7 +92,7 @@ pub(crate) use self::retention::{
     delete_summary, rearm_compaction, set_retention,
 };
 pub(crate) use self::retry::mark::mark_task;
-pub(crate) use self::retry::{continue_retry, retry_downstream, retry_run};
+pub(crate) use self::retry::{continue_retry, retry_despite_other_runs, retry_downstream, retry_run};
 pub(crate) use self::rewind::{rearm_run_timeouts, rewind_job, rewind_runs};
 pub(crate) use self::run::flow::{release_items, resolve_conditions};
 pub(crate) use self::run::kill::{kill_attempts_of, kill_run};

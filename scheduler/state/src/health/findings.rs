@@ -10,8 +10,8 @@ use berth_types::name::pluralize;
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
-use super::full_name;
 use super::trace::{Gap, Trace};
+use super::{STALLS_MAX, full_name};
 use crate::notifications::DATES_MAX;
 use crate::runs::{DateStatus, Need};
 use crate::triggers::Timetable;
@@ -30,6 +30,8 @@ pub(super) struct Finding {
     /// In the order of their times. Never empty.
     gaps: Vec<Gap>,
     pub(super) dates: BTreeSet<StalledDate>,
+    /// Set if the remedy of another finding may cover these times too, because they lie between its own.
+    is_enclosed: bool,
 }
 
 fn cause_of(state: &State, gap: &Gap) -> StallCause {
@@ -57,14 +59,28 @@ pub(super) fn findings_of(trace: &mut Trace<'_>, blocked: Vec<(StalledDate, Gap)
                 last.gaps.push(gap);
                 last.dates.extend(dates);
             }
-            Some(_) | None => findings.push(Finding { cause, gaps: vec![gap], dates }),
+            Some(_) | None => findings.push(Finding { cause, gaps: vec![gap], dates, is_enclosed: false }),
         }
     }
 
     for finding in &mut findings {
         finding.add_further_times(trace);
     }
+    mark_enclosed(&mut findings);
     findings
+}
+
+/// Finds the failed times among missing ones of the same job, and the missing times among failed ones.
+fn mark_enclosed(findings: &mut [Finding]) {
+    let causes = findings.iter().map(|finding| finding.cause);
+    let ranges = Vec::from_iter(causes.filter(|cause| cause.first < cause.last).rev().take(STALLS_MAX));
+
+    for finding in findings {
+        let own = finding.cause;
+        finding.is_enclosed = ranges.iter().any(|other| {
+            (other.job, other.key) == (own.job, own.key) && other.first < own.first && own.last < other.last
+        });
+    }
 }
 
 pub(super) fn stalls_of(trace: &mut Trace<'_>, blocked: Vec<(StalledDate, Gap)>) -> Vec<Stall> {
@@ -170,7 +186,7 @@ impl Finding {
             commands.push(format!("berth repair {} --window {windows}", state.dataset_name(window.dataset)));
         } else {
             let needs: Vec<Need> = self.gaps.iter().map(|gap| gap.need.clone()).collect();
-            commands.extend(commands_for(state, &name, &needs));
+            commands.extend(commands_for(state, &name, &needs, self.is_enclosed));
         }
 
         let text = format!("run `{}`", commands.join("`, then `"));
@@ -181,7 +197,7 @@ impl Finding {
     }
 }
 
-fn commands_for(state: &State, name: &str, mut needs: &[Need]) -> Vec<String> {
+fn commands_for(state: &State, name: &str, mut needs: &[Need], is_enclosed: bool) -> Vec<String> {
     // A backfill would skip a time with an empty period again, which a run that a user starts does not.
     let has_empty_period = needs.iter().any(|need| {
         let outcome = state.tables.outcomes().get(&(need.job, need.time));
@@ -194,8 +210,9 @@ fn commands_for(state: &State, name: &str, mut needs: &[Need]) -> Vec<String> {
         && commands.len() < COMMANDS_MAX
     {
         // A retry keeps the tasks that have succeeded. One backfill is simpler for several times, but a job with
-        // `depends_on_past` has one failure, and the rest have merely waited for it.
-        let is_backfill = !rest.is_empty()
+        // `depends_on_past` has one failure, and the rest have merely waited for it. Only a backfill does nothing
+        // if another remedy has already run the time.
+        let is_backfill = (!rest.is_empty() || is_enclosed)
             && !has_empty_period
             && first.values.is_none()
             && first.status != DateStatus::Succeeded;
@@ -205,7 +222,7 @@ fn commands_for(state: &State, name: &str, mut needs: &[Need]) -> Vec<String> {
                 commands.push(format!("berth run retry {run}"));
             }
             _ if is_backfill => {
-                commands.extend(runs::command_for(name, needs));
+                commands.push(runs::backfill_command(name, first.time, rest.last().unwrap_or(first).time));
                 break;
             }
             _ => commands.extend(runs::command_for(name, &needs[..1])),

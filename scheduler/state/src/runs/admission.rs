@@ -347,8 +347,18 @@ fn is_interval_empty(state: &State, run: &Run) -> bool {
 /// Holds a run that does the regular work for its logical date while another run for that date is in
 /// progress.
 fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
+    if !covers_date(state, run) {
+        return None;
+    }
+
+    let other = state.index.running_runs_on(run.job, run.logical_date).next()?;
+    Some(Hold::SameDate(state.run(other).id))
+}
+
+/// Returns true if a run does the ordinary work of its logical date, like any other such run for that date.
+pub(super) fn covers_date(state: &State, run: &Run) -> bool {
     let has_defaults = || params_key(state, run) == ParamsKey::DEFAULTS;
-    let covers_date = match run.cause {
+    match run.cause {
         RunCause::Schedule { .. } | RunCause::Backfill { .. } => true,
         // Runs with explicit parameters do different work, for example one for each customer.
         RunCause::After(_) => joins_on_date(state, run) && has_defaults(),
@@ -359,13 +369,7 @@ fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
         | RunCause::Repair { .. }
         | RunCause::Instance { .. }
         | RunCause::TriggerEvents { .. } => false,
-    };
-    if !covers_date {
-        return None;
     }
-
-    let other = state.index.running_runs_on(run.job, run.logical_date).next()?;
-    Some(Hold::SameDate(state.run(other).id))
 }
 
 fn pause_hold(state: &State, run: &Run) -> Option<Hold> {

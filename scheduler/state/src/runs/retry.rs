@@ -33,16 +33,19 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::model::transition::Phased;
 use berth_types::model::{
-    BlockedOn, Run, RunRetries, RunState, RunWait, Step, StepState, StepTimes, TaskState, Timer,
+    BlockedOn, Outcome, OutcomeKind, Run, RunRetries, RunState, RunWait, Step, StepState, StepTimes,
+    TaskState, Timer,
 };
 use berth_types::reason::EndReason;
 
 use self::plan::{DirAction, Plan, StepAction};
 use super::admission::admit::{admit, start_run};
+use super::admission::covers_date;
 use super::affinity::pin_check;
 use super::groups::limiting_exit;
 use super::history::RunEnd;
 use super::images::expire_pins;
+use super::outcomes::is_current;
 use super::outcomes::record::{is_outcome, record_run};
 use super::results::{has_rejection, item_end_reason};
 use super::retention::{recount_details, restore_task};
@@ -57,6 +60,8 @@ use crate::store::Change;
 
 /// Maximum number of manual retries per run.
 const RETRIES_MAX: u32 = 1_000;
+/// Maximum number of unfinished runs for one date that are searched for one that does the same work.
+const SAME_DATE_RUNS_MAX: usize = 16;
 /// Scanning this many tasks costs about as much as one state transition.
 const SCANS_PER_TRANSITION: u32 = 16;
 
@@ -69,6 +74,46 @@ enum Initiator {
 }
 
 pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, Rejection> {
+    if retry.from.is_empty() {
+        check_not_replaced(cx, retryable_run(cx, retry.run)?)?;
+    }
+    retry_despite_other_runs(cx, retry)
+}
+
+/// Rejects the retry of a finished run whose date another run has done since, or is about to do. The command may come
+/// from an old notification, and would repeat that work.
+fn check_not_replaced(cx: &Change<'_>, handle: RunHandle) -> Result<(), Rejection> {
+    let state = &*cx.state;
+    let run = state.run(handle);
+    let Run { id, job, logical_date: date, .. } = *run;
+    if !matches!(run.state, RunState::Ended { .. }) || !covers_date(state, run) {
+        return Ok(());
+    }
+
+    let unfinished =
+        state.index.running_runs_on(job, date).chain(state.index.waiting_runs_of(job, date..=date));
+    let mut unfinished = unfinished.take(SAME_DATE_RUNS_MAX).map(|other| state.run(other));
+    if let Some(other) = unfinished.find(|other| covers_date(state, other)) {
+        return Err(Rejection::InUse(format!(
+            "cannot retry run {id}: run {} is under way for the same date; wait for it, or cancel it first",
+            other.id
+        )));
+    }
+
+    if let Some(&Outcome { kind: OutcomeKind::Run(other), .. }) = state.tables.outcomes().get(&(job, date))
+        && other != id
+        && is_current(state, job, date)
+    {
+        return Err(Rejection::InUse(format!(
+            "cannot retry run {id}: run {other} has succeeded for the same date since; to repeat that work, add \
+             `--from TASK`"
+        )));
+    }
+    Ok(())
+}
+
+/// Like [`retry_run`], whatever other runs there are for the same date.
+pub(crate) fn retry_despite_other_runs(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, Rejection> {
     let handle = retryable_run(cx, retry.run)?;
     if retry.repair.is_some() && cx.state.run(handle).state == RunState::Active {
         return Err(Rejection::RunNotFinished(retry.run));

@@ -998,6 +998,78 @@ fn days_for_which_the_former_upstream_jobs_were_behind_stay_due() {
 }
 
 #[test]
+fn day_for_which_a_new_upstream_job_has_failed_stays_due() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("old", &[&cron("0 9 * * *")]);
+    site.apply("broken", &[&cron("0 2 * * *")]);
+    site.apply("report", &["after: [old]"]);
+    site.until("2027-03-02T00");
+    site.failing.insert("broken");
+    site.until("2027-03-02T03");
+    site.failing.clear();
+
+    site.apply("report", &["after: [broken]"]);
+    site.until("2027-03-04T12");
+    assert_contains(&site.health("report"), "needs job broken for 2027-03-02T02:00:00Z, which has failed");
+
+    site.apply("report", &["after: [old]"]);
+    assert_contains(&site.health("report"), "berth job run default/report --as-of 2027-03-02T09:00:00Z");
+}
+
+#[test]
+fn retry_does_not_repeat_a_date_that_another_run_has_done() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("load", &[&cron("0 2 * * *"), CUSTOMER]);
+    site.failing.insert("load");
+    site.until("2027-03-03T12");
+    site.failing.clear();
+
+    let [done, under_way, other_values] = ["2027-03-01T02", "2027-03-02T02", "2027-03-03T02"].map(|date| {
+        let DateStatus::Failed(run) = site.status("load", date) else { panic!("{date} has not failed") };
+        run
+    });
+    let retry = |site: &mut Site, run, from: &[&str]| {
+        let from = from.iter().map(|&task| task.to_owned()).collect();
+        let retry = RetryRun { run, from, current: false, downstream: false, repair: None };
+        match site.execute(Command::RetryRun(retry)) {
+            Reply::Rejected(rejection) => rejection.to_string(),
+            _ => String::new(),
+        }
+    };
+
+    site.backfill("load", &["2027-03-01T02"]);
+    assert_contains(&retry(&mut site, done, &[]), "has succeeded for the same date since");
+    assert_eq!(retry(&mut site, done, &["t"]), "");
+
+    site.run("load", "2027-03-03T02", Some("acme"));
+    assert_eq!(retry(&mut site, other_values, &[]), "");
+
+    site.hanging.insert("load");
+    site.backfill("load", &["2027-03-02T02"]);
+    assert_contains(&retry(&mut site, under_way, &[]), "is under way for the same date");
+}
+
+#[test]
+fn remedies_of_one_report_do_not_repeat_each_other() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("load", &[&cron("0 2 * * *")]);
+    site.until("2027-03-08T12");
+    site.apply("weekly", &[&cron("0 6 * * MON"), "after: [load]"]);
+
+    // The times of 9 and 11 March fail, and that of 10 March falls into a pause.
+    site.failing.insert("load");
+    site.until("2027-03-09T12");
+    site.pause("load", "2027-03-10T12");
+    site.until("2027-03-11T12");
+    site.failing.clear();
+    site.until("2027-03-15T12");
+
+    let health = site.health("weekly");
+    assert_contains(&health, "--from 2027-03-09T02:00:00Z --until 2027-03-11T02:00:00Z --mode failed");
+    assert_contains(&health, "--from 2027-03-10T02:00:00Z --until 2027-03-10T02:00:00Z --mode failed");
+}
+
+#[test]
 fn edit_of_after_during_a_run_of_the_former_upstream_job_reports_nothing() {
     let mut site = Site::new("2027-03-01T00");
     site.apply("old", &[&cron("0 2 * * *")]);

@@ -331,7 +331,10 @@ fn replay_retry(cx: &mut Change<'_>, step: &Step, recovered: &RecoveredAttempt) 
     let from = names.filter(is_recovered).collect();
 
     let run = recovered.labels.run;
-    let _ = runs::retry_run(cx, &RetryRun { run, from, current: false, downstream: false, repair: None });
+    let _ = runs::retry_despite_other_runs(
+        cx,
+        &RetryRun { run, from, current: false, downstream: false, repair: None },
+    );
 }
 
 /// Returns the positions of the tasks directly upstream of a step. The entry and exit of a task group are

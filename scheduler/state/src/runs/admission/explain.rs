@@ -227,8 +227,12 @@ pub(crate) fn command_for(name: &str, needs: &[Need]) -> Option<String> {
 
     // A backfill can only run the defaults, and leaves successes alone.
     if needs.len() > 1 && first.values.is_none() && first.status != DateStatus::Succeeded {
-        let (from, until) = (first.time.rfc3339(), last.time.rfc3339());
-        return Some(format!("berth job backfill {name} --from {from} --until {until} --mode failed"));
+        return Some(backfill_command(name, first.time, last.time));
     }
     Some(run_command(name, first.time, first.values.as_ref()))
+}
+
+/// Returns the command that runs the job `name` for those of its times in a range that have failed or have no run.
+pub(crate) fn backfill_command(name: &str, from: Timestamp, until: Timestamp) -> String {
+    format!("berth job backfill {name} --from {} --until {} --mode failed", from.rfc3339(), until.rfc3339())
 }
