@@ -32,7 +32,7 @@ const SHORT_DAYS: u64 = 14;
 /// The days at the end of a history, in which nothing goes wrong and every report is acted on.
 const CLOSING_DAYS: u64 = 3;
 /// The seeds whose years have found bugs. `BERTH_TEST_SIZE=full` plays them too.
-const REGRESSION_SEEDS: [u64; 5] = [43, 59, 62, 95, 110];
+const REGRESSION_SEEDS: [u64; 6] = [43, 59, 62, 95, 110, 179];
 
 type Counts = BTreeMap<&'static str, u64>;
 

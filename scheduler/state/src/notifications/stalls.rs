@@ -19,7 +19,7 @@ use berth_types::time::{Millis, Timestamp};
 use super::{notify_channels, rules_of};
 use crate::runs::DateStatus;
 use crate::store::Change;
-use crate::{State, runs};
+use crate::{State, hooks, runs};
 
 /// Maximum number of other jobs, or of outcomes, that are read to recognize a cause.
 const SEARCHED_MAX: usize = 1_000;
@@ -282,5 +282,7 @@ fn dismiss_date(cx: &mut Change<'_>, job: JobHandle, stalled: StalledDate) {
     }
     if is_given_up {
         runs::record_skip(cx, job, date, SkipReason::Dismissed, 1);
+        // A run with `allow_gaps` waits for a date that has failed, but not for one that is missing.
+        hooks::wake_downstream(cx, job, date..=date);
     }
 }

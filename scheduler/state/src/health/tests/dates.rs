@@ -1017,6 +1017,20 @@ fn day_for_which_a_new_upstream_job_has_failed_stays_due() {
 }
 
 #[test]
+fn dismissal_of_a_failed_date_releases_the_runs_that_allow_gaps() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("load", &[&cron("0 2 * * *"), "depends_on_past: true"]);
+    site.apply("report", &[&cron("0 6 * * *"), "after: { jobs: [load], allow_gaps: true }"]);
+    site.failing.insert("load");
+    site.until("2027-03-02T04");
+    site.failing.clear();
+    assert_eq!(site.succeeded("report"), NOTHING);
+
+    site.dismiss("load");
+    assert_eq!(site.succeeded("report"), ["03-01T06:00"]);
+}
+
+#[test]
 fn retry_does_not_repeat_a_date_that_another_run_has_done() {
     let mut site = Site::new("2027-03-01T00");
     site.apply("load", &[&cron("0 2 * * *"), CUSTOMER]);
