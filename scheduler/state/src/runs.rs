@@ -46,7 +46,7 @@ pub(crate) use self::admission::admit::{
 pub(crate) use self::admission::explain::{Need, backfill_command, command_for, unmet_needs};
 pub(crate) use self::admission::past::{depends_on_past, unmet_past};
 pub(crate) use self::admission::{
-    WAITING_MAX, busy_cost, has_too_many_waiting, is_busy, upstream_by_timetable,
+    WAITING_MAX, busy_cost, has_too_many_waiting, is_busy, provides, upstream_by_timetable,
 };
 pub(crate) use self::affinity::volume_owners;
 pub(crate) use self::assignment::DateFormatter;

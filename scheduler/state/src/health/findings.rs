@@ -70,7 +70,8 @@ pub(super) fn findings_of(trace: &mut Trace<'_>, blocked: Vec<(StalledDate, Gap)
     findings
 }
 
-/// Finds the failed times among missing ones of the same job, and the missing times among failed ones.
+/// Marks each finding whose times lie strictly within the range of another for the same job, such as a failed time among
+/// missing ones. Only [`STALLS_MAX`] ranges are compared, to bound the work.
 fn mark_enclosed(findings: &mut [Finding]) {
     let causes = findings.iter().map(|finding| finding.cause);
     let ranges = Vec::from_iter(causes.filter(|cause| cause.first < cause.last).rev().take(STALLS_MAX));

@@ -347,7 +347,7 @@ fn is_interval_empty(state: &State, run: &Run) -> bool {
 /// Holds a run that does the regular work for its logical date while another run for that date is in
 /// progress.
 fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
-    if !covers_date(state, run) {
+    if !covers_date(state, run) || run.is_forced_start() {
         return None;
     }
 
@@ -362,9 +362,7 @@ pub(super) fn covers_date(state: &State, run: &Run) -> bool {
         RunCause::Schedule { .. } | RunCause::Backfill { .. } => true,
         // Runs with explicit parameters do different work, for example one for each customer.
         RunCause::After(_) => joins_on_date(state, run) && has_defaults(),
-        RunCause::Manual(_) | RunCause::Parent { .. } => {
-            !run.ad_hoc && has_defaults() && !run.is_forced_start()
-        }
+        RunCause::Manual(_) | RunCause::Parent { .. } => !run.ad_hoc && has_defaults(),
         RunCause::Inputs { .. }
         | RunCause::Repair { .. }
         | RunCause::Instance { .. }

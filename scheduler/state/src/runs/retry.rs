@@ -33,8 +33,8 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::model::transition::Phased;
 use berth_types::model::{
-    BlockedOn, Outcome, OutcomeKind, Run, RunRetries, RunState, RunWait, Step, StepState, StepTimes,
-    TaskState, Timer,
+    BlockedOn, Outcome, OutcomeKind, Run, RunCause, RunRetries, RunState, RunWait, Step, StepState,
+    StepTimes, TaskState, Timer,
 };
 use berth_types::reason::EndReason;
 
@@ -60,8 +60,6 @@ use crate::store::Change;
 
 /// Maximum number of manual retries per run.
 const RETRIES_MAX: u32 = 1_000;
-/// Maximum number of unfinished runs for one date that are searched for one that does the same work.
-const SAME_DATE_RUNS_MAX: usize = 16;
 /// Scanning this many tasks costs about as much as one state transition.
 const SCANS_PER_TRANSITION: u32 = 16;
 
@@ -75,41 +73,51 @@ enum Initiator {
 
 pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, Rejection> {
     if retry.from.is_empty() {
-        check_not_replaced(cx, retryable_run(cx, retry.run)?)?;
+        let handle = retryable_run(cx, retry.run)?;
+        check_not_replaced(cx, handle)?;
     }
     retry_despite_other_runs(cx, retry)
 }
 
 /// Rejects the retry of a finished run whose date another run has done since, or is about to do. The command may come
 /// from an old notification, and would repeat that work.
-fn check_not_replaced(cx: &Change<'_>, handle: RunHandle) -> Result<(), Rejection> {
+fn check_not_replaced(cx: &mut Change<'_>, handle: RunHandle) -> Result<(), Rejection> {
     let state = &*cx.state;
     let run = state.run(handle);
     let Run { id, job, logical_date: date, .. } = *run;
-    if !matches!(run.state, RunState::Ended { .. }) || !covers_date(state, run) {
+    let RunState::Ended { at: ended, .. } = run.state else { return Ok(()) };
+
+    // A parent needs its own child, and downstream jobs need a run that triggers them.
+    if !covers_date(state, run) || matches!(run.cause, RunCause::Parent { .. }) {
         return Ok(());
     }
+    let is_substitute =
+        |other: &&Run| covers_date(state, other) && (run.no_downstream || !other.no_downstream);
 
-    let unfinished =
-        state.index.running_runs_on(job, date).chain(state.index.waiting_runs_of(job, date..=date));
-    let mut unfinished = unfinished.take(SAME_DATE_RUNS_MAX).map(|other| state.run(other));
-    if let Some(other) = unfinished.find(|other| covers_date(state, other)) {
+    if let Some(&Outcome { kind: OutcomeKind::Run(other), succeeded: true, .. }) =
+        state.tables.outcomes().get(&(job, date))
+        && let Some(other) = state.run_with_id(other).map(|other| state.run(other)).filter(is_substitute)
+        && matches!(other.state, RunState::Ended { at, .. } if at > ended)
+        && is_current(state, job, date)
+    {
         return Err(Rejection::InUse(format!(
-            "cannot retry run {id}: run {} is under way for the same date; wait for it, or cancel it first",
+            "cannot retry run {id}: run {} has succeeded for the same date since; to repeat that work, add `--from TASK`",
             other.id
         )));
     }
 
-    if let Some(&Outcome { kind: OutcomeKind::Run(other), .. }) = state.tables.outcomes().get(&(job, date))
-        && other != id
-        && is_current(state, job, date)
-    {
-        return Err(Rejection::InUse(format!(
-            "cannot retry run {id}: run {other} has succeeded for the same date since; to repeat that work, add \
-             `--from TASK`"
-        )));
-    }
-    Ok(())
+    let mut reads = 0;
+    let rival = (state.index.running_runs_on(job, date).chain(state.index.waiting_runs_of(job, date..=date)))
+        .inspect(|_| reads += 1)
+        .map(|other| state.run(other))
+        .find(is_substitute)
+        .map(|other| other.id);
+    cx.spend_on_reads(reads);
+
+    let Some(rival) = rival else { return Ok(()) };
+    Err(Rejection::InUse(format!(
+        "cannot retry run {id}: run {rival} is waiting or running for the same date; see `berth why {rival}`, or cancel it first"
+    )))
 }
 
 /// Like [`retry_run`], whatever other runs there are for the same date.

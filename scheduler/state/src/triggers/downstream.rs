@@ -288,10 +288,14 @@ pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle, former: Op
 
         let outcome = state.tables.outcomes().get(&(upstream, date)).filter(|outcome| !outcome.no_downstream);
         let Some(&Outcome { kind: OutcomeKind::Run(id), .. }) = outcome else { continue };
+        // The tasks that the job depends on can have succeeded in a run that has failed.
+        let has_failed_for_job = !runs::provides(state, upstream, date, after);
         let join = match (runs::status_of(state, outcome), state.run_with_id(id)) {
             (DateStatus::Succeeded, Some(run)) => DateJoin::of(state, job, run).pending(cx),
-            (DateStatus::Failed(_), _) => PendingJoin { job, upstream, time: date, input: JoinInput::Failed },
-            (DateStatus::Succeeded | DateStatus::Missing | DateStatus::Unfinished(_), _) => continue,
+            (DateStatus::Failed(_), _) if has_failed_for_job => {
+                PendingJoin { job, upstream, time: date, input: JoinInput::Failed }
+            }
+            _ => continue,
         };
         ask_leader(cx, after, join, false);
     }

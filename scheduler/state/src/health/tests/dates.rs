@@ -1019,8 +1019,9 @@ fn day_for_which_a_new_upstream_job_has_failed_stays_due() {
 #[test]
 fn dismissal_of_a_failed_date_releases_the_runs_that_allow_gaps() {
     let mut site = Site::new("2027-03-01T00");
-    site.apply("load", &[&cron("0 2 * * *"), "depends_on_past: true"]);
+    site.apply("load", &[&cron("0 1,3 * * *"), "depends_on_past: true"]);
     site.apply("report", &[&cron("0 6 * * *"), "after: { jobs: [load], allow_gaps: true }"]);
+    site.until("2027-03-01T02");
     site.failing.insert("load");
     site.until("2027-03-02T04");
     site.failing.clear();
@@ -1060,7 +1061,23 @@ fn retry_does_not_repeat_a_date_that_another_run_has_done() {
 
     site.hanging.insert("load");
     site.backfill("load", &["2027-03-02T02"]);
-    assert_contains(&retry(&mut site, under_way, &[]), "is under way for the same date");
+    assert_contains(&retry(&mut site, under_way, &[]), "is waiting or running for the same date");
+}
+
+#[test]
+fn retry_of_a_child_run_ignores_the_success_of_its_sibling() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("child", &[]);
+    site.apply("early", &[&cron("0 2 * * *"), "tasks: [{ name: call, job: { name: child } }]"]);
+    site.failing.insert("child");
+    site.until("2027-03-01T03");
+    site.failing.clear();
+    let state = &site.cluster.state;
+    let failed = state.run(state.index().runs_of(site.job("child")).next().unwrap()).id;
+
+    site.run("early", "2027-03-01T02", None);
+    site.retry(failed);
+    assert_eq!(site.cluster.state.run_result(failed), Some(&EndReason::Succeeded));
 }
 
 #[test]
