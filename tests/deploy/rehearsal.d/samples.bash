@@ -34,8 +34,8 @@ sample() {
     done
 
     # This shows which directories grow.
-    { du -xk --max-depth 3 /var/lib/docker/volumes/berth_{server,agent}-?/_data 2>/dev/null || true; } |
-        sed "s|^|$SECONDS\t|; s|/var/lib/docker/volumes/berth_||; s|/_data||" >>/var/log/directories.tsv
+    { du -xk --max-depth 3 "$VOLUMES"/berth_{server,agent}-?/_data 2>/dev/null || true; } |
+        sed "s|^|$SECONDS\t|; s|$VOLUMES/berth_||; s|/_data||" >>/var/log/directories.tsv
 }
 
 # Prints seven evenly spaced samples of each daemon.

@@ -152,9 +152,12 @@ check_report() {
 check_backup() {
     local customer=$1 copy=$WORK/backup-$1 generations
     blobs copy ":azureblob:backup/customers--$customer" "$copy"
-    fails grep -r -e journal.txt -e "of $customer" "$copy"
+    exits_with 1 grep -r -e journal.txt -e "of $customer" "$copy"
 
+    # The edited job keeps three, and one for each of at most two weeks.
     generations=("$copy"/generations/*)
+    ((${#generations[@]} <= 5))
+
     "$BERTH_TEST_BACKUP_PYTHON" "$FIXTURES/backups/restore.py" "${generations[-1]}" "$copy.restored" "$WORK/$customer.key"
     diff -r "$WORK/data/customers--$customer/orders" "$copy.restored"
     echo "the newest of ${#generations[@]} generations equals its source"
