@@ -104,7 +104,9 @@ impl Fixture {
     /// Kills servers, and deletes their data directories.
     fn lose(&mut self, numbers: &[u32]) -> Result<()> {
         for number in numbers {
-            self.servers.remove(number);
+            if let Some(mut server) = self.servers.remove(number) {
+                server.kill_with_children()?;
+            }
             fs::remove_dir_all(self.path(&format!("s{number}")))?;
         }
         Ok(())

@@ -266,9 +266,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills a server with SIGKILL.
+    /// Kills a server and its helper processes with SIGKILL.
     pub(crate) fn kill_server(&mut self, at: usize) -> Result<()> {
-        self.servers[at].daemon.take().context("the server is not running")?.kill()
+        self.servers[at].daemon.take().context("the server is not running")?.kill_with_children()
     }
 
     /// Stops a server with SIGTERM and waits for it to exit.

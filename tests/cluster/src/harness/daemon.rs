@@ -6,6 +6,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_shim::process::{Pidfd, Process};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
@@ -14,6 +15,7 @@ use crate::harness::waiting::until;
 
 /// Number of log lines printed when a test fails.
 const LINES_SHOWN: usize = 25;
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A child process that is killed on drop.
 #[derive(Debug)]
@@ -47,6 +49,39 @@ impl Daemon {
         Ok(())
     }
 
+    /// Like [`Daemon::kill`], but also kills the child processes, as a service manager would.
+    ///
+    /// A server's indexer and backup transfer otherwise outlive it briefly, and still write to its data directory.
+    pub(crate) fn kill_with_children(&mut self) -> Result<()> {
+        if self.child.try_wait()?.is_some() {
+            return Ok(());
+        }
+
+        // A stopped process starts no further children.
+        signal(self.pid(), Signal::SIGSTOP)?;
+        let children = self.children()?;
+        self.kill()?;
+
+        for child in children {
+            // This fails if the child has exited by itself.
+            let _ = child.signal(Signal::SIGKILL as i32);
+            ensure!(child.exits_within(EXIT_TIMEOUT), "a child of {} has not exited", self.name);
+        }
+        Ok(())
+    }
+
+    fn children(&self) -> Result<Vec<Pidfd>> {
+        let mut children = Vec::new();
+        for thread in fs::read_dir(format!("/proc/{}/task", self.pid()))? {
+            // Threads and children can exit at any time.
+            let pids = fs::read_to_string(thread?.path().join("children")).unwrap_or_default();
+            for pid in pids.split_whitespace() {
+                children.extend(Process::from_pid(pid.parse()?).and_then(Process::open).ok());
+            }
+        }
+        Ok(children)
+    }
+
     /// Sends SIGSTOP and waits until all threads of the process have stopped.
     pub(crate) fn suspend(&self) -> Result<()> {
         signal(self.pid(), Signal::SIGSTOP)?;
@@ -63,7 +98,7 @@ impl Daemon {
     /// Sends SIGTERM and waits for the process to exit.
     pub(crate) async fn stop(&mut self) -> Result<ExitStatus> {
         signal(self.pid(), Signal::SIGTERM)?;
-        self.wait_for_exit(Duration::from_secs(20)).await
+        self.wait_for_exit(EXIT_TIMEOUT).await
     }
 
     /// Waits for the process to exit on its own.

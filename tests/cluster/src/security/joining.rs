@@ -128,7 +128,7 @@ fn servers_and_agents_join_over_tls_and_a_lost_server_is_replaced() {
         check_output(&hosts.run_remote("10.99.0.3:7070", "", &["run", "list"])?, exit::AUTH, &["no token"])?;
 
         // Lose the founding server together with its disk, and replace it with a fourth.
-        first.kill()?;
+        first.kill_with_children()?;
         std::fs::remove_dir_all(cluster.path().join("s1"))?;
         until("the removal", READY_TIMEOUT, async || {
             Ok(hosts.run_local(2, &["operator", "remove", "1"])?.status.success().then_some(()))

@@ -74,7 +74,7 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
         };
         let mut server = SecureServer::start_with(cluster, &settings).await?;
         eventually("a backup", || Ok(generations(&server)? == 1)).await?;
-        server.daemon.kill()?;
+        server.daemon.kill_with_children()?;
         fs::rename(dir.join("server/keys"), dir.join("keys"))?;
         fs::remove_dir_all(dir.join("server"))?;
         fs::remove_dir_all(dir.join("code"))?;
@@ -115,7 +115,7 @@ fn schedule_and_retention_survive_failures() {
 
         // A file in place of the destination's parent makes backups fail, until it is removed.
         fs::write(&disk, "not a directory")?;
-        kill_all(cluster).await?;
+        kill_all(cluster)?;
         start_all(cluster, &to, "1s")?;
         eventually("the leader's alarm", || has_alarm(cluster, "cannot back up to")).await?;
         eventually("the followers' alarm", || has_alarm(cluster, "backups are overdue")).await?;
@@ -130,7 +130,7 @@ fn schedule_and_retention_survive_failures() {
         wait_until_expired(&to, &manifests(&to)?).await?;
 
         // The next leader knows that no backup is due.
-        kill_all(cluster).await?;
+        kill_all(cluster)?;
         let kept = manifests(&to)?;
         ensure!(kept.len() == 2, "{kept:?}");
         start_all(cluster, &to, "1h")?;
@@ -152,7 +152,7 @@ fn schedule_and_retention_survive_failures() {
         .await?;
 
         // These servers have the same cluster ID, but no state.
-        kill_all(cluster).await?;
+        kill_all(cluster)?;
         cluster.servers.iter().try_for_each(|server| fs::remove_dir_all(&server.data_dir))?;
         start_all(cluster, &to, "1s")?;
         eventually("the refusal of the empty cluster", || has_alarm(cluster, "belongs to series")).await?;
@@ -174,11 +174,11 @@ fn incomplete_backups_expire_nothing() {
         let spec = code.join("check.yaml").display().to_string();
         check_output(&cluster.berth(&["job", "apply", &spec, "--upload"])?, exit::OK, &[])?;
 
-        kill_all(cluster).await?;
+        kill_all(cluster)?;
         start_all(cluster, &to, "1s")?;
         eventually("two backups", || Ok(manifests(&to)?.len() == 2)).await?;
 
-        kill_all(cluster).await?;
+        kill_all(cluster)?;
 
         // Without the uploaded files, new backups are incomplete. They must not displace the complete ones.
         let complete = manifests(&to)?;
@@ -192,17 +192,12 @@ fn incomplete_backups_expire_nothing() {
     });
 }
 
-/// Kills the servers, and waits for the transfers that they have started.
-async fn kill_all(cluster: &mut Cluster) -> Result<()> {
+/// Kills the servers and the transfers that they have started.
+fn kill_all(cluster: &mut Cluster) -> Result<()> {
     for mut daemon in cluster.servers.iter_mut().filter_map(|server| server.daemon.take()) {
-        daemon.kill()?;
+        daemon.kill_with_children()?;
     }
-    eventually("the transfers to exit", || {
-        let mut dirs =
-            fs::read_dir("/proc")?.flatten().flat_map(|process| process.path().join("cwd").read_link());
-        Ok(!dirs.any(|dir| dir.starts_with(cluster.path())))
-    })
-    .await
+    Ok(())
 }
 
 fn start_all(cluster: &mut Cluster, to: &Path, interval: &str) -> Result<()> {
