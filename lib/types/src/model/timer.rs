@@ -60,7 +60,7 @@ pub enum Timer {
     ExpireDetails,
     /// Continues killing the attempts of a run when there were too many for one log entry.
     Kill(RunHandle),
-    /// Enqueues a work item again that could not create runs because its tenant had used up its share.
+    /// Enqueues a work item again that could not go on, such as one whose tenant had no room for more runs.
     Postponed(PostponedWork),
     /// Tries again to create, update or delete a tenant's blocked instances of job templates.
     RetryInstances(TenantHandle),

@@ -125,7 +125,7 @@ impl WorkItem {
     }
 }
 
-/// A work item that waits on a timer until its tenant has room for more runs.
+/// A work item that waits on a timer, because no change announces when it can go on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PostponedWork {
     /// See [`WorkItem::Batch`].
@@ -134,14 +134,17 @@ pub enum PostponedWork {
     StartQueued(DatasetHandle),
     /// See [`WorkItem::Dispatch`].
     Dispatch(JobHandle),
+    /// See [`WorkItem::Admit`].
+    Admit(RunHandle),
 }
 
-canonical!(enum PostponedWork { 1: Batch(id), 2: StartQueued(dataset), 3: Dispatch(job) });
+canonical!(enum PostponedWork { 1: Batch(id), 2: StartQueued(dataset), 3: Dispatch(job), 4: Admit(run) });
 
 impl From<PostponedWork> for WorkItem {
     fn from(work: PostponedWork) -> WorkItem {
         match work {
             PostponedWork::Dispatch(job) => WorkItem::Dispatch(job),
+            PostponedWork::Admit(run) => WorkItem::Admit(run),
             PostponedWork::Batch(id) => WorkItem::Batch(id),
             PostponedWork::StartQueued(dataset) => WorkItem::StartQueued(dataset),
         }

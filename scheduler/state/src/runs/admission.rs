@@ -263,7 +263,7 @@ fn unmet_dates<'a>(
         // the date.
         let is_evicted = Some(date) <= state.job(upstream).evicted_until;
         let allows_missing = (is_evicted && matches!(run.cause, RunCause::After(_)))
-            || (after.allow_gaps && is_decided(state, upstream, date));
+            || (after.allow_gaps && date <= state.time() && is_decided(state, upstream, date));
         (status != DateStatus::Missing || !allows_missing).then_some((date, status))
     })
 }
@@ -301,13 +301,25 @@ pub(crate) fn provides(state: &State, job: JobHandle, date: Timestamp, after: &U
     }
 }
 
-/// Returns true if a job's triggers will not create a run for this time any more.
+/// Returns the first time that a run with `allow_gaps` needs, that is still ahead, and that will pass without an upstream
+/// run unless something changes. That is so while the upstream job is paused, for example.
+fn next_gap(state: &State, run: &Run) -> Option<Timestamp> {
+    let after = required_upstream(state, run).filter(|after| after.allow_gaps)?;
+
+    let next_of = |(position, name): (usize, &String)| {
+        let upstream = state.job_named(state.job(run.job).tenant, name)?;
+        let (date, _) = unmet_dates(state, run, after, position).find(|&(date, status)| {
+            status == DateStatus::Missing && date > state.time() && is_decided(state, upstream, date)
+        })?;
+        Some(date)
+    };
+    after.jobs.iter().enumerate().filter_map(next_of).min()
+}
+
+/// Returns true if a job's triggers, as they are now, will not create a run for this time any more.
 fn is_decided(state: &State, handle: JobHandle, time: Timestamp) -> bool {
     let job = state.job(handle);
     let spec = state.spec(job.spec);
-    if time > state.time() {
-        return false;
-    }
     if spec.schedule.is_some() || spec.after.is_none() {
         return job.superseded.is_empty() && job.cursor.is_none_or(|cursor| cursor.last >= time);
     }
@@ -474,8 +486,10 @@ fn admission_cost(state: &State, run: &Run) -> usize {
     if let Some(after) = required_upstream(state, run).filter(|after| after.allow_gaps) {
         let jobs = after.jobs.iter().filter_map(|name| state.job_named(state.job(run.job).tenant, name));
         if jobs.map(|job| state.spec(state.job(job).spec)).any(|spec| spec.schedule.is_none()) {
-            reads += times * 3 * GAP_READS_MAX;
+            reads += 2 * times * 3 * GAP_READS_MAX;
         }
+        // `next_gap` reads the times again.
+        reads += outcomes;
     }
     if let Some(after) = required_upstream(state, run)
         && !state.spec(run.spec).params.is_empty()

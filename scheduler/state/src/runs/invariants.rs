@@ -264,8 +264,8 @@ fn waiting_runs_are_held(state: &State) -> Check {
 
     for (handle, run) in state.tables.runs().iter() {
         let RunState::Waiting(wait) = run.state else { continue };
-        let poll = Timer::Postponed(PostponedWork::Dispatch(run.job));
-        let is_polled = || state.tables.timers().iter().any(|((_, timer), ())| *timer == poll);
+        let is_polled =
+            |work| state.tables.timers().iter().any(|((_, timer), ())| *timer == Timer::Postponed(work));
 
         // Runs with semaphores also wait for the runs ahead of them, which may be held for another reason.
         let is_behind_held_run = || {
@@ -276,7 +276,8 @@ fn waiting_runs_are_held(state: &State) -> Check {
 
         let is_held = match wait {
             RunWait::Until(at) => state.tables.timers().get(&(at, Timer::Start(handle))).is_some(),
-            RunWait::Queued if is_polled() || is_behind_held_run() => true,
+            RunWait::Queued if is_polled(PostponedWork::Dispatch(run.job)) || is_behind_held_run() => true,
+            RunWait::Runs if is_polled(PostponedWork::Admit(handle)) => true,
             _ => holds(state, run).any(|hold| hold.wait() == wait) || state.job(run.job).stopping.is_some(),
         };
         ensure("a waiting run is held", is_held, || format!("{handle:?} {run:?}"))?;

@@ -179,6 +179,7 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
         | Timer::Kill(run)
         | Timer::CompactRun(run)
         | Timer::Start(run)
+        | Timer::Postponed(PostponedWork::Admit(run))
         | Timer::Timeout(run)
         | Timer::QueueTimeout(run)
         | Timer::ServiceStall { run, .. }

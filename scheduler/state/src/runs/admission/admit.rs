@@ -12,6 +12,7 @@
 //!   Queued     a run of the job finished          Dispatch: the head of the queue
 //!              permits were released              OfferPermits: the heads of the queues that need them
 //!   Runs       a run or scheduled time finished   Admit: the runs that depend on its logical date
+//!              a time became a gap                Admit, when its timer fires
 //!   Inputs     a time window changed              Check: the runs of that window
 //!   Paused     the job or batch was resumed       Admit: all waiting runs of the job
 //!   Until      its timer fired
@@ -34,7 +35,7 @@ use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
 use super::past::depends_on_past;
-use super::{Admission, Hold, admission_cost, busy_cost, running_outside_batches};
+use super::{Admission, Hold, admission_cost, busy_cost, next_gap, running_outside_batches};
 use crate::runs::control::awaited::wake_waiters;
 use crate::runs::outcomes::record::record_run;
 use crate::runs::outcomes::{Timezone, is_ad_hoc};
@@ -49,6 +50,8 @@ use crate::store::{Change, Memory};
 use crate::{hooks, store};
 
 pub(crate) const ALL_DATES: RangeInclusive<Timestamp> = Timestamp(0)..=Timestamp::MAX;
+/// How far ahead a run's check for a gap may be. Nothing disarms that timer, so it must not outlast its run for long.
+const RECHECK_MAX: Millis = Millis::from_secs(3600);
 
 /// A waiting run's place in its job's queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -112,11 +115,7 @@ fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, turn: Turn) {
         Admission::Skip(reason) => skip_run(cx, handle, reason),
         Admission::Wait(hold) => {
             park(cx, handle, hold.wait());
-            if let Hold::Services(_) = hold {
-                // Many kinds of change can make room for the run's services. Poll every few seconds instead
-                // of waking the run from each of them.
-                cx.postpone(PostponedWork::Dispatch(job));
-            }
+            arm_recheck(cx, handle, hold);
             if was_queued && hold.wait() != RunWait::Queued {
                 fill_free_slots(cx, job);
             }
@@ -126,6 +125,20 @@ fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, turn: Turn) {
             Some(id) => cancel_run(cx, handle, &format!("repair {id}, which uses the latest job version")),
             None => start_run(cx, handle),
         },
+    }
+}
+
+/// Has a parked run checked again later, if its hold can end without a change that wakes it.
+fn arm_recheck(cx: &mut Change<'_>, handle: RunHandle, hold: Hold) {
+    let run = cx.state.run(handle);
+    if let Hold::Services(_) = hold {
+        // Too many kinds of change can make room for the run's services, so poll every few seconds.
+        cx.postpone(PostponedWork::Dispatch(run.job));
+    } else if let Hold::Upstream(_) = hold
+        && let Some(gap) = next_gap(cx.state, run)
+    {
+        let horizon = Timestamp((cx.now.0 / RECHECK_MAX.0 + 1) * RECHECK_MAX.0);
+        cx.arm(gap.min(horizon), Timer::Postponed(PostponedWork::Admit(handle)));
     }
 }
 

@@ -596,6 +596,20 @@ fn skipped_and_paused_times_block_the_report_unless_it_allows_gaps() {
 }
 
 #[test]
+fn time_that_is_ahead_becomes_a_gap_when_it_passes_during_a_pause() {
+    let mut spec = report(Overlap::Skip);
+    spec.after.as_mut().unwrap().allow_gaps = true;
+    let mut jobs = Jobs::new([scheduled("part", 1, Overlap::Skip), spec]);
+    jobs.pause("part", true);
+    jobs.start("report", Some(START + 2), false);
+
+    jobs.minutes(1);
+    assert!(jobs.running("report").is_empty(), "the job may still be resumed in time");
+    jobs.minutes(1);
+    assert_eq!(jobs.running("report"), [START + 2]);
+}
+
+#[test]
 fn interval_follows_the_upstream_schedule_that_was_in_effect() {
     let mut jobs = Jobs::new([scheduled("part", 2, Overlap::AllowAll), report(Overlap::Skip)]);
     jobs.minutes(2);
