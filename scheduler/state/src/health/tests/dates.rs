@@ -1235,4 +1235,11 @@ fn failed_run_stays_failed_when_its_input_is_replaced() {
     let notes =
         state.describe_downstream_failures(&mut ScheduleCache::default(), site.job("load"), run.logical_date);
     assert_contains(&notes.concat(), &format!("berth run retry {id}"));
+
+    // The retry keeps nothing that was made from the former input.
+    site.failing.clear();
+    site.retry(id);
+    let outcome =
+        site.cluster.state.tables().outcomes().get(&(site.job("report"), timestamp("2027-03-01T02")));
+    assert!(outcome.is_some_and(|outcome| outcome.succeeded && !outcome.stale));
 }

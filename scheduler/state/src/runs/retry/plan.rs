@@ -27,7 +27,7 @@ use berth_types::command::reply::Rejection;
 use berth_types::command::{RetryRun, split_item};
 use berth_types::id::SpecHandle;
 use berth_types::job_spec::{
-    AllowFailure, Count, JobSpec, Predicate, ProgramSpec, TaskRole, TaskSpec, TriggerDecision,
+    AllowFailure, Control, Count, JobSpec, Predicate, ProgramSpec, TaskRole, TaskSpec, TriggerDecision,
 };
 use berth_types::model::{
     BlockedOn, FileLocation, KeptResult, NodeState, Run, RunState, Step, StepState, TaskState,
@@ -111,7 +111,8 @@ impl Plan {
             plan.check_would_start(state, run, position)?;
         }
 
-        let from_start = plan.actions.iter().all(|action| *action == StepAction::Reset);
+        let mut steps = run.step_handles().map(|step| state.step(step)).zip(&plan.actions);
+        let from_start = steps.all(|(step, action)| starts_over(state, step, action));
         Ok(Plan { downstream: retry.downstream, from_start, ..plan })
     }
 
@@ -417,6 +418,22 @@ fn repeats_passed_items(
 
     let task = &tasks[usize::from(step.position)];
     !stops_retried_items(task, tasks, actions) || task.after.iter().any(|at| repeating.contains(at))
+}
+
+/// Returns true if a retry keeps none of a step's work.
+fn starts_over(state: &State, step: &Step, action: &StepAction) -> bool {
+    match action {
+        StepAction::Reset => true,
+        StepAction::Reopen => {
+            // Even a failed task can leave work to build on: copied data, a child run, or files in the run directory.
+            let task = state.task_spec(step);
+            let resumes = matches!(task.program, ProgramSpec::Transfer(_))
+                || matches!(task.control(), Some(Control::Job(_)))
+                || state.class(state.step_class(step)).uses_run_dir;
+            step.succeeded == 0 && step.skipped == 0 && !resumes
+        }
+        StepAction::Keep | StepAction::Items(_) => false,
+    }
 }
 
 /// Returns true if a step has had tasks. An entry stands for the successful tasks of its group.
