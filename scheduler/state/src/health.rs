@@ -112,6 +112,15 @@ fn identify(trace: &mut Trace<'_>, stall: &mut Stall) {
             stall.id = old.id;
             stall.channels.clone_from(&old.channels);
             stall.is_dismissed = old.is_dismissed && stall.dates.is_empty();
+
+            // A stall whose middle has been remedied lives on as several with one ID. Whichever ends last must tell all
+            // channels that have heard of any.
+            let parts = state.job(job).stalls().iter().filter(|part| part.id == old.id);
+            for channel in parts.flat_map(|part| &part.channels) {
+                if !stall.channels.contains(channel) {
+                    stall.channels.push(channel.clone());
+                }
+            }
         }
         None => stall.id = hash::checksum(&(stall.cause, (job, now))).below(1 << 48),
     }
