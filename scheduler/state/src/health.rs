@@ -21,7 +21,7 @@ use berth_types::encoding::hash;
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, Overlap, UpstreamResult};
 use berth_types::model::{Stall, StallKind, StalledDate, Step};
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
 use self::trace::Trace;
 use crate::triggers::LimitedCalendar;
@@ -37,6 +37,8 @@ const STALLS_MAX: usize = 100;
 const STALLS_MIN: usize = 4;
 /// Maximum number of stalls that a job's health describes.
 const DESCRIBED_MAX: usize = 5;
+/// For this long after an edit, `apply` warns about the due days that it has removed, and another edit can restore them.
+const RECENT_EDIT: Millis = Millis::from_secs(60);
 
 /// Explains why no node or limit can admit a step's ready tasks, with the remedy. Only the planner can tell.
 pub type Obstacle = fn(&State, &Step, Timestamp) -> Option<String>;
@@ -97,7 +99,7 @@ fn check_unwatched(state: &State, job: JobHandle) -> Checked {
 
     let resolved = over.iter().map(|stall| stall.id).collect();
     let replaces = notifications::stalls_fingerprint(state, job);
-    Checked { report: Some(StallReport { job, replaces, stalls, resolved }), work }
+    Checked { report: Some(StallReport { job, replaces, stalls, resolved, obsolete: Vec::new() }), work }
 }
 
 /// Gives a stall the identity of the recorded one with the same cause, or else a new one.
@@ -163,11 +165,12 @@ fn report_for(trace: &mut Trace<'_>, mut stalls: Vec<Stall>) -> Option<StallRepo
 
     let mut has_news =
         |stall| !notifications::channels_to_tell(state, job, stall, &mut trace.reads).is_empty();
-    if stalls == recorded && !stalls.iter().any(&mut has_news) {
+    if stalls == recorded && !stalls.iter().any(&mut has_news) && trace.obsolete.is_empty() {
         return None;
     }
 
-    Some(StallReport { job, replaces: notifications::stalls_fingerprint(state, job), stalls, resolved })
+    let replaces = notifications::stalls_fingerprint(state, job);
+    Some(StallReport { job, replaces, stalls, resolved, obsolete: std::mem::take(&mut trace.obsolete) })
 }
 
 /// The reason a job does not run, although nobody has paused or stopped it.

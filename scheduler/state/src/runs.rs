@@ -76,10 +76,11 @@ pub(crate) use self::outcomes::record::{
     close_date, open_date, open_date_with, record_skip, record_skipped_outcome,
 };
 pub(crate) use self::outcomes::{
-    DAY_MARGIN, DateStatus, Timezone, ancestors, are_tasks_done, closes_date, date_sources, deciding_step,
-    descendants, has_task_succeeded, has_timetable, inherited_open_dates, is_ad_hoc, is_dated_variant,
-    is_variant, jobs_waiting_for, joins_by_timetable, open_dates, outcome_for, params_key, required_tasks,
-    run_of_interval, run_that_fixes_timezone, status_of, timezone_of, window_of,
+    DAY_MARGIN, DateStatus, Timezone, ancestors, are_tasks_done, closes_date, date_sources,
+    dates_with_other_values, deciding_step, descendants, has_had_result, has_task_succeeded, has_timetable,
+    inherited_open_dates, is_ad_hoc, is_dated_variant, is_variant, jobs_waiting_for, joins_by_timetable,
+    open_dates, outcome_for, params_key, requested_variant, required_tasks, run_of_interval,
+    run_that_fixes_timezone, status_of, timezone_of, window_of,
 };
 pub(crate) use self::records::{
     assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,

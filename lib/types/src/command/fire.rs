@@ -1,6 +1,6 @@
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, RunHandle, TaskHandle};
-use crate::model::{Interval, PendingJoin, Stall};
+use crate::model::{Interval, PendingJoin, Stall, StalledDate};
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
 
@@ -68,11 +68,13 @@ canonical!(enum IntervalSubject { 1: Run { 1: run, 2: version }, 2: Task(task), 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StallReport {
     pub job: JobHandle,
-    /// The fingerprint of the stalls that these replace. The report is ignored if they have changed since.
+    /// The fingerprint of the stalls that these replace. The report is ignored if they or the job's times have changed since.
     pub replaces: u128,
     pub stalls: Vec<Stall>,
     /// The IDs of the stalls that are over.
     pub resolved: Vec<u64>,
+    /// The open dates for which nothing is owed any more, because an edit has moved or removed their days.
+    pub obsolete: Vec<StalledDate>,
 }
 
-canonical!(StallReport { 1: job, 2: replaces, 3: stalls, 4: resolved });
+canonical!(StallReport { 1: job, 2: replaces, 3: stalls, 4: resolved, 5: obsolete });

@@ -150,6 +150,11 @@ impl Interval {
     pub fn count(&self) -> usize {
         self.times.iter().map(Vec::len).sum()
     }
+
+    /// Returns the first time of each upstream job, or `fallback` for one that has none.
+    pub fn first_times(&self, fallback: Timestamp) -> Vec<Timestamp> {
+        self.times.iter().map(|times| times.first().copied().unwrap_or(fallback)).collect()
+    }
 }
 
 /// The trigger that created a run.

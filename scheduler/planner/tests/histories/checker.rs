@@ -126,14 +126,18 @@ impl Checker {
     pub(crate) fn observe_request(&mut self, run: &RunKey) {
         let (job, date, customer) = run;
         self.started.remove(run);
+        let is_join = !self.model.jobs[*job].joined().is_empty();
         if !customer.is_empty() {
+            if is_join {
+                self.model.fix_date_for_customer(*job, *date);
+            }
             return;
         }
 
         self.requested.insert((*job, *date));
         self.failed.remove(&(*job, *date, String::new()));
         self.abandoned.remove(&(*job, *date));
-        if !self.model.jobs[*job].joined().is_empty() {
+        if is_join {
             self.model.fix_date(*job, *date);
         }
     }
@@ -323,11 +327,10 @@ impl Checker {
             return is_skipped || has_empty_period;
         }
 
-        // A job that is paused when its upstream jobs succeed skips the date, and so do the jobs that follow only it.
+        // A job that is paused when its upstream jobs succeed skips the date. So does one whose upstream jobs all skip it.
         let was_paused = |job| self.pauses_of(job).any(|pause| pause.end > date);
         let follows_skip = |(upstream, time): (usize, u64)| {
-            !self.model.jobs[upstream].joined().is_empty()
-                && !self.is_done(upstream, time)
+            !self.is_done(upstream, time)
                 && !self.has_failed(upstream, time)
                 && self.is_excused(upstream, time)
         };
@@ -352,6 +355,9 @@ impl Checker {
         }
 
         let mut needs = self.model.needs(job, date);
+        if needs.iter().all(|(upstream, time)| self.is_done(*upstream, *time)) {
+            needs.extend(self.model.moved_needs(job, date));
+        }
         if record.depends_on_past {
             let earlier = self.requested.range((job, 0)..(job, date));
             let earlier = earlier.rev().take_while(|(_, time)| !self.is_done(job, *time));

@@ -112,6 +112,8 @@ pub(crate) struct Model {
     pub(crate) fixed_dates: BTreeMap<(usize, Date), u64>,
     /// The same, by date.
     fixed_days: BTreeMap<(usize, u64), Date>,
+    /// The dates of runs for a single customer, which no dismissal replaces.
+    customer_dates: BTreeSet<(usize, u64)>,
     /// The days whose run a dismissal has replaced with a skip. Their next run fixes their date anew.
     released_days: BTreeSet<(usize, Date)>,
     /// The days for which a job was due at an edit of `after`. They stay so, even if its schedules no longer share them.
@@ -143,9 +145,14 @@ impl Model {
         self.fixed_dates.entry((job, day)).or_insert(date);
     }
 
+    pub(crate) fn fix_date_for_customer(&mut self, job: usize, date: u64) {
+        self.fix_date(job, date);
+        self.customer_dates.insert((job, date));
+    }
+
     pub(crate) fn release_date(&mut self, job: usize, date: u64) {
         let day = self.day_of(job, date);
-        if self.fixed_dates.get(&(job, day)) == Some(&date) {
+        if self.fixed_dates.get(&(job, day)) == Some(&date) && !self.customer_dates.contains(&(job, date)) {
             self.released_days.insert((job, day));
         }
     }
@@ -269,6 +276,31 @@ impl Model {
 
         let last = self.last_time(upstream, date).unwrap();
         self.times(upstream, date, date.max(last + 26 * HOUR)).into_iter().take(1).collect()
+    }
+
+    /// Returns the days just before a run's period that an edit may have moved out of it. The run may wait for them too.
+    pub(crate) fn moved_needs(&self, job: usize, date: u64) -> Vec<(usize, u64)> {
+        let (Follows::After(jobs), Some(_)) = (&self.jobs[job].follows, self.jobs[job].rule()) else {
+            return Vec::new();
+        };
+        let previous = self.last_time(job, self.last_time(job, date).unwrap() - 1).unwrap();
+
+        let mut needs = Vec::new();
+        for &upstream in jobs.iter().filter(|upstream| !self.jobs[**upstream].joined().is_empty()) {
+            let last_day = self.day_of(upstream, previous);
+            for day in [last_day.yesterday().unwrap(), last_day] {
+                if self.is_edited_near(upstream, previous) || self.kept_days.contains(&(upstream, day)) {
+                    needs.extend(self.dates_on(upstream, day).into_iter().map(|time| (upstream, time)));
+                }
+            }
+        }
+        needs
+    }
+
+    /// Returns true if one of the schedules from which a job gets its dates was edited within two days of a time.
+    fn is_edited_near(&self, job: usize, time: u64) -> bool {
+        self.jobs[job].rules.iter().any(|(since, _)| since.abs_diff(time) < 2 * DAY)
+            || self.jobs[job].joined().iter().any(|upstream| self.is_edited_near(*upstream, time))
     }
 
     /// Returns the upstream jobs and times without which the run of `job` for `date` must not do its work.

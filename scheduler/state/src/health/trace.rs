@@ -16,7 +16,7 @@ use berth_types::model::{
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use super::{SEARCHED_MAX, cancels_own_runs};
+use super::{RECENT_EDIT, SEARCHED_MAX, cancels_own_runs};
 use crate::runs::admission::{Admission, Hold};
 use crate::runs::{ALL_DATES, DAY_MARGIN, DateStatus, Need};
 use crate::triggers::{LimitedCalendar, Timetable};
@@ -69,6 +69,8 @@ pub(super) struct Trace<'a> {
     backfilled: BTreeMap<JobHandle, BTreeSet<Timestamp>>,
     /// The job's due dates that have no run.
     owed: BTreeSet<StalledDate>,
+    /// The job's open dates that no longer stand for a due date.
+    pub(super) obsolete: Vec<StalledDate>,
 }
 
 impl<'a> Trace<'a> {
@@ -95,6 +97,7 @@ impl<'a> Trace<'a> {
             of_windows: BTreeMap::new(),
             backfilled: BTreeMap::new(),
             owed: BTreeSet::new(),
+            obsolete: Vec::new(),
         }
     }
 
@@ -145,7 +148,12 @@ impl<'a> Trace<'a> {
                 continue;
             }
 
-            for stalled in self.current_dates(recorded) {
+            let dates = self.current_dates(recorded);
+            if dates.is_empty() && self.may_close(recorded) {
+                self.obsolete.push(recorded);
+            }
+
+            for stalled in dates {
                 self.owed.insert(stalled);
                 let gaps = match open.values.as_deref() {
                     None => self.gaps_of_need(&Need::of_date(state, job, stalled.date)),
@@ -155,6 +163,22 @@ impl<'a> Trace<'a> {
             }
         }
         blocked
+    }
+
+    /// Returns true if an open date without a current date can be closed. Otherwise a later edit could make its day due
+    /// again, months after it was done.
+    fn may_close(&mut self, open: StalledDate) -> bool {
+        let Trace { state, job, now, .. } = *self;
+        let is_own = state.tables.open_dates().get(&((job, open.date), open.key)).is_some();
+        let is_certain = Timetable::of(state, job).is_supported(&mut self.calendar) && !self.is_cut_short();
+        if !is_own || !is_certain || now <= state.job(job).retimed + RECENT_EDIT {
+            return false;
+        }
+
+        // Until the day's run has succeeded, the open date tells which period of a downstream job needs it.
+        let nearby = (job, open.date - DAY_MARGIN)..=(job, open.date + DAY_MARGIN);
+        let mut outcomes = state.tables.outcomes().range(nearby).inspect(|_| self.reads += 1);
+        outcomes.all(|(_, outcome)| outcome.succeeded || matches!(outcome.kind, OutcomeKind::Skipped(_)))
     }
 
     /// Returns the stalled dates whose runs the job's own policy has cancelled since. They are still owed.
@@ -258,10 +282,23 @@ impl<'a> Trace<'a> {
     /// Returns the job's own open dates and those that it inherits.
     fn open_dates(&mut self) -> BTreeMap<StalledDate, &'a OpenDate> {
         let Trace { state, job, .. } = *self;
-        let after = state.spec(state.job(job).spec).after.as_ref();
-        let mut dates = runs::inherited_open_dates(state, job, after, &mut self.reads);
+        let mut dates = runs::inherited_open_dates(state, job, &mut self.reads);
         dates.extend(runs::open_dates(state, job).inspect(|_| self.reads += 1));
         dates
+    }
+
+    /// Returns true if the job inherits its times, and since an edit has no date that stands for this earlier one.
+    pub(super) fn is_dropped(&mut self, date: Timestamp) -> bool {
+        let Trace { state, job, .. } = *self;
+        let sources = runs::date_sources(state, job);
+        if date > state.job(job).retimed || sources.first().is_none_or(|source| *source == job) {
+            return false;
+        }
+
+        let timetable = Timetable::of(state, job);
+        let is_covered =
+            !timetable.is_supported(&mut self.calendar) || timetable.covers(&mut self.calendar, date);
+        !is_covered && !self.calendar.is_exhausted()
     }
 
     /// Returns the dates that an open date stands for. That is itself, unless an edit has given its day another date.
@@ -273,11 +310,14 @@ impl<'a> Trace<'a> {
             return vec![open];
         }
 
-        let timetable = Timetable::of(state, job);
-        let Some(day) = timetable.daily_day(&mut self.calendar, open.date) else { return vec![open] };
         if !runs::has_timetable(state, job) {
             return vec![open];
         }
+
+        let timetable = Timetable::of(state, job);
+        let Some(day) = timetable.daily_day(&mut self.calendar, open.date) else {
+            return if self.is_dropped(open.date) { Vec::new() } else { vec![open] };
+        };
 
         let mut dates = vec![open.date];
         if !timetable.dates_on(&mut self.calendar, day).contains(&open.date) {

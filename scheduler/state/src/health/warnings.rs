@@ -10,7 +10,7 @@ use berth_types::time::date_math::DateExpression;
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
 use super::trace::{Gap, Trace};
-use super::{SEARCHED_MAX, findings, full_name, is_watched, required_upstream};
+use super::{RECENT_EDIT, SEARCHED_MAX, findings, full_name, is_watched, required_upstream};
 use crate::runs::{ALL_DATES, DAY_MARGIN, DateFormatter, DateStatus, Need, Timezone};
 use crate::triggers::{LimitedCalendar, Timetable};
 use crate::{State, notifications, runs, triggers};
@@ -43,12 +43,15 @@ pub fn warnings(
 
     let mut warnings = Vec::new();
     let mut work = 0;
-    for job in jobs.into_iter().filter(|job| is_watched(state, *job)) {
+    for job in jobs {
         let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
-        warnings.extend(stranded_dates(&mut trace, format_date));
-        warnings.extend(cycle_of_waits(&mut trace, format_date));
-        warnings.extend(changes_of_order(&mut trace));
-        warnings.extend(differing_defaults(state, job));
+        warnings.extend(dropped_dates(&mut trace));
+        if is_watched(state, job) {
+            warnings.extend(stranded_dates(&mut trace, format_date));
+            warnings.extend(cycle_of_waits(&mut trace, format_date));
+            warnings.extend(changes_of_order(&mut trace));
+            warnings.extend(differing_defaults(state, job));
+        }
 
         work += trace.work();
         if work > WORK_MAX {
@@ -121,6 +124,30 @@ fn stranded_dates(trace: &mut Trace<'_>, format_date: DateFormatter) -> Vec<Stri
         format!("{name} will wait: {}; {}", new.describe(state, job), new.remedy(state))
     };
     findings.iter().take(EXAMINED_MAX).map(describe).collect()
+}
+
+/// Warns if an edit has just taken away dates for which a job is waiting, such as by making it weekly.
+fn dropped_dates(trace: &mut Trace<'_>) -> Option<String> {
+    let Trace { state, job, now, .. } = *trace;
+    if now > state.job(job).retimed + RECENT_EDIT {
+        return None;
+    }
+
+    let mut dates = BTreeSet::from_iter(runs::open_dates(state, job).map(|(open, _)| open.date));
+    dates.retain(|date| trace.is_dropped(*date));
+    if dates.is_empty() {
+        return None;
+    }
+
+    let mut listed = Vec::from_iter(dates.iter().take(EXAMINED_MAX).map(|date| date.rfc3339())).join(", ");
+    if dates.len() > EXAMINED_MAX {
+        listed += &format!(" and {} more", dates.len() - EXAMINED_MAX);
+    }
+    Some(format!(
+        "{} will not run for {listed}, which its upstream jobs do not share; if it should, undo this edit and backfill \
+         it first",
+        full_name(state, job)
+    ))
 }
 
 /// Warns if the job's next run will wait for itself, through the runs that it needs.

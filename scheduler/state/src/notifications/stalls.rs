@@ -26,8 +26,10 @@ const SEARCHED_MAX: usize = 1_000;
 /// Maximum number of dates that a stall lists. Those that follow are listed once these have been dealt with.
 pub(crate) const DATES_MAX: usize = 250;
 
+/// Identifies what a health check has started from: the job's stalls, and the last edit of its times.
 pub(crate) fn stalls_fingerprint(state: &State, job: JobHandle) -> u128 {
-    hash::fingerprint(&state.job(job).stalls)
+    let record = state.job(job);
+    hash::fingerprint(&(record.stalls.clone(), record.retimed))
 }
 
 /// Returns true if two causes are one. Times that a job lacks are one cause unless it has succeeded between them.
@@ -147,12 +149,17 @@ impl State {
 
 /// Applies the results of health checks. The leader finds again those that are outdated or exceed the budget.
 pub(crate) fn record_stalls(cx: &mut Change<'_>, reports: Vec<StallReport>) -> Reply {
-    for StallReport { job, replaces, mut stalls, resolved } in reports {
+    for StallReport { job, replaces, mut stalls, resolved, obsolete } in reports {
         let is_current = cx.state.tables.jobs().get(job).is_some_and(|record| !record.deleted)
             && cx.try_spend()
             && stalls_fingerprint(cx.state, job) == replaces;
         if !is_current {
             continue;
+        }
+
+        cx.spend_on_reads(obsolete.len());
+        for StalledDate { date, key, .. } in obsolete {
+            runs::close_date(cx, job, date, key);
         }
 
         let before = cx.state.job(job).stalls().to_vec();

@@ -16,6 +16,7 @@ pub(super) mod join;
 pub(super) mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
@@ -23,7 +24,8 @@ use berth_types::job_spec::{
     Calendar, Control, EVENTS_PARAM, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult, Values,
 };
 use berth_types::model::{
-    Job, OpenDate, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState, StalledDate, StepState, Window,
+    Job, OpenDate, Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState, StalledDate,
+    StepState, Window,
 };
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
@@ -34,6 +36,8 @@ use crate::{State, hooks, store};
 
 /// Maximum number of jobs to visit when following dependencies between jobs.
 const VISITED_JOBS_MAX: usize = 1_000;
+/// Maximum number of jobs to visit when following only one upstream job of each.
+const CHAIN_MAX: usize = 32;
 /// Number of an upstream job's latest dates that are searched for a failure.
 const RECENT_DATES_MAX: usize = 100;
 /// Two times of one calendar day are closer than this, whatever their time zones.
@@ -227,28 +231,28 @@ pub(crate) fn run_of_interval(state: &State, job: JobHandle, date: Timestamp) ->
 }
 
 /// Returns the dates for which a job is due and has no run, oldest first.
-pub(crate) fn open_dates(state: &State, job: JobHandle) -> impl Iterator<Item = (StalledDate, &OpenDate)> {
+pub(crate) fn open_dates(
+    state: &State,
+    job: JobHandle,
+) -> impl DoubleEndedIterator<Item = (StalledDate, &OpenDate)> {
     let keys = ((job, Timestamp(0)), ParamsKey::DEFAULTS)..=((job, Timestamp::MAX), ParamsKey::MAX);
     let open = state.tables.open_dates().range(keys);
     open.map(|(&((_, date), key), open)| (StalledDate { date, run: None, key }, open))
 }
 
-/// Returns the open dates of the chain of single upstream jobs that begins with `after`, for which `job` is due too.
+/// Returns the open dates of the chain of single upstream jobs before `job`, for which it is due too.
 pub(crate) fn inherited_open_dates<'a>(
     state: &'a State,
     job: JobHandle,
-    after: Option<&UpstreamJobs>,
     reads: &mut usize,
 ) -> BTreeMap<StalledDate, &'a OpenDate> {
-    const CHAIN_MAX: usize = 32;
     let record = state.job(job);
-    let only_upstream = |after: Option<&UpstreamJobs>| {
+    let only_upstream = |job: &JobHandle| {
+        let after = state.spec(state.job(*job).spec).after.as_ref();
         let after = after.filter(|after| after.joins_by_date() && after.jobs.len() == 1)?;
         state.job_named(record.tenant, &after.jobs[0])
     };
-    let chain = std::iter::successors(only_upstream(after), |upstream| {
-        only_upstream(state.spec(state.job(*upstream).spec).after.as_ref())
-    });
+    let chain = std::iter::successors(only_upstream(&job), only_upstream);
 
     let mut dates = BTreeMap::new();
     for (stalled, open) in chain.take(CHAIN_MAX).flat_map(|upstream| open_dates(state, upstream)) {
@@ -568,17 +572,72 @@ pub(crate) fn timezone_of(
 }
 
 /// Returns the outcome of a date that has had a run, if an edit may have given its job another inherited time zone since.
-/// The date keeps the zone of that run, so that it stays on its day.
-pub(crate) fn run_that_fixes_timezone(state: &State, job: JobHandle, date: Timestamp) -> Option<&Outcome> {
-    let record = state.job(job);
-    let spec = state.spec(record.spec);
-    let inherits_zone = spec.schedule.is_none() && spec.data.is_none() && spec.after.is_some();
-    if !inherits_zone || record.retimed == Timestamp(0) || date >= record.retimed + DAY_MARGIN {
-        return None;
-    }
+///
+/// The date keeps the zone of that run, so that it stays on its day. Without a run of its own, the job uses that of its
+/// first upstream job.
+pub(crate) fn run_that_fixes_timezone(
+    state: &State,
+    mut job: JobHandle,
+    date: Timestamp,
+) -> Option<&Outcome> {
+    for _ in 0..CHAIN_MAX {
+        let record = state.job(job);
+        let spec = state.spec(record.spec);
+        let after = spec.after.as_ref()?;
+        let has_own_zone = spec.schedule.is_some() || spec.data.is_some();
+        if has_own_zone || record.retimed == Timestamp(0) || date >= record.retimed + DAY_MARGIN {
+            return None;
+        }
 
-    let outcome = state.tables.outcomes().get(&(job, date))?;
-    matches!(outcome.kind, OutcomeKind::Run(_)).then_some(outcome)
+        let main = state.tables.outcomes().get(&(job, date));
+        let run = main.filter(|outcome| matches!(outcome.kind, OutcomeKind::Run(_)));
+        if let Some(outcome) = run.or_else(|| requested_variant(state, job, date)) {
+            return Some(outcome);
+        }
+        job = state.job_named(record.tenant, after.jobs.first()?)?;
+    }
+    None
+}
+
+/// Returns a date's first outcome besides the main one, if it goes back to a user's request for that date. A child run
+/// merely has the date of its parent.
+pub(crate) fn requested_variant(state: &State, job: JobHandle, date: Timestamp) -> Option<&Outcome> {
+    let keys = ((job, date), ParamsKey::DEFAULTS)..=((job, date), ParamsKey::MAX);
+    let (_, outcome) = state.tables.other_outcomes().range(keys).next()?;
+    let OutcomeKind::Run(id) = outcome.kind else { return None };
+
+    let cause = match state.run_with_id(id) {
+        Some(run) => state.run(run).cause,
+        None => state.tables.summaries().get(&id)?.cause,
+    };
+    let is_requested = matches!(cause, RunCause::Manual(_) | RunCause::After(RootCause::Manual));
+    (is_requested && !outcome.ad_hoc).then_some(outcome)
+}
+
+/// Returns true if a run for this date has ended, even if it is being repeated.
+pub(crate) fn has_had_result(state: &State, job: JobHandle, date: Timestamp) -> bool {
+    match state.date_status(job, date) {
+        DateStatus::Missing => false,
+        DateStatus::Unfinished(id) => {
+            state.run_with_id(id).is_some_and(|run| state.run(run).retries.is_some())
+        }
+        DateStatus::Failed(_) | DateStatus::Succeeded => true,
+    }
+}
+
+/// Returns the dates in a range that have outcomes besides the main one.
+pub(crate) fn dates_with_other_values(
+    state: &State,
+    job: JobHandle,
+    range: RangeInclusive<Timestamp>,
+) -> impl Iterator<Item = Timestamp> {
+    let (first, last) = range.into_inner();
+    let first_from = move |from: Timestamp| {
+        let (((other, date), _), _) =
+            state.tables.other_outcomes().range(((job, from), ParamsKey::DEFAULTS)..).next()?;
+        (*other == job && *date <= last).then_some(*date)
+    };
+    std::iter::successors(first_from(first), move |date| first_from(*date + Millis(1)))
 }
 
 /// Returns the time zone of the schedule that was in force at `date`, or `None` if that is the current one.

@@ -17,7 +17,7 @@
 //! new run, a retry or a skip) is queued as a work item. A result whose period only the timetables can tell becomes
 //! a `PendingJoin`, until the leader has looked it up (`docs/adr/0203`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -256,20 +256,8 @@ pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle, former: Op
     let spec = Arc::clone(cx.state.spec(cx.state.job(job).spec));
     let Some(after) = spec.after.as_ref().filter(|after| after.joins_by_date()) else { return };
 
-    let mut reads = 0;
-    let inherited = runs::inherited_open_dates(cx.state, job, former, &mut reads);
-    let mut owed = BTreeSet::from_iter(inherited.into_keys().map(|stalled| stalled.date));
-
-    // The job will not hear of the results that are still to come, unless it keeps one of its upstream jobs.
-    if let Some(former) = former.filter(|former| !former.jobs.iter().any(|name| after.jobs.contains(name))) {
-        let mut jobs_left = FORMER_JOBS_MAX;
-        let awaited = awaited_dates(cx.state, job, former, &mut jobs_left, &mut reads);
-        owed.extend(awaited.range(cx.state.job(job).created..).filter(|date| **date <= cx.now));
-    }
-
-    cx.spend_on_reads(reads);
-    for date in owed.into_iter().rev().take(KEPT_DATES_MAX) {
-        runs::open_date(cx, job, date);
+    if let Some(former) = former {
+        keep_awaited_dates(cx, job, former);
     }
 
     for name in &after.jobs {
@@ -301,35 +289,37 @@ pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle, former: Op
     }
 }
 
-/// Returns the dates for which `job` waits while none of the jobs in `after` has a result. Once one has, the date is open.
+/// Opens the dates for which a job's `former` upstream jobs, or those before them, are behind.
 ///
-/// Only the leader can tell which days several jobs share, so the one that is least behind stands for all of them.
-fn awaited_dates(
-    state: &State,
-    job: JobHandle,
-    after: &UpstreamJobs,
-    jobs_left: &mut usize,
-    reads: &mut usize,
-) -> BTreeSet<Timestamp> {
-    if !after.joins_by_date() {
-        return BTreeSet::new();
+/// A date is open only once a direct upstream job has a result for it, and the new upstream jobs may have had theirs
+/// already. Only the leader can tell which days several jobs share, so this can open a day that was not due. The health
+/// check then reports one day too many, which is better than one too few.
+fn keep_awaited_dates(cx: &mut Change<'_>, job: JobHandle, former: &UpstreamJobs) {
+    let state = &*cx.state;
+    let record = state.job(job);
+    let joined_by = |after: &UpstreamJobs| {
+        let names = if after.joins_by_date() { &after.jobs[..] } else { &[] };
+        Vec::from_iter(names.iter().filter_map(|name| state.job_named(record.tenant, name)))
+    };
+
+    let mut reads = 0;
+    let mut dates = BTreeSet::new();
+    let mut visited = BTreeSet::new();
+    let mut pending = VecDeque::from(joined_by(former));
+    while visited.len() < FORMER_JOBS_MAX
+        && let Some(upstream) = pending.pop_front()
+    {
+        if visited.insert(upstream) {
+            dates.extend(unfinished_dates(state, upstream, &mut reads));
+            pending.extend(state.spec(state.job(upstream).spec).after.iter().flat_map(joined_by));
+        }
     }
 
-    let tenant = state.job(job).tenant;
-    let mut backlogs = Vec::new();
-    for upstream in after.jobs.iter().filter_map(|name| state.job_named(tenant, name)) {
-        if *jobs_left == 0 {
-            break;
-        }
-        *jobs_left -= 1;
-
-        let mut dates = unfinished_dates(state, upstream, reads);
-        if let Some(after) = &state.spec(state.job(upstream).spec).after {
-            dates.extend(awaited_dates(state, upstream, after, jobs_left, reads));
-        }
-        backlogs.push(dates);
+    dates.retain(|date| (record.created..=cx.now).contains(date));
+    cx.spend_on_reads(reads + pending.len());
+    for date in dates.into_iter().rev().take(KEPT_DATES_MAX) {
+        runs::open_date(cx, job, date);
     }
-    backlogs.into_iter().min_by_key(BTreeSet::len).unwrap_or_default()
 }
 
 /// Returns some of the regular dates for which a job is open, or has an unfinished run that will trigger other jobs.
@@ -343,7 +333,7 @@ fn unfinished_dates(state: &State, job: JobHandle, reads: &mut usize) -> BTreeSe
         }
     }
 
-    for (open, _) in runs::open_dates(state, job).take(KEPT_DATES_MAX) {
+    for (open, _) in runs::open_dates(state, job).rev().take(KEPT_DATES_MAX) {
         *reads += 1;
         if open.key == ParamsKey::DEFAULTS {
             dates.insert(open.date);
@@ -502,7 +492,7 @@ pub(crate) fn resolve_join(
     };
 
     // The day of an edit can have two times. The join goes by the first, and its run then waits for the second.
-    let dates: Vec<Timestamp> = needs.times.iter().filter_map(|times| times.first().copied()).collect();
+    let dates = needs.first_times(pending.time);
     let is_new = outdates > RunHandle(0) && dates.get(position).is_none_or(|first| *first == pending.time);
 
     // A day that has run before an edit of `after` has not read the first result of a new upstream job.

@@ -998,6 +998,130 @@ fn days_for_which_the_former_upstream_jobs_were_behind_stay_due() {
 }
 
 #[test]
+fn day_stays_due_if_only_one_former_upstream_job_was_behind() {
+    for edited in ["after: [new]", "after: [paused, new]"] {
+        let mut site = Site::new("2027-03-01T00");
+        site.apply("paused", &[&cron("0 2 * * *")]);
+        site.apply("new", &[&cron("0 6 * * *")]);
+        site.apply("middle", &["after: [paused, new]"]);
+        site.apply("report", &["after: [paused, middle]"]);
+
+        // `middle` is due for 2 March, but neither of the upstream jobs of `report` has a result.
+        site.until("2027-03-02T00");
+        site.pause("paused", "2027-03-03T00");
+        site.until("2027-03-04T12");
+        site.apply("report", &[edited]);
+        assert_contains(&site.health("report"), "--as-of 2027-03-02T0");
+    }
+}
+
+#[test]
+fn day_that_an_upstream_job_has_run_for_is_still_joined_after_it_became_weekly() {
+    let mut site = Site::new("2027-03-01T00");
+    site.apply("daily", &[&cron("0 2 * * *")]);
+    site.apply("mondays", &[&cron("0 3 * * MON")]);
+    site.apply("late", &[&cron("0 20 * * *")]);
+    site.apply("middle", &["after: [daily]"]);
+    site.apply("both", &["after: [middle, late]"]);
+    site.until("2027-03-02T12");
+
+    site.apply("middle", &["after: [mondays]"]);
+    site.until("2027-03-04T00");
+    assert_eq!(
+        (site.succeeded("both"), site.sent()),
+        (vec!["03-01T02:00".into(), "03-02T02:00".into()], vec![])
+    );
+}
+
+/// `middle` follows `daily`, which has failed on Wednesday, 3 March.
+fn behind_on_wednesday(daily: &str) -> Site {
+    let mut site = Site::new("2027-02-28T23");
+    site.apply("daily", &[&cron(daily)]);
+    site.apply("mondays", &[&cron("0 3 * * MON")]);
+    site.apply("middle", &["after: [daily]"]);
+    site.until("2027-03-02T23");
+    site.failing.insert("daily");
+    site.until("2027-03-03T12");
+    site
+}
+
+#[test]
+fn due_day_that_the_new_upstream_job_lacks_is_dropped_with_a_warning() {
+    for is_paused in [false, true] {
+        let mut site = behind_on_wednesday("0 2 * * *");
+        site.apply("report", &[&cron("0 12 5 * *"), "after: [middle]"]);
+        if is_paused {
+            site.pause("middle", "2027-03-04T00");
+        }
+        let warnings = site.apply("middle", &["after: [mondays]"]);
+        assert_contains(&warnings, "default/middle will not run for 2027-03-03T02:00:00Z,");
+
+        // No run of `middle` can stand for that day any more, so nothing may wait for one.
+        site.until("2027-03-05T13");
+        assert!(!site.health("report").contains("2027-03-03T02"), "{}", site.health("report"));
+        assert!(site.cluster.state.tables().open_dates().is_empty());
+    }
+}
+
+#[test]
+fn only_a_day_that_has_had_a_result_runs_without_an_upstream_job_that_lacks_it() {
+    for (daily, hour) in [("0 2 * * *", "02"), ("0 0 * * *", "00")] {
+        let mut site = behind_on_wednesday(daily);
+        let waiting = site.run("middle", &format!("2027-03-03T{hour}"), None);
+        site.apply("middle", &["after: [mondays]"]);
+        let repeated = site.run("middle", &format!("2027-03-02T{hour}"), None);
+
+        let has_started = |run| site.cluster.state.run(run).started.is_some();
+        assert_eq!([waiting, repeated].map(has_started), [false, true], "{daily}");
+    }
+}
+
+#[test]
+fn edit_during_an_upstream_run_for_a_time_that_is_not_shared_reports_nothing() {
+    let mut site = Site::new("2027-03-01T00:30");
+    site.apply("four", &[&cron("0 */4 * * *")]);
+    site.apply("six", &[&cron("0 */6 * * *")]);
+    site.apply("both", &["after: [four, six]"]);
+    site.hanging.insert("four");
+    site.until("2027-03-01T04:05");
+
+    site.apply("both", &["after: [six, four]"]);
+    site.until("2027-03-01T04:10");
+    assert_eq!(site.health("both"), "");
+    assert!(site.cluster.state.tables().open_dates().is_empty());
+}
+
+#[test]
+fn run_with_other_values_does_not_give_a_job_a_day_that_it_never_had() {
+    let mut site = Site::new("2027-03-04T00");
+    site.apply("load", &[&cron("0 2 * * MON-FRI")]);
+    site.apply("report", &["after: [load]", "params: { customer: { default: all } }"]);
+    site.until("2027-03-05T12");
+    site.apply("load", &[&cron("0 3 * * MON-FRI")]);
+
+    site.until("2027-03-06T12");
+    site.run("report", "2027-03-06T00", Some("x"));
+    let timetable = Timetable::of(&site.cluster.state, site.job("report"));
+    let mut calendar = LimitedCalendar::for_run(&mut site.calendar);
+    assert_eq!(timetable.dates_on(&mut calendar, timestamp("2027-03-06T00")), []);
+}
+
+#[test]
+fn child_run_with_other_values_does_not_move_the_date_of_its_day() {
+    let mut site = Site::new("2027-03-01T00");
+    let fields = ["after: [a, b]", "params: { customer: { default: all } }"];
+    site.apply("a", &[&cron("0 2 * * *")]);
+    site.apply("b", &[&cron("0 7 * * *")]);
+    site.apply("report", &fields);
+    let call = "tasks: [{ name: c, job: { name: report, params: { customer: x } } }]";
+    site.apply("caller", &[&cron("0 5 * * *"), call]);
+    site.apply("b", &[&cron("0 6 * * *")]);
+
+    site.until("2027-03-01T12");
+    assert_eq!(site.succeeded("report"), ["03-01T02:00"]);
+}
+
+#[test]
 fn day_for_which_a_new_upstream_job_has_failed_stays_due() {
     let mut site = Site::new("2027-03-01T00");
     site.apply("old", &[&cron("0 9 * * *")]);

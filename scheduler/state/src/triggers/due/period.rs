@@ -201,6 +201,8 @@ fn overtaken_time(
 }
 
 /// A job without a schedule needs the day of each daily upstream job, and its own date of any other.
+///
+/// Repeating a date from before an edit needs nothing of a daily job that lacks its day, which no regular run could supply.
 fn needs_of_join(
     state: &State,
     calendar: &mut LimitedCalendar<'_>,
@@ -213,16 +215,20 @@ fn needs_of_join(
         return None;
     }
     let day = own.daily_day(calendar, date);
+    let is_former = date < state.job(job).retimed && runs::has_had_result(state, job, date);
 
     let mut interval = Interval::default();
     for upstream in upstream_jobs(state, job, after) {
-        let mut times = Vec::new();
+        let mut times = vec![date];
         if let (Some(day), Some(upstream)) = (day, upstream)
             && Timetable::of(state, upstream).daily_day(calendar, date).is_some()
         {
-            times = upstream_times(state, calendar, upstream, Period::Day(day))?;
+            let of_day = upstream_times(state, calendar, upstream, Period::Day(day))?;
+            if !of_day.is_empty() || is_former {
+                times = of_day;
+            }
         }
-        interval.times.push(if times.is_empty() { vec![date] } else { times });
+        interval.times.push(times);
     }
     Some(interval)
 }
@@ -283,7 +289,7 @@ pub(crate) fn matching_dates(
         && let Some((date, needs)) =
             date_for(state, &mut LimitedCalendar::for_run(calendar), job, upstream, time)
     {
-        return (date, needs.times.iter().filter_map(|times| times.first().copied()).collect());
+        return (date, needs.first_times(time));
     }
     (time, vec![time; after.jobs.len()])
 }

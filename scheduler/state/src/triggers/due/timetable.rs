@@ -208,7 +208,7 @@ impl<'a> Timetable<'a> {
         let mut times = self.times(&mut calendar, range, max);
         for time in &mut times {
             if let Some(date) = self.moved_date(&mut calendar, *time)
-                && self.outcome(date).is_some_and(|outcome| !outcome.succeeded)
+                && self.outcome(date).is_none_or(|outcome| !outcome.succeeded)
             {
                 *time = date;
             }

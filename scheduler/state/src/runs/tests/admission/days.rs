@@ -141,7 +141,7 @@ fn schedule_that_was_never_used_does_not_govern_the_past() {
     }
 }
 
-/// `load` inherits its schedule through a chain of 11 jobs. `ACCESSES` counts table accesses, and 15 for each
+/// `load` inherits its schedule through a chain of 31 jobs. `ACCESSES` counts table accesses, and 30 for each
 /// of the 200 times are too few to walk that chain every time.
 #[test]
 fn former_times_do_not_search_the_upstream_jobs_for_each_time() {
@@ -150,10 +150,10 @@ fn former_times_do_not_search_the_upstream_jobs_for_each_time() {
     apply_at(&mut cluster, NOW, "load", "");
     succeed_at(&mut cluster, "2026-12-18");
     apply_at(&mut cluster, NOW, "c0", &cron("* 1-23 * * *", "Europe/London"));
-    for at in 1..=10 {
+    for at in 1..=30 {
         apply_at(&mut cluster, NOW, &format!("c{at}"), &format!("after: [c{}]", at - 1));
     }
-    let job = apply_at(&mut cluster, NOW, "load", "after: [c10]");
+    let job = apply_at(&mut cluster, NOW, "load", "after: [c30]");
 
     let first = timestamp("2026-12-18T01");
     let times = (0..200u64).map(|minute| Timestamp(first.0 + minute * 60_000)).collect();
@@ -161,7 +161,7 @@ fn former_times_do_not_search_the_upstream_jobs_for_each_time() {
     ACCESSES.set(0);
     let moved = timetable.former_times(&mut ScheduleCache::default(), &times).unwrap();
     assert_eq!(moved.len(), 200);
-    assert!(ACCESSES.get() < 15 * 200, "{}", ACCESSES.get());
+    assert!(ACCESSES.get() < 30 * 200, "{}", ACCESSES.get());
 }
 
 #[test]

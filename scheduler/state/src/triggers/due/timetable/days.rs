@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use berth_types::job_spec::{Calendar, Pattern};
-use berth_types::model::{OutcomeKind, ParamsKey};
+use berth_types::model::OutcomeKind;
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
 use super::{
@@ -32,6 +32,18 @@ fn around(day: Timestamp) -> RangeInclusive<Timestamp> {
 impl<'a> Timetable<'a> {
     pub(super) fn lead(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> Option<&Source<'a>> {
         self.sources.iter().find(|source| source.is_daily(calendar, time))
+    }
+
+    fn lead_on(&self, calendar: &mut LimitedCalendar<'_>, day: Timestamp) -> Option<&Source<'a>> {
+        self.lead(calendar, *around(day).end()).or_else(|| self.lead(calendar, day))
+    }
+
+    /// Returns true if the job has a date on the day of this time, or, unless it is daily, this very time.
+    pub(crate) fn covers(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> bool {
+        match self.daily_day(calendar, time) {
+            Some(day) => !self.dates_on(calendar, day).is_empty(),
+            None => !self.times(calendar, time..=time, 1).is_empty(),
+        }
     }
 
     /// Returns the day to which a time belongs, or `None` if the job can have several times a day.
@@ -87,9 +99,7 @@ impl<'a> Timetable<'a> {
 
     /// Returns the logical dates of a daily job on one of its days. An edit can give it two.
     pub(crate) fn dates_on(&self, calendar: &mut LimitedCalendar<'_>, day: Timestamp) -> Vec<Timestamp> {
-        let Some(lead) = self.lead(calendar, *around(day).end()).or_else(|| self.lead(calendar, day)) else {
-            return Vec::new();
-        };
+        let Some(lead) = self.lead_on(calendar, day) else { return Vec::new() };
         let recorded = self.recorded_on(calendar, lead, day);
 
         if lead.job != self.job {
@@ -97,7 +107,8 @@ impl<'a> Timetable<'a> {
             if let [_] = recorded[..] {
                 return recorded;
             }
-            return Vec::from_iter(self.inherited_date_on(calendar, lead, day));
+            let date = self.inherited_date_on(calendar, lead, day);
+            return Vec::from_iter(date.or_else(|| self.kept_date_on(calendar, day)));
         }
 
         let times = lead.times_on(self.state, calendar, day);
@@ -166,15 +177,12 @@ impl<'a> Timetable<'a> {
         if from <= retimed {
             dates.extend(self.dates_of_scheduled_runs(from..=until.min(retimed)));
         }
-        for (open, _) in runs::open_dates(self.state, self.job) {
-            let is_former =
-                open.key == ParamsKey::DEFAULTS && open.date <= retimed && range.contains(&open.date);
-            if is_former
-                && self
-                    .daily_day(calendar, open.date)
-                    .is_some_and(|day| self.dates_on(calendar, day).is_empty())
-            {
-                dates.insert(open.date);
+        let nearby = from - DAY_MARGIN..=until.min(retimed + DAY_MARGIN) + DAY_MARGIN;
+        let days = self.dates_without_run(nearby).filter_map(|date| self.daily_day(calendar, date));
+        for day in BTreeSet::from_iter(days) {
+            let lead = self.lead_on(calendar, day);
+            if lead.is_some_and(|lead| self.inherited_date_on(calendar, lead, day).is_none()) {
+                dates.extend(self.dates_on(calendar, day));
             }
         }
         dates.into_iter().filter(|date| range.contains(date)).take(max).collect()
@@ -195,17 +203,20 @@ impl<'a> Timetable<'a> {
 
         // The day has left a skip or an open date under its former time.
         let until = until.min(from + DAY_MARGIN);
-        let outcomes = state.tables().outcomes().range((job, from)..=(job, until));
-        let skips = outcomes
-            .filter(|(_, outcome)| !outcome.ad_hoc && matches!(outcome.kind, OutcomeKind::Skipped(_)));
-        let open = runs::open_dates(state, job).map(|(open, _)| open.date);
-        let recorded =
-            skips.map(|((_, date), _)| *date).chain(open.filter(|date| (from..=until).contains(date)));
-
-        let day = self.daily_day(calendar, recorded.min()?)?;
+        let day = self.daily_day(calendar, self.dates_without_run(from..=until).min()?)?;
         let date = self.dates_on(calendar, day).pop()?;
         let has_succeeded = self.outcome(date).is_some_and(|outcome| outcome.succeeded);
         (date < from && !has_succeeded).then_some(date)
+    }
+
+    /// Returns the dates in a range that the job has skipped, or for which it is open, in no particular order.
+    fn dates_without_run(&self, range: RangeInclusive<Timestamp>) -> impl Iterator<Item = Timestamp> {
+        let Timetable { state, job, .. } = *self;
+        let outcomes = state.tables().outcomes().range((job, *range.start())..=(job, *range.end()));
+        let skips = outcomes
+            .filter(|(_, outcome)| !outcome.ad_hoc && matches!(outcome.kind, OutcomeKind::Skipped(_)));
+        let open = runs::open_dates(state, job).map(|(open, _)| open.date);
+        skips.map(|((_, date), _)| *date).chain(open.filter(move |date| range.contains(date)))
     }
 
     /// Returns the dates in a range that stand for days which an edit has left without a time.
@@ -257,6 +268,28 @@ impl<'a> Timetable<'a> {
         is_shared.then_some(date)
     }
 
+    /// Returns the date of a day that the schedules no longer share, if all direct upstream jobs have it nevertheless.
+    /// An upstream job keeps the days for which it has had a run, whatever has been edited since.
+    fn kept_date_on(&self, calendar: &mut LimitedCalendar<'_>, day: Timestamp) -> Option<Timestamp> {
+        let record = self.state.job(self.job);
+        let after = self.state.spec(record.spec).after.as_ref()?;
+        if day >= record.retimed + DAY_MARGIN {
+            return None;
+        }
+
+        let mut first = None;
+        for name in &after.jobs {
+            let upstream = self.state.job_named(record.tenant, name)?;
+            if !runs::ancestors(self.state, upstream).all(|_| calendar.try_read()) {
+                return None;
+            }
+
+            let date = *Timetable::of(self.state, upstream).dates_on(calendar, day).first()?;
+            first = first.or(Some(date));
+        }
+        first
+    }
+
     /// Returns the first dates on a day for which the job has had a run. Two are enough to show that there are several.
     fn recorded_on(
         &self,
@@ -264,13 +297,24 @@ impl<'a> Timetable<'a> {
         lead: &Source<'_>,
         day: Timestamp,
     ) -> Vec<Timestamp> {
+        let Timetable { state, job, .. } = *self;
+        let is_on_day = |date: &Timestamp| self.day_of_date(calendar, lead, *date) == day;
+
         let (from, until) = around(day).into_inner();
-        let history = self.state.tables().outcomes().range((self.job, from)..=(self.job, until));
-        let runs = history.filter(|((_, date), outcome)| {
-            let has_run = matches!(outcome.kind, OutcomeKind::Run(_)) && !outcome.ad_hoc;
-            has_run && self.day_of_date(calendar, lead, *date) == day
-        });
-        runs.map(|((_, date), _)| *date).take(2).collect()
+        let history = state.tables().outcomes().range((job, from)..=(job, until));
+        let runs =
+            history.filter(|(_, outcome)| matches!(outcome.kind, OutcomeKind::Run(_)) && !outcome.ad_hoc);
+        let dates = Vec::from_iter(runs.map(|((_, date), _)| *date).filter(is_on_day).take(2));
+        if !dates.is_empty() || lead.job == job || day >= state.job(job).retimed + DAY_MARGIN {
+            return dates;
+        }
+
+        // Across an edit, a run that a user has requested with other values keeps its date too. Any day can be
+        // requested for its midnight, so that does not show that the job has had the day.
+        let is_midnight = |date: &Timestamp| self.span(calendar, DayOrTime::Day(day)).start() == date;
+        let others = runs::dates_with_other_values(state, job, around(day)).filter(|date| !is_midnight(date));
+        let requested = others.filter(|date| runs::requested_variant(state, job, *date).is_some());
+        requested.filter(is_on_day).take(2).collect()
     }
 
     /// Returns the first few days from `day` on that have a time, or `None` if the job is not daily.
