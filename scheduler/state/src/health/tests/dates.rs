@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use berth_calendar::{ScheduleCache, format_date};
 use berth_types::command::reply::Reply;
 use berth_types::command::{BackfillRequest, Command, PauseRequest, ResolvedData, RetryRun, Submit};
-use berth_types::fixtures::timestamp;
+use berth_types::fixtures::{test_node, timestamp};
 use berth_types::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId};
+use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{NotificationEvent, RunState};
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
@@ -47,7 +48,13 @@ impl Site {
     fn new(now: &str) -> Site {
         let mut cluster = Cluster::new();
         cluster.now = timestamp(now);
-        let node = cluster.node("n1");
+
+        let mut registration = test_node("n1");
+        let ready = registration.facts.executors[&ExecutorKind::Fake].clone();
+        registration.facts.executors.insert(ExecutorKind::Transfer, ready);
+        let Reply::Registered { node, .. } = cluster.execute(Command::RegisterNode(registration)) else {
+            panic!("the node was rejected")
+        };
         Site {
             cluster,
             node,
@@ -1366,4 +1373,31 @@ fn failed_run_stays_failed_when_its_input_is_replaced() {
     let outcome =
         site.cluster.state.tables().outcomes().get(&(site.job("report"), timestamp("2027-03-01T02")));
     assert!(outcome.is_some_and(|outcome| outcome.succeeded && !outcome.stale));
+}
+
+#[test]
+fn retry_that_builds_on_earlier_work_stays_stale() {
+    let tasks = [
+        "sql: { connection: db, run: 'DELETE FROM t' }",
+        "remote: { kind: livy, url: 'https://livy:8998', body: '{}' }",
+        "transfer: { from: 'file:///a', to: 'file:///b' }",
+    ];
+    for task in tasks {
+        let mut site = Site::new("2027-03-01T00");
+        site.apply("load", &[&cron("0 2 * * *")]);
+        site.apply(
+            "report",
+            &["after: [load]", &format!("tasks: [{{ name: t, retry: {{ max_attempts: 1 }}, {task} }}]")],
+        );
+        site.failing.insert("report");
+        site.until("2027-03-01T03");
+        site.run("load", "2027-03-01T02", None);
+
+        let status = site.status("report", "2027-03-01T02");
+        let DateStatus::Failed(id) = status else { panic!("{task}: {status:?}") };
+        site.failing.clear();
+        site.retry(id);
+        let state = &site.cluster.state;
+        assert!(state.run(state.run_with_id(id).unwrap()).is_stale(), "{task}");
+    }
 }

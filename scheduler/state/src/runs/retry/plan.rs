@@ -425,14 +425,25 @@ fn starts_over(state: &State, step: &Step, action: &StepAction) -> bool {
     match action {
         StepAction::Reset => true,
         StepAction::Reopen => {
-            // Even a failed task can leave work to build on: copied data, a child run, or files in the run directory.
-            let task = state.task_spec(step);
-            let resumes = matches!(task.program, ProgramSpec::Transfer(_))
-                || matches!(task.control(), Some(Control::Job(_)))
-                || state.class(state.step_class(step)).uses_run_dir;
-            step.succeeded == 0 && step.skipped == 0 && !resumes
+            let keeps_files = state.class(state.step_class(step)).uses_run_dir;
+            let keeps_results = step.succeeded > 0 || step.skipped > 0;
+            !keeps_files && !keeps_results && !resumes(&state.task_spec(step).program)
         }
         StepAction::Keep | StepAction::Items(_) => false,
+    }
+}
+
+/// Returns true if a new attempt builds on what a failed one has left: copied data, a committed transaction, a remote job
+/// or a child run.
+fn resumes(program: &ProgramSpec) -> bool {
+    match program {
+        ProgramSpec::Transfer(_) | ProgramSpec::Sql(_) | ProgramSpec::Remote(_) => true,
+        ProgramSpec::Control(control) => matches!(control, Control::Job(_)),
+        ProgramSpec::Exec { .. }
+        | ProgramSpec::Container { .. }
+        | ProgramSpec::Python { .. }
+        | ProgramSpec::Wait(_)
+        | ProgramSpec::Fake(_) => false,
     }
 }
 
