@@ -30,7 +30,7 @@ use berth_types::time::Timestamp;
 use self::after::check_after;
 use self::control::resolve_job;
 use self::versions::{current_version, record_source, record_version};
-use super::admission::admit::{fill_free_slots, retime, wake_job};
+use super::admission::admit::{ALL_DATES, fill_free_slots, retime, wake_job};
 use super::charges::{check_queue_limit, check_room_for_run};
 use super::run::kill::kill_attempts_of;
 use super::run::stop::{Termination, terminate_run};
@@ -306,6 +306,7 @@ pub(crate) fn disable_job(cx: &mut Change<'_>, job: JobHandle) {
         let schedule = cx.state.spec(cx.state.job(job).spec).schedule.clone();
         hooks::end_schedule(cx, job, schedule.as_ref());
         tables::jobs::update(cx.state, job, |job| job.enabled = false);
+        hooks::wake_downstream(cx, job, ALL_DATES);
         cx.emit(StateEvent::JobStopped(job));
     }
 

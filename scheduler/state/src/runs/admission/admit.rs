@@ -52,6 +52,8 @@ use crate::{hooks, store};
 pub(crate) const ALL_DATES: RangeInclusive<Timestamp> = Timestamp(0)..=Timestamp::MAX;
 /// How far ahead a run's check for a gap may be. Nothing disarms that timer, so it must not outlast its run for long.
 const RECHECK_MAX: Millis = Millis::from_secs(3600);
+/// Those checks are due at multiples of this, which bounds a run's timers however often an edit moves its gap.
+const RECHECK_STEP: Millis = Millis::from_secs(60);
 
 /// A waiting run's place in its job's queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -138,7 +140,8 @@ fn arm_recheck(cx: &mut Change<'_>, handle: RunHandle, hold: Hold) {
         && let Some(gap) = next_gap(cx.state, run)
     {
         let horizon = Timestamp((cx.now.0 / RECHECK_MAX.0 + 1) * RECHECK_MAX.0);
-        cx.arm(gap.min(horizon), Timer::Postponed(PostponedWork::Admit(handle)));
+        let due = Timestamp(gap.min(horizon).0.next_multiple_of(RECHECK_STEP.0));
+        cx.arm(due, Timer::Postponed(PostponedWork::Admit(handle)));
     }
 }
 

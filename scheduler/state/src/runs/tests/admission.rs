@@ -610,6 +610,18 @@ fn time_that_is_ahead_becomes_a_gap_when_it_passes_during_a_pause() {
 }
 
 #[test]
+fn time_that_is_ahead_becomes_a_gap_when_its_job_is_stopped_during_the_wait() {
+    let mut spec = report(Overlap::Skip);
+    spec.after.as_mut().unwrap().allow_gaps = true;
+    let mut jobs = Jobs::new([scheduled("part", 1, Overlap::Skip), spec]);
+    jobs.start("report", Some(START + 2), false);
+    jobs.execute(Command::StopJob { tenant: "default".into(), job: "part".into() });
+
+    jobs.minutes(2);
+    assert_eq!(jobs.running("report"), [START + 2]);
+}
+
+#[test]
 fn interval_follows_the_upstream_schedule_that_was_in_effect() {
     let mut jobs = Jobs::new([scheduled("part", 2, Overlap::AllowAll), report(Overlap::Skip)]);
     jobs.minutes(2);
