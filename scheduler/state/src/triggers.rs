@@ -21,8 +21,8 @@ pub(crate) use self::backfill::{backfill, stop_backfills, track_backfill_run};
 pub(crate) use self::batch::{add_batch, advance_batch, control_batch, erase_batch};
 pub(crate) use self::calendar::{delete_calendar, erase_calendar, reschedule, set_calendar};
 pub(crate) use self::downstream::{
-    DateJoin, create_downstream_run, forget_join, pending_joins_of, rejoin_current_day, remap_join,
-    resume_join, revoke_unused_successes, skip_downstream_jobs, skip_downstream_jobs_later,
+    DateJoin, KEPT_DATES_MAX, create_downstream_run, forget_join, pending_joins_of, rejoin_current_day,
+    remap_join, resume_join, revoke_unused_successes, skip_downstream_jobs, skip_downstream_jobs_later,
     trigger_downstream, trigger_task_dependents, wake_downstream, wake_gap_readers,
 };
 pub(crate) use self::due::period::{awaited_times, matching_dates, needs_of};

@@ -356,7 +356,8 @@ impl Checker {
 
         let mut needs = self.model.needs(job, date);
         if needs.iter().all(|(upstream, time)| self.is_done(*upstream, *time)) {
-            needs.extend(self.model.moved_needs(job, date));
+            let moved = self.model.moved_needs(job, date).into_iter();
+            needs.extend(moved.filter(|(upstream, time)| !self.given_up.contains(&(*upstream, *time))));
         }
         if record.depends_on_past {
             let earlier = self.requested.range((job, 0)..(job, date));

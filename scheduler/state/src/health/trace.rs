@@ -170,7 +170,7 @@ impl<'a> Trace<'a> {
     fn may_close(&mut self, open: StalledDate) -> bool {
         let Trace { state, job, now, .. } = *self;
         let is_own = state.tables.open_dates().get(&((job, open.date), open.key)).is_some();
-        let is_certain = Timetable::of(state, job).is_supported(&mut self.calendar) && !self.is_cut_short();
+        let is_certain = self.timetable().is_supported(&mut self.calendar) && !self.is_cut_short();
         if !is_own || !is_certain || now <= state.job(job).retimed + RECENT_EDIT {
             return false;
         }
@@ -178,7 +178,9 @@ impl<'a> Trace<'a> {
         // Until the day's run has succeeded, the open date tells which period of a downstream job needs it.
         let nearby = (job, open.date - DAY_MARGIN)..=(job, open.date + DAY_MARGIN);
         let mut outcomes = state.tables.outcomes().range(nearby).inspect(|_| self.reads += 1);
-        outcomes.all(|(_, outcome)| outcome.succeeded || matches!(outcome.kind, OutcomeKind::Skipped(_)))
+        outcomes.all(|(_, outcome)| {
+            outcome.succeeded || outcome.ad_hoc || matches!(outcome.kind, OutcomeKind::Skipped(_))
+        })
     }
 
     /// Returns the stalled dates whose runs the job's own policy has cancelled since. They are still owed.
@@ -287,15 +289,24 @@ impl<'a> Trace<'a> {
         dates
     }
 
+    /// Returns the job's timetable, and charges for the search of its upstream jobs.
+    fn timetable(&mut self) -> Timetable<'a> {
+        self.reads += runs::ancestors(self.state, self.job).count();
+        Timetable::of(self.state, self.job)
+    }
+
     /// Returns true if the job inherits its times, and since an edit has no date that stands for this earlier one.
     pub(super) fn is_dropped(&mut self, date: Timestamp) -> bool {
         let Trace { state, job, .. } = *self;
-        let sources = runs::date_sources(state, job);
-        if date > state.job(job).retimed || sources.first().is_none_or(|source| *source == job) {
+        if date > state.job(job).retimed {
             return false;
         }
 
-        let timetable = Timetable::of(state, job);
+        let timetable = self.timetable();
+        if runs::date_sources(state, job).first().is_none_or(|source| *source == job) {
+            return false;
+        }
+
         let is_covered =
             !timetable.is_supported(&mut self.calendar) || timetable.covers(&mut self.calendar, date);
         !is_covered && !self.calendar.is_exhausted()
@@ -314,7 +325,7 @@ impl<'a> Trace<'a> {
             return vec![open];
         }
 
-        let timetable = Timetable::of(state, job);
+        let timetable = self.timetable();
         let Some(day) = timetable.daily_day(&mut self.calendar, open.date) else {
             return if self.is_dropped(open.date) { Vec::new() } else { vec![open] };
         };

@@ -15,7 +15,7 @@ use crate::runs::{ALL_DATES, DAY_MARGIN, DateFormatter, DateStatus, Need, Timezo
 use crate::triggers::{LimitedCalendar, Timetable};
 use crate::{State, notifications, runs, triggers};
 
-/// Maximum number of jobs, and of dates and of tasks per job, that are examined.
+/// Maximum number of following jobs, and of dates and of tasks per job, that are traced.
 const EXAMINED_MAX: usize = 20;
 /// The work after which no further job is examined. The health check still finds what it would strand.
 const WORK_MAX: usize = 100_000;
@@ -36,27 +36,27 @@ pub fn warnings(
     if state.job(job).retimed >= state.job(job).updated {
         let followers =
             runs::descendants(state, job).into_iter().chain(runs::jobs_waiting_for(state, job, &mut 0));
-        jobs.extend(
-            BTreeSet::from_iter(followers).into_iter().filter(|other| *other != job).take(EXAMINED_MAX),
-        );
+        jobs.extend(BTreeSet::from_iter(followers).into_iter().filter(|other| *other != job));
     }
 
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(forgotten_dates(state, job));
     let mut work = 0;
-    for job in jobs {
+    for (position, job) in jobs.into_iter().enumerate() {
+        // The health check reports stranded dates later, but nothing else tells of dropped ones.
+        if work > WORK_MAX {
+            warnings.extend(unexamined_dates(state, job));
+            continue;
+        }
+
         let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
         warnings.extend(dropped_dates(&mut trace));
-        if is_watched(state, job) {
+        if position <= EXAMINED_MAX && is_watched(state, job) {
             warnings.extend(stranded_dates(&mut trace, format_date));
             warnings.extend(cycle_of_waits(&mut trace, format_date));
             warnings.extend(changes_of_order(&mut trace));
             warnings.extend(differing_defaults(state, job));
         }
-
         work += trace.work();
-        if work > WORK_MAX {
-            break;
-        }
     }
     warnings
 }
@@ -134,7 +134,10 @@ fn dropped_dates(trace: &mut Trace<'_>) -> Option<String> {
     }
 
     let mut dates = BTreeSet::from_iter(runs::open_dates(state, job).map(|(open, _)| open.date));
-    dates.retain(|date| trace.is_dropped(*date));
+    dates.retain(|date| !trace.is_cut_short() && trace.is_dropped(*date));
+    if trace.is_cut_short() {
+        return unexamined_dates(state, job);
+    }
     if dates.is_empty() {
         return None;
     }
@@ -144,9 +147,35 @@ fn dropped_dates(trace: &mut Trace<'_>) -> Option<String> {
         listed += &format!(" and {} more", dates.len() - EXAMINED_MAX);
     }
     Some(format!(
-        "{} will not run for {listed}, which its upstream jobs do not share; if it should, undo this edit and backfill \
-         it first",
+        "{} will not run for {listed}, which its upstream jobs do not share; if they did before this edit and the \
+         run is needed, undo the edit and backfill it first",
         full_name(state, job)
+    ))
+}
+
+/// Warns about a job with open dates, if there was no time to find out which of them an edit has dropped.
+fn unexamined_dates(state: &State, job: JobHandle) -> Option<String> {
+    let (oldest, _) = runs::open_dates(state, job).next()?;
+    let (name, oldest) = (full_name(state, job), oldest.date.rfc3339());
+    Some(format!(
+        "{name} is behind since {oldest}, and will not run for any date that this edit has taken away; check \
+         `berth job history {name}`"
+    ))
+}
+
+/// Warns if an edit of `after` has kept as many dates as it can, because there may have been older ones.
+fn forgotten_dates(state: &State, job: JobHandle) -> Option<String> {
+    let edited = state.job(job).updated;
+    let kept = runs::open_dates(state, job).filter(|(_, open)| open.since >= edited);
+    if kept.count() < triggers::KEPT_DATES_MAX {
+        return None;
+    }
+
+    let name = full_name(state, job);
+    Some(format!(
+        "the former upstream jobs of {name} are far behind, and only their last {} dates stay due; find older ones \
+         with `berth job history {name}`, and backfill them",
+        triggers::KEPT_DATES_MAX
     ))
 }
 

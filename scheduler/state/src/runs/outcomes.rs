@@ -38,6 +38,8 @@ use crate::{State, hooks, store};
 const VISITED_JOBS_MAX: usize = 1_000;
 /// Maximum number of jobs to visit when following only one upstream job of each.
 const CHAIN_MAX: usize = 32;
+/// Number of a date's outcomes with other values that are searched for one that a user has requested.
+const VARIANTS_MAX: usize = 8;
 /// Number of an upstream job's latest dates that are searched for a failure.
 const RECENT_DATES_MAX: usize = 100;
 /// Two times of one calendar day are closer than this, whatever their time zones.
@@ -599,19 +601,22 @@ pub(crate) fn run_that_fixes_timezone(
     None
 }
 
-/// Returns a date's first outcome besides the main one, if it goes back to a user's request for that date. A child run
+/// Returns an outcome of a date, besides the main one, that goes back to a user's request for that date. A child run
 /// merely has the date of its parent.
 pub(crate) fn requested_variant(state: &State, job: JobHandle, date: Timestamp) -> Option<&Outcome> {
     let keys = ((job, date), ParamsKey::DEFAULTS)..=((job, date), ParamsKey::MAX);
-    let (_, outcome) = state.tables.other_outcomes().range(keys).next()?;
-    let OutcomeKind::Run(id) = outcome.kind else { return None };
+    let variants = state.tables.other_outcomes().range(keys).map(|(_, outcome)| outcome);
+    variants.take(VARIANTS_MAX).find(|outcome| !outcome.ad_hoc && is_requested(state, outcome))
+}
+
+fn is_requested(state: &State, outcome: &Outcome) -> bool {
+    let OutcomeKind::Run(id) = outcome.kind else { return false };
 
     let cause = match state.run_with_id(id) {
-        Some(run) => state.run(run).cause,
-        None => state.tables.summaries().get(&id)?.cause,
+        Some(run) => Some(state.run(run).cause),
+        None => state.tables.summaries().get(&id).map(|summary| summary.cause),
     };
-    let is_requested = matches!(cause, RunCause::Manual(_) | RunCause::After(RootCause::Manual));
-    (is_requested && !outcome.ad_hoc).then_some(outcome)
+    matches!(cause, Some(RunCause::Manual(_) | RunCause::After(RootCause::Manual)))
 }
 
 /// Returns true if a run for this date has ended, even if it is being repeated.

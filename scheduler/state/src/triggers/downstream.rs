@@ -43,7 +43,7 @@ const PENDING_JOINS_MIN: usize = 64;
 /// Maximum number of dates that are searched for a newer success, or for the previous date.
 const NEARBY_DATES_MAX: usize = 16;
 /// Maximum number of dates that stay due when a job gets other upstream jobs.
-const KEPT_DATES_MAX: usize = 100;
+pub(crate) const KEPT_DATES_MAX: usize = 100;
 /// Maximum number of former upstream jobs, direct or indirect, that are searched for those dates.
 const FORMER_JOBS_MAX: usize = 32;
 
@@ -303,21 +303,32 @@ fn keep_awaited_dates(cx: &mut Change<'_>, job: JobHandle, former: &UpstreamJobs
     };
 
     let mut reads = 0;
-    let mut dates = BTreeSet::new();
+    let mut backlogs = Vec::new();
     let mut visited = BTreeSet::new();
     let mut pending = VecDeque::from(joined_by(former));
     while visited.len() < FORMER_JOBS_MAX
         && let Some(upstream) = pending.pop_front()
     {
         if visited.insert(upstream) {
-            dates.extend(unfinished_dates(state, upstream, &mut reads));
+            let mut dates = unfinished_dates(state, upstream, &mut reads);
+            dates.retain(|date| (record.created..=cx.now).contains(date));
+            backlogs.push(dates);
             pending.extend(state.spec(state.job(upstream).spec).after.iter().flat_map(joined_by));
         }
     }
 
-    dates.retain(|date| (record.created..=cx.now).contains(date));
     cx.spend_on_reads(reads + pending.len());
-    for date in dates.into_iter().rev().take(KEPT_DATES_MAX) {
+
+    // The jobs take turns with their newest dates, so that a frequent one cannot crowd out the days of another.
+    let mut kept = BTreeSet::new();
+    while backlogs.iter().any(|dates| !dates.is_empty()) {
+        for date in backlogs.iter_mut().filter_map(BTreeSet::pop_last) {
+            if kept.len() < KEPT_DATES_MAX {
+                kept.insert(date);
+            }
+        }
+    }
+    for date in kept.into_iter().rev() {
         runs::open_date(cx, job, date);
     }
 }

@@ -1040,6 +1040,64 @@ fn day_that_an_upstream_job_has_run_for_is_still_joined_after_it_became_weekly()
     );
 }
 
+#[test]
+fn kept_day_stays_in_the_period_of_a_downstream_job_once_it_has_a_run() {
+    for fails in [false, true] {
+        let mut site = Site::new("2027-03-01T00");
+        site.apply("daily", &[&cron("0 2 * * *")]);
+        site.apply("mondays", &[&cron("0 3 * * MON")]);
+        site.apply("late", &[&cron("0 20 * * *")]);
+        site.apply("middle", &["after: [daily]"]);
+        site.apply("both", &["after: [late, middle]"]);
+        site.until("2027-03-01T22");
+        site.apply("report", &[&cron("0 23 * * *"), "after: [both]"]);
+        site.until("2027-03-02T12");
+
+        site.apply("middle", &["after: [mondays]"]);
+        site.failing.extend(fails.then_some("both"));
+        site.until("2027-03-03T00");
+        assert_eq!(site.succeeded("report").contains(&"03-02T23:00".to_owned()), !fails);
+        assert_eq!(site.health("report").contains("both for 2027-03-02T20:00:00Z, which has failed"), fails);
+    }
+}
+
+#[test]
+fn frequent_upstream_job_does_not_crowd_out_the_days_of_another() {
+    let mut site = Site::new("2027-03-01T00:30");
+    site.apply(
+        "hourly",
+        &[&cron("0 * * * *"), "concurrency: { limit: 1, overlap: buffer_all }", "depends_on_past: true"],
+    );
+    site.apply("daily", &[&cron("0 2 * * *"), "depends_on_past: true"]);
+    site.apply("new", &[&cron("0 6 * * *")]);
+    site.apply("report", &["after: [hourly, daily]"]);
+    site.failing.extend(["hourly", "daily"]);
+    site.until("2027-03-08T12");
+
+    let warnings = site.apply("report", &["after: [new]"]);
+    assert_contains(&warnings, "only their last 100 dates stay due");
+    assert_contains(&site.health("report"), "--from 2027-03-01T06:00:00Z --until 2027-03-07T06:00:00Z");
+}
+
+#[test]
+fn every_following_job_is_warned_of_its_dropped_day() {
+    let mut site = behind_on_wednesday("0 2 * * *");
+    site.failing.clear();
+    site.apply("broken", &[&cron("0 4 * * *")]);
+    site.apply("source", &["after: [broken]"]);
+    let followers = Vec::from_iter((0..30).map(|number| format!("follower{number}")));
+    for name in &followers {
+        site.apply(name, &["after: [daily, source]"]);
+    }
+    site.failing.insert("broken");
+    site.until("2027-03-04T12");
+
+    let warnings = site.apply("source", &["after: [mondays]"]);
+    for name in &followers {
+        assert_contains(&warnings, &format!("default/{name} will not run for 2027-03-04T02:00:00Z,"));
+    }
+}
+
 /// `middle` follows `daily`, which has failed on Wednesday, 3 March.
 fn behind_on_wednesday(daily: &str) -> Site {
     let mut site = Site::new("2027-02-28T23");

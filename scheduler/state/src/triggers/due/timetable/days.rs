@@ -178,10 +178,17 @@ impl<'a> Timetable<'a> {
             dates.extend(self.dates_of_scheduled_runs(from..=until.min(retimed)));
         }
         let nearby = from - DAY_MARGIN..=until.min(retimed + DAY_MARGIN) + DAY_MARGIN;
-        let days = self.dates_without_run(nearby).filter_map(|date| self.daily_day(calendar, date));
-        for day in BTreeSet::from_iter(days) {
+        for day in self.days_of(calendar, self.dates_without_run(nearby.clone())) {
             let lead = self.lead_on(calendar, day);
             if lead.is_some_and(|lead| self.inherited_date_on(calendar, lead, day).is_none()) {
+                dates.extend(self.dates_on(calendar, day));
+            }
+        }
+
+        // A kept day still counts when it has got a run, whoever has started that.
+        let unlisted = self.dates_with_run(nearby).filter(|date| !dates.contains(date));
+        for day in self.days_of(calendar, unlisted) {
+            if self.kept_date_on(calendar, day).is_some() {
                 dates.extend(self.dates_on(calendar, day));
             }
         }
@@ -207,6 +214,30 @@ impl<'a> Timetable<'a> {
         let date = self.dates_on(calendar, day).pop()?;
         let has_succeeded = self.outcome(date).is_some_and(|outcome| outcome.succeeded);
         (date < from && !has_succeeded).then_some(date)
+    }
+
+    fn days_of(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        dates: impl Iterator<Item = Timestamp>,
+    ) -> BTreeSet<Timestamp> {
+        let mut days = BTreeSet::new();
+        for date in dates {
+            if !calendar.try_read() {
+                break;
+            }
+            days.extend(self.daily_day(calendar, date));
+        }
+        days
+    }
+
+    /// Returns the dates in a range for which the job has had a run that is not ad hoc, in order.
+    fn dates_with_run(&self, range: RangeInclusive<Timestamp>) -> impl Iterator<Item = Timestamp> {
+        let Timetable { state, job, .. } = *self;
+        let outcomes = state.tables().outcomes().range((job, *range.start())..=(job, *range.end()));
+        let runs =
+            outcomes.filter(|(_, outcome)| !outcome.ad_hoc && matches!(outcome.kind, OutcomeKind::Run(_)));
+        runs.map(|((_, date), _)| *date)
     }
 
     /// Returns the dates in a range that the job has skipped, or for which it is open, in no particular order.
@@ -293,28 +324,33 @@ impl<'a> Timetable<'a> {
     /// Returns the first dates on a day for which the job has had a run. Two are enough to show that there are several.
     fn recorded_on(
         &self,
-        calendar: &LimitedCalendar<'_>,
+        calendar: &mut LimitedCalendar<'_>,
         lead: &Source<'_>,
         day: Timestamp,
     ) -> Vec<Timestamp> {
         let Timetable { state, job, .. } = *self;
-        let is_on_day = |date: &Timestamp| self.day_of_date(calendar, lead, *date) == day;
-
-        let (from, until) = around(day).into_inner();
-        let history = state.tables().outcomes().range((job, from)..=(job, until));
-        let runs =
-            history.filter(|(_, outcome)| matches!(outcome.kind, OutcomeKind::Run(_)) && !outcome.ad_hoc);
-        let dates = Vec::from_iter(runs.map(|((_, date), _)| *date).filter(is_on_day).take(2));
+        let runs = self.dates_with_run(around(day));
+        let mut dates =
+            Vec::from_iter(runs.filter(|date| self.day_of_date(calendar, lead, *date) == day).take(2));
         if !dates.is_empty() || lead.job == job || day >= state.job(job).retimed + DAY_MARGIN {
             return dates;
         }
 
         // Across an edit, a run that a user has requested with other values keeps its date too. Any day can be
         // requested for its midnight, so that does not show that the job has had the day.
-        let is_midnight = |date: &Timestamp| self.span(calendar, DayOrTime::Day(day)).start() == date;
-        let others = runs::dates_with_other_values(state, job, around(day)).filter(|date| !is_midnight(date));
-        let requested = others.filter(|date| runs::requested_variant(state, job, *date).is_some());
-        requested.filter(is_on_day).take(2).collect()
+        for date in runs::dates_with_other_values(state, job, around(day)) {
+            if dates.len() == 2 || !calendar.try_read() {
+                break;
+            }
+
+            let is_kept = runs::requested_variant(state, job, date).is_some()
+                && self.day_of_date(calendar, lead, date) == day
+                && *self.span(calendar, DayOrTime::Day(day)).start() != date;
+            if is_kept {
+                dates.push(date);
+            }
+        }
+        dates
     }
 
     /// Returns the first few days from `day` on that have a time, or `None` if the job is not daily.
