@@ -294,6 +294,10 @@ impl Checker {
         self.pauses.iter().filter(move |(paused, _)| *paused == job).map(|(_, pause)| pause)
     }
 
+    pub(crate) fn is_paused(&self, job: usize, time: u64) -> bool {
+        self.pauses_of(job).any(|pause| pause.contains(&time))
+    }
+
     /// Returns true if one of the schedules from which a job gets its dates has had a run for this one.
     fn has_source_run(&self, job: usize, date: u64) -> bool {
         if self.model.jobs[job].joined().is_empty() {
@@ -342,7 +346,7 @@ impl Checker {
 
     /// Returns what a date that has not succeeded is waiting for. The result is never empty.
     fn waits(&self, job: usize, date: u64, now: u64) -> BTreeSet<Wait> {
-        if date > now || self.pauses_of(job).any(|pause| pause.contains(&now)) {
+        if date > now || self.is_paused(job, now) {
             return [Wait::Ordinary].into();
         }
 

@@ -165,8 +165,13 @@ fn edit_schedule(random: &mut Random, cluster: &mut Cluster, job: usize) {
     let rules = model.jobs[job].rules.clone();
     let Some(&(since, current)) = rules.last() else { return };
 
-    // A schedule that is replaced before its first time is forgotten, which the model leaves out.
-    if rules.len() >= RULES_MAX || model.times(job, since.max(cluster.start), cluster.now).is_empty() {
+    // A schedule that is replaced before its first time is forgotten, which the model leaves out. So is a job's first
+    // schedule if all of its times have fallen into pauses.
+    let mut times = model.times(job, since.max(cluster.start), cluster.now);
+    if rules.len() == 1 {
+        times.retain(|time| !cluster.checker.is_paused(job, *time));
+    }
+    if rules.len() >= RULES_MAX || times.is_empty() {
         return;
     }
 

@@ -32,8 +32,8 @@ const SHORT_DAYS: u64 = 14;
 /// The days at the end of a history, in which nothing goes wrong and every report is acted on.
 const CLOSING_DAYS: u64 = 3;
 /// The seeds whose years have found bugs. `BERTH_TEST_SIZE=full` plays them too.
-const REGRESSION_SEEDS: [u64; 18] =
-    [18, 43, 59, 62, 70, 95, 98, 110, 124, 129, 132, 133, 149, 151, 174, 179, 188, 354];
+const REGRESSION_SEEDS: [u64; 20] =
+    [18, 43, 59, 62, 70, 89, 95, 98, 110, 122, 124, 129, 132, 133, 149, 151, 174, 179, 188, 354];
 
 type Counts = BTreeMap<&'static str, u64>;
 
