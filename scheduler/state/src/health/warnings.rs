@@ -12,7 +12,7 @@ use berth_types::time::{DayOrTime, Millis, Timestamp};
 use super::trace::{Gap, Trace};
 use super::{RECENT_EDIT, SEARCHED_MAX, findings, full_name, is_watched, required_upstream};
 use crate::runs::{ALL_DATES, DAY_MARGIN, DateFormatter, DateStatus, Need, Timezone};
-use crate::triggers::{LimitedCalendar, Timetable};
+use crate::triggers::{KEPT_DATES_MAX, LimitedCalendar, Timetable};
 use crate::{State, notifications, runs, triggers};
 
 /// Maximum number of following jobs, and of dates and of tasks per job, that are traced.
@@ -44,7 +44,7 @@ pub fn warnings(
     for (position, job) in jobs.into_iter().enumerate() {
         // The health check reports stranded dates later, but nothing else tells of dropped ones.
         if work > WORK_MAX {
-            warnings.extend(unexamined_dates(state, job));
+            warnings.extend(unexamined_dates(state, job, now));
             continue;
         }
 
@@ -136,7 +136,7 @@ fn dropped_dates(trace: &mut Trace<'_>) -> Option<String> {
     let mut dates = BTreeSet::from_iter(runs::open_dates(state, job).map(|(open, _)| open.date));
     dates.retain(|date| !trace.is_cut_short() && trace.is_dropped(*date));
     if trace.is_cut_short() {
-        return unexamined_dates(state, job);
+        return unexamined_dates(state, job, now);
     }
     if dates.is_empty() {
         return None;
@@ -154,28 +154,30 @@ fn dropped_dates(trace: &mut Trace<'_>) -> Option<String> {
 }
 
 /// Warns about a job with open dates, if there was no time to find out which of them an edit has dropped.
-fn unexamined_dates(state: &State, job: JobHandle) -> Option<String> {
+fn unexamined_dates(state: &State, job: JobHandle, now: Timestamp) -> Option<String> {
+    if now > state.job(job).retimed + RECENT_EDIT {
+        return None;
+    }
+
     let (oldest, _) = runs::open_dates(state, job).next()?;
     let (name, oldest) = (full_name(state, job), oldest.date.rfc3339());
     Some(format!(
-        "{name} is behind since {oldest}, and will not run for any date that this edit has taken away; check \
+        "{name} has yet to run for {oldest}, and will not run for any date that this edit has taken away; check \
          `berth job history {name}`"
     ))
 }
 
-/// Warns if an edit of `after` has kept as many dates as it can, because there may have been older ones.
+/// Warns if a job whose times were just edited is so far behind that the edit may not have kept all of its dates.
 fn forgotten_dates(state: &State, job: JobHandle) -> Option<String> {
-    let edited = state.job(job).updated;
-    let kept = runs::open_dates(state, job).filter(|(_, open)| open.since >= edited);
-    if kept.count() < triggers::KEPT_DATES_MAX {
+    let record = state.job(job);
+    if record.retimed < record.updated || runs::open_dates(state, job).count() < KEPT_DATES_MAX {
         return None;
     }
 
     let name = full_name(state, job);
     Some(format!(
-        "the former upstream jobs of {name} are far behind, and only their last {} dates stay due; find older ones \
-         with `berth job history {name}`, and backfill them",
-        triggers::KEPT_DATES_MAX
+        "{name} is far behind, and an edit keeps only {KEPT_DATES_MAX} of the dates that its former upstream jobs owe; \
+         find the others with `berth job history {name}`, and backfill them"
     ))
 }
 

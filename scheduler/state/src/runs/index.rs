@@ -311,7 +311,7 @@ impl Index {
     }
 
     /// Returns the job's unfinished runs, oldest first.
-    pub fn active_runs_of(&self, job: JobHandle) -> impl Iterator<Item = RunHandle> + '_ {
+    pub fn active_runs_of(&self, job: JobHandle) -> impl DoubleEndedIterator<Item = RunHandle> + '_ {
         self.active_runs().range((job, RunHandle(0))..=(job, RunHandle(u64::MAX))).map(|(_, run)| *run)
     }
 

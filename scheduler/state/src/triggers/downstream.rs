@@ -336,7 +336,7 @@ fn keep_awaited_dates(cx: &mut Change<'_>, job: JobHandle, former: &UpstreamJobs
 /// Returns some of the regular dates for which a job is open, or has an unfinished run that will trigger other jobs.
 fn unfinished_dates(state: &State, job: JobHandle, reads: &mut usize) -> BTreeSet<Timestamp> {
     let mut dates = BTreeSet::new();
-    for run in state.index.active_runs_of(job).take(KEPT_DATES_MAX).map(|run| state.run(run)) {
+    for run in state.index.active_runs_of(job).rev().take(KEPT_DATES_MAX).map(|run| state.run(run)) {
         *reads += 1;
         let is_regular = !runs::is_ad_hoc(state, run) && runs::params_key(state, run) == ParamsKey::DEFAULTS;
         if is_regular && !run.no_downstream {

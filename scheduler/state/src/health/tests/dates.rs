@@ -16,7 +16,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::{NOTHING, check_jobs};
 use crate::health::{check, warnings};
-use crate::runs::{DateStatus, control};
+use crate::runs::{DateStatus, control, open_dates};
 use crate::testing::{Cluster, parse_job, submit};
 use crate::triggers::{LimitedCalendar, Timetable, due};
 
@@ -1075,7 +1075,9 @@ fn frequent_upstream_job_does_not_crowd_out_the_days_of_another() {
     site.until("2027-03-08T12");
 
     let warnings = site.apply("report", &["after: [new]"]);
-    assert_contains(&warnings, "only their last 100 dates stay due");
+    assert_contains(&warnings, "an edit keeps only 100 of the dates");
+    let newest = open_dates(&site.cluster.state, site.job("report")).map(|(open, _)| open.date).max();
+    assert_eq!(newest, Some(timestamp("2027-03-08T12")));
     assert_contains(&site.health("report"), "--from 2027-03-01T06:00:00Z --until 2027-03-07T06:00:00Z");
 }
 
