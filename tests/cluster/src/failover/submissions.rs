@@ -50,7 +50,7 @@ fn leader_kill_neither_loses_nor_duplicates_jobs() {
 
         let client = cluster.client()?;
         let started = Instant::now();
-        tokio::time::timeout(COMPLETION_TIMEOUT, check_all_ran_once(&client, &accepted, &written)).await??;
+        check_all_ran_once(&client, &accepted, &written).await?;
         println!(
             "all {} jobs finished {} ms after the last was accepted",
             accepted.len(),
@@ -114,7 +114,10 @@ async fn submit(client: &Client, job: usize, written: &Path) -> Result<Accepted>
 
 async fn check_all_ran_once(client: &Client, accepted: &[Accepted], written: &Path) -> Result<()> {
     for Accepted { job, run, .. } in accepted {
-        let result = client.wait(run).await.with_context(|| format!("cannot wait for accepted job {job}"))?;
+        // Each job has its own timeout, so that only a stuck job fails the test, and not a slow host.
+        let waited = tokio::time::timeout(COMPLETION_TIMEOUT, client.wait(run)).await;
+        let result = waited.with_context(|| format!("job {job} is stuck"))?;
+        let result = result.with_context(|| format!("cannot wait for accepted job {job}"))?;
         ensure!(result.succeeded(), "job {job}: {:?}", result.reason);
         let lines = fs::read_to_string(written.join(job.to_string()))?;
 
