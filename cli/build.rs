@@ -6,7 +6,6 @@ use std::{env, fs, io};
 const SOURCES: &str = "../sdk/python/src";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo:rerun-if-changed={SOURCES}");
     let mut list = String::new();
     add(Path::new("berth"), &mut list)?;
     fs::write(PathBuf::from(env::var("OUT_DIR")?).join("python_sdk.rs"), format!("&[{list}]"))?;
@@ -22,6 +21,10 @@ fn add(package: &Path, list: &mut String) -> io::Result<()> {
         if entry.file_type()?.is_dir() && path != Path::new("berth/v1") {
             add(&path, list)?;
         } else if path.extension().is_some_and(|extension| extension == "py") {
+            // Watching the directory would rebuild the binary whenever a wheel is built, which writes into it. A new
+            // module is noticed through the module that imports it.
+            println!("cargo:rerun-if-changed={}", entry.path().display());
+
             let file = format!("/{}", entry.path().display());
             list.push_str(&format!(
                 "({path:?}, include_str!(concat!(env!(\"CARGO_MANIFEST_DIR\"), {file:?}))),\n"
