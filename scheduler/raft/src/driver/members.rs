@@ -254,29 +254,36 @@ impl<O> Driver<O> {
     fn change_configuration(&mut self, change: &Change) {
         let mut membership = Membership::clone(&self.membership);
         assert!(membership.apply(change), "the applier and the driver disagree about {change:?}");
+        self.membership = Arc::new(membership);
+
+        // raft-rs already has the membership of the snapshot, which includes this change and any later ones.
+        if self.is_installing() {
+            return;
+        }
 
         let conf_change = change.to_conf_change();
-        let conf_state = self
-            .with_raw(|raw| raw.apply_conf_change(&conf_change))
+        self.with_raw(|raw| raw.apply_conf_change(&conf_change))
             .expect("raft-rs accepts every valid membership change");
-
-        let expected = membership.conf_state();
-        let sorted = |mut ids: Vec<u64>| {
-            ids.sort_unstable();
-            ids
-        };
-        assert!(
-            sorted(conf_state.voters.clone()) == expected.voters
-                && sorted(conf_state.learners.clone()) == expected.learners,
-            "raft-rs and the log disagree on the membership: {conf_state:?}, {expected:?}"
-        );
-        self.membership = Arc::new(membership);
+        self.assert_memberships_agree();
 
         // A member can win an election while its demotion is in the log, and raft-rs would let it keep leading.
         if self.is_leader() && matches!(change, Change::Demote { id, .. } if *id == self.member) {
             let term = self.term();
             self.with_raw(|raw| raw.raft.become_follower(term, raft::INVALID_ID));
         }
+    }
+
+    /// Panics unless raft-rs has the same voters and learners as the log, since it would count the wrong quorum.
+    pub(super) fn assert_memberships_agree(&self) {
+        let mut actual = self.raw.raft.prs().conf().to_conf_state();
+        actual.voters.sort_unstable();
+        actual.learners.sort_unstable();
+
+        let expected = self.membership.conf_state();
+        assert!(
+            actual.voters == expected.voters && actual.learners == expected.learners,
+            "raft-rs and the log disagree on the membership: {actual:?}, {expected:?}"
+        );
     }
 
     /// Fails the pending change if a different entry was applied at its index.

@@ -261,6 +261,7 @@ impl<O> Driver<O> {
         if let Some(membership) = applied.installed {
             self.membership = Arc::new(membership);
             self.snapshots.installed(applied.entry.index);
+            self.assert_memberships_agree();
         }
         for (entry, change, accepted) in &applied.changes {
             self.apply_change(*entry, change, *accepted);

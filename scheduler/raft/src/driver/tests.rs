@@ -185,6 +185,37 @@ fn defers_newer_snapshot_during_install() {
     cluster.heal_and_check();
 }
 
+/// raft-rs adopts a snapshot's membership at once, when the applier may still have older changes to apply.
+#[test]
+fn late_membership_changes_do_not_override_a_newer_snapshot() {
+    let add = |id| ChangeRequest::AddStandby { address: format!("member-{id}:1") };
+    for missed in [ChangeRequest::Remove { id: 4 }, add(5)] {
+        let mut cluster = Cluster::new(3, 3);
+        cluster.run(3_000, &NO_FAULTS, true);
+        let (leader, _) = cluster.leader().unwrap();
+        let slow = leader % 3 + 1;
+
+        // The member learns of the first change without applying it, and gets the second one only in a snapshot.
+        cluster.hosts.get_mut(&slow).unwrap().is_applier_stalled = true;
+        cluster.change(add(4));
+        cluster.run(2_000, &NO_FAULTS, false);
+        cluster.lost = Some(Box::new(move |message| message.to == slow || message.from == slow));
+        cluster.change(missed);
+        cluster.run(30_000, &NO_FAULTS, true);
+        cluster.lost = None;
+        cluster.run(5_000, &NO_FAULTS, false);
+        assert!(cluster.member(slow).driver.is_installing());
+
+        cluster.hosts.get_mut(&slow).unwrap().is_applier_stalled = false;
+        cluster.run(5_000, &NO_FAULTS, false);
+
+        let expected = cluster.member(leader).status().membership.clone();
+        let driver = &cluster.member(slow).driver;
+        assert_eq!(driver.membership, expected);
+        assert_eq!(driver.raw.raft.prs().iter().count(), expected.members().count());
+    }
+}
+
 #[test]
 fn offers_fetched_snapshot_even_if_raft_ignored_it() {
     let mut cluster = Cluster::new(6, 3);

@@ -72,6 +72,8 @@ pub(crate) struct Host {
     pub(crate) log: SimDisk,
     snapshots: SimDisk,
     pub(crate) restart_at: u64,
+    /// Whether the state machine is too busy to take any work.
+    pub(crate) is_applier_stalled: bool,
     disk_free_at: u64,
     /// The fixed duration of an fsync. By default writes are instant, with random pauses between them.
     fsync_ms: Option<u64>,
@@ -174,6 +176,7 @@ impl Cluster {
             log,
             snapshots,
             restart_at: 0,
+            is_applier_stalled: false,
             disk_free_at: 0,
             fsync_ms: None,
             write_ends_at: None,
@@ -261,7 +264,9 @@ impl Cluster {
         }
 
         let machine = self.hosts.get_mut(&id).unwrap();
-        machine.member.as_mut().unwrap().apply(&mut self.checker).unwrap();
+        if !machine.is_applier_stalled {
+            machine.member.as_mut().unwrap().apply(&mut self.checker).unwrap();
+        }
         if self.random_below(20) == 0 {
             self.member(id).build().unwrap();
         }
