@@ -224,7 +224,7 @@ impl<O> Driver<O> {
         Ok(())
     }
 
-    /// Applies a committed membership change to raft-rs. `accepted` is `false` if the change was invalid for
+    /// Handles a committed membership change. `accepted` is `false` if the change was invalid for
     /// the current membership.
     pub(super) fn apply_change(&mut self, entry: EntryId, change: &Change, accepted: bool) {
         if accepted {
@@ -250,7 +250,7 @@ impl<O> Driver<O> {
         self.out.responses.push(Response::Change { request, result });
     }
 
-    /// Applies a valid change to both the driver's membership and raft-rs, and checks that they agree.
+    /// Applies a valid change to the driver's membership, and to raft-rs unless that is already ahead.
     fn change_configuration(&mut self, change: &Change) {
         let mut membership = Membership::clone(&self.membership);
         assert!(membership.apply(change), "the applier and the driver disagree about {change:?}");

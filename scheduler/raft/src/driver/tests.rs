@@ -206,6 +206,9 @@ fn late_membership_changes_do_not_override_a_newer_snapshot() {
         cluster.run(5_000, &NO_FAULTS, false);
         assert!(cluster.member(slow).driver.is_installing());
 
+        // A change that follows the snapshot must still take effect.
+        cluster.change(add(6));
+        cluster.run(2_000, &NO_FAULTS, false);
         cluster.hosts.get_mut(&slow).unwrap().is_applier_stalled = false;
         cluster.run(5_000, &NO_FAULTS, false);
 
