@@ -422,6 +422,20 @@ impl Simulation {
         }
     }
 
+    /// Admits the nodes that are missing. A removal that the faults have delayed can arrive after `finish_client`.
+    pub(crate) fn readmit_nodes(&mut self) {
+        if !self.client.is_idle() {
+            return;
+        }
+
+        for number in 0..AGENTS {
+            let node = format!("node-{number}");
+            if self.history.lock().latest().node_named(&node).is_none() {
+                self.submit_request(Command::AdmitNode { node }, 0);
+            }
+        }
+    }
+
     /// Stops all schedules.
     pub(crate) fn stop_schedules(&mut self) {
         let jobs = |state: &State| {

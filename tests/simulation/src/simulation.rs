@@ -330,6 +330,7 @@ impl Simulation {
         self.wind_down_services();
         self.wind_down_pipelines();
         self.replace_tenant();
+        self.readmit_nodes();
 
         if self.now > self.chaos_until + self.options.quiet_max {
             let message = self.describe_pending_work();
