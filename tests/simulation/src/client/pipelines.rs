@@ -184,8 +184,11 @@ impl Pipelines {
             }));
         }
 
-        for (&id, _) in tables.batches().iter().filter(|(_, batch)| batch.state == BatchState::Paused) {
-            commands.push(Command::ControlBatch { id, action: BatchAction::Resume });
+        // A repair fails, and stays open, if a restore forgets the cancellation that has killed one of its tasks.
+        for (&id, batch) in tables.batches().iter().filter(|(_, batch)| batch.ended.is_none()) {
+            if matches!(batch.state, BatchState::Paused | BatchState::Failed) {
+                commands.push(Command::ControlBatch { id, action: BatchAction::Resume });
+            }
         }
 
         if tables.jobs().iter().any(|(handle, job)| job.name == STRANDED && state.is_stalled(handle)) {
