@@ -11,7 +11,7 @@
 //! repeated. Waiting for 20 requests only ensures that traffic is flowing.
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 
 use berth_proxy::Protocol::{Http, Tcp};
 use berth_proxy::{Config, Task, TaskHealth};
@@ -211,9 +211,11 @@ fn a_restart_restores_routes_and_ports_but_not_the_owners_of_addresses() {
     let saved = || fs::read_to_string(status.config.dir.join("table.json")).unwrap_or_default();
     wait_until(|| saved().contains(&app.endpoint.attempt.0.to_string()));
     drop(cluster.near);
+    let published = (status.config.publish_address, PUBLISHED);
+    wait_until(|| TcpStream::connect(published).is_err());
 
     // Restart while another program has the published port. The proxy binds it once it is free.
-    let occupied = TcpListener::bind((status.config.publish_address, PUBLISHED)).unwrap();
+    let occupied = TcpListener::bind(published).unwrap();
     let near = Node::start(status.config.clone()).unwrap();
     assert!(near.client.status().unwrap().unavailable_ports[&PUBLISHED].contains("in use"));
     drop(occupied);
@@ -237,7 +239,7 @@ fn a_published_port_closes_while_its_routes_lead_to_no_instance() {
     let cluster = Cluster::start();
     let old = cluster.far.serve();
     cluster.route(Http, &[&old.endpoint]);
-    let is_open = || std::net::TcpStream::connect((cluster.near.address, PUBLISHED)).is_ok();
+    let is_open = || TcpStream::connect((cluster.near.address, PUBLISHED)).is_ok();
     assert!(cluster.near.connect_published().is_answered());
     // As on a node whose agent is down, the routes do not change.
     old.drain_and_stop();

@@ -98,6 +98,7 @@ fn every_connection_to_a_port_with_the_proxy_protocol_names_its_client() {
         };
 
         cluster.route(Tcp, &[&endpoint]);
+        cluster.near.wait_for_published_port();
         check(cluster.near.connect_published(), [127, 0, 0, 1]);
         check(cluster.near.connect(&caller), caller.virtual_ip.unwrap().octets());
 

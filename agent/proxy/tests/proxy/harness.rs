@@ -195,6 +195,12 @@ impl Node {
         self.client.set_table(table).unwrap();
     }
 
+    /// Waits until the proxy has reopened its published port. A closed socket can stay bound for a moment, because a program
+    /// that another test is starting has a copy of it.
+    pub(crate) fn wait_for_published_port(&self) {
+        wait_until(|| self.client.status().unwrap().unavailable_ports.is_empty());
+    }
+
     pub(crate) fn counters(&self) -> ServiceCounters {
         self.client.counters().unwrap().services.into_iter().find(|service| service.tenant == TENANT).unwrap()
     }
