@@ -4,6 +4,7 @@
 """
 
 import importlib
+import threading
 from collections import Counter, OrderedDict, defaultdict
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
@@ -189,3 +190,19 @@ def test_file_has_row_labels_but_no_row_numbers() -> None:
     frame = pd.DataFrame({"a": [1, 2, 0, 3], "b": 1})
     for value in (frame[frame.a > 0], frame.set_index("a")):
         assert sorted(pl.read_parquet(BytesIO(to_file(value))).columns) == ["a", "b"]
+
+
+def test_no_thread_of_arrow_calls_python(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such a thread aborts the process if the task's interpreter is exiting by then."""
+    readers: set[int] = set()
+
+    class Watched(BytesIO):
+        def read(self, size: int | None = -1, /) -> bytes:
+            readers.add(threading.get_ident())
+            return super().read(size)
+
+    monkeypatch.setattr("berth._values.frames.BytesIO", Watched)
+
+    passed(pd.DataFrame({"a": [1, 2]}), tmp_path)
+
+    assert readers == {threading.get_ident()}

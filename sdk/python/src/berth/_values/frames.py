@@ -167,7 +167,10 @@ def _join_columns(parquet: bytes, entries: list[Any]) -> list[Any]:
     # This raises an error with a remedy if pyarrow is missing.
     _library("pyarrow")
 
-    table = import_module("pyarrow.parquet").ParquetFile(BytesIO(parquet)).read(use_threads=False)
+    # Pre-buffering would read on a thread of Arrow's. If that still holds a Python object when the
+    # interpreter exits, the process aborts (https://github.com/apache/arrow/issues/34314).
+    file = import_module("pyarrow.parquet").ParquetFile(BytesIO(parquet), pre_buffer=False)
+    table = file.read(use_threads=False)
     native = [name for name in table.column_names if entries[int(name)] != "arrow"]
     frame = table.select(native).to_pandas(use_threads=False)
 
