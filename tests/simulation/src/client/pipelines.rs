@@ -185,8 +185,10 @@ impl Pipelines {
         }
 
         // A repair fails, and stays open, if a restore forgets the cancellation that has killed one of its tasks.
+        // Without a restore, a failed repair is a bug, which resuming it would hide.
         for (&id, batch) in tables.batches().iter().filter(|(_, batch)| batch.ended.is_none()) {
-            if matches!(batch.state, BatchState::Paused | BatchState::Failed) {
+            let may_have_lost_cancellation = batch.state == BatchState::Failed && state.restore().is_some();
+            if batch.state == BatchState::Paused || may_have_lost_cancellation {
                 commands.push(Command::ControlBatch { id, action: BatchAction::Resume });
             }
         }
