@@ -43,7 +43,7 @@ pub(super) struct Step {
 pub(super) enum Sharing {
     /// Any other test.
     Shared,
-    /// Only other tests of the same step, because it saturates the CPUs or depends on timing.
+    /// Only other tests of the same step, because it saturates the CPUs, depends on timing or holds a lock for long.
     Exclusive,
     /// Nothing. Each test runs several clustered servers, which lose their leaders if they wait too long for a CPU.
     Serial,
@@ -479,12 +479,14 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[
             tests("python environments", 2, &[Uv], "exec", &["python::"]),
             tests("python job files", 1, &[Uv], "cluster", &["cli::interpreter::"]),
+            // The other steps that build the wheel would wait for this one's lock until they timed out.
             custom(
                 "python",
                 25,
                 &[Python, NewestPython, OldestPython, Uv, Postgres, Nginx],
                 python::test_sdk,
-            ),
+            )
+            .exclusive(),
         ],
     },
     Suite {
