@@ -217,7 +217,7 @@ fn compare(samples: &[Sample], duration: Duration, report: &mut Report) -> Resul
     // The log has its full size only after the retained bytes and two compactions have been written.
     let policy = SnapshotPolicy::default();
     let written = (samples[last].rounds * PADDINGS_PER_ROUND * PADDING_BYTES) as u64;
-    if written < policy.retain_bytes + 2 * policy.every_bytes {
+    if written < policy.retain_bytes_max + 2 * policy.every_bytes {
         report.note("server memory and server disk", "inconclusive: the Raft log was still filling");
     }
     Ok(())
