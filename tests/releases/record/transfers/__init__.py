@@ -1,0 +1,1 @@
+"""The parts that record_transfers.py records."""
