@@ -15,6 +15,7 @@
 )]
 
 pub mod access;
+mod canonical;
 pub mod copy;
 pub mod error;
 mod format;

@@ -41,12 +41,16 @@ struct Entries {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
     /// Number of files or rows that are in the source but not at the destination.
+    #[serde(rename = "skipped")]
     pub skipped: u64,
     /// Number of files, properties or values that differ at the destination.
+    #[serde(rename = "altered")]
     pub altered: u64,
     /// The first messages, each on one line.
+    #[serde(rename = "messages")]
     pub messages: Vec<String>,
     /// Number of messages, including those that were not kept.
+    #[serde(rename = "warnings")]
     pub warnings: u64,
 }
 

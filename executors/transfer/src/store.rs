@@ -139,8 +139,10 @@ pub trait Source: fmt::Debug + Send + Sync {
 /// The result of [`Source::private_root`]. Such a directory is often all that protects the files in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PrivateRoot {
+    #[serde(rename = "mode")]
     pub mode: u32,
     /// `None` unless the directory is on the local disk.
+    #[serde(rename = "owner")]
     pub owner: Option<Owner>,
 }
 

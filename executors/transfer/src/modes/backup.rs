@@ -29,6 +29,7 @@ use crate::task;
 use crate::task::progress::Counts;
 use capture::{Capture, Tally};
 use expiry::{Ordinals, Policy};
+use format1::Origin;
 pub use generation::Generation;
 use generation::Selector;
 use lease::{Held, Lease, Purpose};
@@ -47,6 +48,7 @@ mod chunker;
 mod envelope;
 mod extents;
 mod expiry;
+mod format1;
 mod generation;
 mod keys;
 mod lease;
@@ -90,13 +92,12 @@ pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<S
         })?;
 
     let policy = Policy::new(retain, &spec.options);
-    let deleted =
-        retention::apply(spec, &backup.repository, policy, &backup.name, released).map_err(|error| {
-            Error::new(
-                error.kind,
-                format!("generation {} was written, but retention failed: {error}", backup.name),
-            )
-        })?;
+    let deleted = retention::apply(&backup, policy, released).map_err(|error| {
+        Error::new(
+            error.kind,
+            format!("generation {} was written, but retention failed: {error}", backup.name),
+        )
+    })?;
 
     if !manifest.trailer.complete {
         let subject = format!(
@@ -127,7 +128,7 @@ pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
     let pieces = backup.repository.pieces()?;
 
     // Add the generation that a real run would write, to see which ones it would displace.
-    let generations = backup.add_to(generations);
+    let generations = backup.origin.adopt(&backup.add_to(generations), &backup.trailer.scope, &spec.report);
     let decision = expiry::decide(&generations, Policy::new(retain, &spec.options), &backup.name);
     retention::report(spec, &backup.repository, &generations, &decision);
     let expired = decision.expired;
@@ -247,6 +248,8 @@ struct Backup<'a> {
     name: String,
     /// The trailer without its totals.
     trailer: Trailer,
+    /// Identifies the generations of format 1 that this backup continues.
+    origin: Origin,
 }
 
 impl<'a> Backup<'a> {
@@ -289,8 +292,9 @@ impl<'a> Backup<'a> {
         }
         trailer.time_ms = time.as_second() * 1000;
 
-        let mut backup =
-            Backup { spec, source, repository, started, name: generation::name(time, &id), trailer };
+        let origin = Origin::of(spec, &*source)?;
+        let name = generation::name(time, &id);
+        let mut backup = Backup { spec, source, repository, started, name, trailer, origin };
         backup.warn_about_later(&earlier);
         backup.trailer.ordinals = Ordinals::of(&backup.name, &backup.add_to(earlier));
         Ok(backup)

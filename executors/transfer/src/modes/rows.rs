@@ -30,6 +30,7 @@ pub(crate) use verify::verify;
 pub(crate) mod load;
 pub(crate) mod source;
 
+mod canonical;
 mod deletions;
 mod export;
 mod fields;

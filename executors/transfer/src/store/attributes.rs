@@ -22,10 +22,10 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 #[serde(default)]
 pub struct Attributes {
     /// The extended attributes, including ACLs. Names are percent-encoded, and values are in Base64.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(rename = "extended", skip_serializing_if = "BTreeMap::is_empty")]
     extended: BTreeMap<String, String>,
     /// If the file has several names, a value that they share and that no other entry of the listing has.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "link", skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
     /// True if the file has holes.
     #[serde(rename = "sparse", skip_serializing_if = "std::ops::Not::not")]

@@ -27,7 +27,9 @@ pub(crate) struct Message {
 /// What deletes a message. Only the latest receipt of a message is valid.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Receipt {
+    #[serde(rename = "id")]
     pub(crate) id: String,
+    #[serde(rename = "pop")]
     pop: String,
 }
 

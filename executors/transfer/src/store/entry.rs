@@ -34,7 +34,9 @@ pub enum EntryKind {
 /// The numeric owner of a local file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
+    #[serde(rename = "uid")]
     pub uid: u32,
+    #[serde(rename = "gid")]
     pub gid: u32,
 }
 
@@ -71,6 +73,9 @@ pub struct Entry {
     pub properties: Properties,
     #[serde(skip_serializing_if = "Attributes::is_empty")]
     pub attributes: Attributes,
+    /// The entry is from a backup that did not record `attributes`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unknown_attributes: bool,
 }
 
 impl Entry {
@@ -100,7 +105,7 @@ impl Entry {
 
     /// Returns `true` if the entry was listed on a local disk. Only then do empty `attributes` mean that it has none.
     pub(crate) fn has_attributes(&self) -> bool {
-        self.owner.is_some()
+        self.owner.is_some() && !self.has_unknown_attributes
     }
 
     /// Returns the text that assigns an entry of the source to a shard. Names that are to be linked share one.

@@ -44,32 +44,50 @@ pub(super) const TIERS: [Tier; 5] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum BlobType {
     #[default]
+    #[serde(rename = "Block")]
     Block,
+    #[serde(rename = "Append")]
     Append,
+    #[serde(rename = "Page")]
     Page,
 }
 
 /// The properties that a [`Source`](super::Source) supplies and a [`Sink`](super::Sink) receives.
+///
+/// The markers of copied objects cover this JSON, so the fields must keep their order, and a new one must be omitted
+/// while it has its default.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Properties {
+    #[serde(rename = "content_type")]
     pub content_type: Option<String>,
+    #[serde(rename = "content_encoding")]
     pub content_encoding: Option<String>,
+    #[serde(rename = "content_disposition")]
     pub content_disposition: Option<String>,
+    #[serde(rename = "content_language")]
     pub content_language: Option<String>,
+    #[serde(rename = "cache_control")]
     pub cache_control: Option<String>,
     /// User-defined metadata, without the entries that Berth adds for itself.
+    #[serde(rename = "metadata")]
     pub metadata: BTreeMap<String, String>,
+    #[serde(rename = "tags")]
     pub tags: BTreeMap<String, String>,
     /// The access tier or storage class in the source store's terms, unless it is the store's default.
+    #[serde(rename = "tier")]
     pub tier: Option<String>,
+    #[serde(rename = "blob_type")]
     pub blob_type: BlobType,
     /// The MD5 of the whole content, if the store knows it.
+    #[serde(rename = "md5")]
     pub md5: Option<[u8; 16]>,
     /// Names of other things that the source has and no sink keeps, such as `extended attributes`.
+    #[serde(rename = "unsupported")]
     pub unsupported: Vec<String>,
     /// The listing omits properties that can change without a new version.
     /// [`Source::properties`](super::Source::properties) returns them.
+    #[serde(rename = "is_partial")]
     pub is_partial: bool,
 }
 

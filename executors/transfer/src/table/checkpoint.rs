@@ -16,7 +16,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_connector::CheckpointUpdate;
+use berth_connector::{CheckpointUpdate, Checkpoints};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -39,34 +39,47 @@ pub(crate) struct Receipt(pub(crate) i64);
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Watermark {
     /// The location of the source, for people who read the record.
+    #[serde(rename = "source")]
     pub(crate) source: String,
     /// A digest of what selects the source's rows.
+    #[serde(rename = "rows")]
     pub(crate) rows: String,
     /// The newest value of the `newer_by` column, in the common row format. Empty if the next load must read all rows.
+    #[serde(rename = "value")]
     pub(crate) value: String,
     /// A digest of the columns that were written.
+    #[serde(rename = "columns")]
     pub(crate) columns: String,
     /// The checksum of the source's rows, in the versions that the destination has. `None` if it was not computed.
+    #[serde(rename = "checksum")]
     pub(crate) checksum: Option<u64>,
     /// The two stores give different checksums for the same rows, as when a trigger changes `newer_by` values.
-    #[serde(default)]
+    #[serde(rename = "is_incomparable", default)]
     pub(crate) is_incomparable: bool,
     /// Number of rows in the source when it was read, without those that were rejected.
+    #[serde(rename = "source_rows")]
     pub(crate) source_rows: u64,
     /// At most this many of them are too old for the next load to read.
+    #[serde(rename = "old_rows")]
     pub(crate) old_rows: u64,
     /// Number of rows in the destination after the load.
+    #[serde(rename = "destination_rows")]
     pub(crate) destination_rows: u64,
+    #[serde(rename = "incarnation")]
     pub(crate) incarnation: Option<String>,
 }
 
 /// How far a stream has been loaded.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Position {
+    #[serde(rename = "source")]
     pub(crate) source: String,
     /// Only the stream's connector interprets it.
+    #[serde(rename = "value")]
     pub(crate) value: String,
+    #[serde(rename = "settings")]
     pub(crate) settings: Settings,
+    #[serde(rename = "incarnation")]
     pub(crate) incarnation: Option<String>,
 }
 
@@ -74,8 +87,10 @@ pub(crate) struct Position {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Settings {
     /// Adding or removing one of these would have changed the earlier rows.
+    #[serde(rename = "transforms")]
     pub(crate) transforms: BTreeSet<String>,
     /// Adding one of these loses nothing of the earlier rows, but removing it does not restore them.
+    #[serde(rename = "losses")]
     pub(crate) losses: BTreeSet<String>,
 }
 
@@ -83,12 +98,16 @@ pub(crate) struct Settings {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Fields {
     /// A digest of the location and query of the last load.
+    #[serde(rename = "source")]
     pub(crate) source: String,
     /// A digest that successive loads of one feed share even if their locations differ, as with dated file
     /// names.
+    #[serde(rename = "series")]
     pub(crate) series: String,
+    #[serde(rename = "names")]
     pub(crate) names: BTreeSet<String>,
     /// The day of the last load, counted from 1970.
+    #[serde(rename = "loaded")]
     pub(crate) loaded: i64,
 }
 
@@ -118,7 +137,12 @@ impl Checkpoint {
         destination: &mut dyn Destination,
         receipt: Option<&str>,
     ) -> Result<Checkpoint, Error> {
-        let previous = destination.checkpoints(receipt.map(name::<Receipt>).as_deref())?;
+        let stored = destination.checkpoints(receipt.map(name::<Receipt>).as_deref())?;
+        Checkpoint::new(stored, destination)
+    }
+
+    /// Keeps those of a destination's `previous` entries that are still valid.
+    pub(crate) fn new(previous: Checkpoints, destination: &mut dyn Destination) -> Result<Checkpoint, Error> {
         let mut checkpoint = Checkpoint(CheckpointUpdate { next: previous.clone(), previous });
 
         let current = incarnation(destination)?;

@@ -1,6 +1,7 @@
 //! The two ends of a split load (ADR 91): a source that can be read in parts, and a database that stages them.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +25,7 @@ pub(crate) trait Splittable {
     fn share(&mut self) -> Result<String, Error>;
 
     /// Adopts the result of [`Splittable::share`], as far as it is still valid. Must precede any read.
-    fn join(&mut self, shared: &str);
+    fn join(&mut self, shared: &str) -> Result<(), Error>;
 
     /// Returns a text that two processes get only if they read the same snapshot.
     fn snapshot_id(&mut self) -> Result<Option<String>, Error> {
@@ -71,28 +72,37 @@ pub(crate) trait Staging {
     fn import_staged(&mut self, names: &[String], options: &mut Import) -> Result<u64, Error>;
 }
 
+/// Returns the error for a part of a plan that its source cannot interpret.
+pub(crate) fn unreadable_plan(cause: impl Display) -> Error {
+    Error::invalid(format!("cannot read the plan of a load in {CHECKPOINTS_TABLE}: {cause}"))
+}
+
 /// A split of an SQL table. It holds values instead of SQL, because it is stored in another database.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Range {
+    #[serde(rename = "column")]
     pub(crate) column: String,
+    #[serde(rename = "rows")]
     rows: Rows,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
 enum Rows {
+    #[serde(rename = "null")]
     Null,
     /// The values above `after`, up to and including `until`.
+    #[serde(rename = "values")]
     Values {
+        #[serde(rename = "after")]
         after: Option<String>,
+        #[serde(rename = "until")]
         until: Option<String>,
     },
 }
 
 impl Range {
     pub(crate) fn parse(split: &str) -> Result<Range, Error> {
-        serde_json::from_str(split)
-            .map_err(|error| Error::invalid(format!("cannot read a split in {CHECKPOINTS_TABLE}: {error}")))
+        serde_json::from_str(split).map_err(unreadable_plan)
     }
 
     /// Returns the SQL condition for the rows. `name` is the quoted column.

@@ -12,6 +12,7 @@ use std::path::Path;
 use berth_transfer_spec::Store;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::error::{Error, Kind};
 
@@ -38,7 +39,9 @@ struct Batch<T> {
 
 #[derive(Serialize, Deserialize)]
 struct Checkpoint<T> {
+    #[serde(rename = "location")]
     location: String,
+    #[serde(rename = "state")]
     state: T,
 }
 
@@ -50,7 +53,7 @@ impl Messages {
     /// Parses a checkpoint: a JSON object, followed by the rejected IDs.
     pub(super) fn set_checkpoint(&mut self, text: &str) {
         let (checkpoint, rejected) = text.split_at(text.rfind('}').map_or(0, |end| end + 1));
-        self.checkpoint = Some(checkpoint.to_owned());
+        self.checkpoint = (!checkpoint.is_empty()).then(|| checkpoint.to_owned());
         self.rejected = rejected.split_whitespace().map(str::to_owned).collect();
     }
 
@@ -73,9 +76,19 @@ impl Messages {
     }
 
     /// Returns the state in the checkpoint, unless the job has switched to another queue since.
-    fn state<T: DeserializeOwned>(&self) -> Option<T> {
-        let checkpoint: Checkpoint<T> = serde_json::from_str(self.checkpoint.as_ref()?).ok()?;
-        (checkpoint.location == self.location).then_some(checkpoint.state)
+    fn state<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
+        let Some(text) = &self.checkpoint else { return Ok(None) };
+        let unreadable = |error| {
+            let remedy = "to start over, apply the job without `events`, and then with them";
+            Error::invalid(format!("cannot read the checkpoint of {}: {error}; {remedy}", self.location))
+        };
+
+        // The state of another queue may have another type.
+        let checkpoint: Checkpoint<Value> = serde_json::from_str(text).map_err(unreadable)?;
+        if checkpoint.location != self.location {
+            return Ok(None);
+        }
+        serde_json::from_value(checkpoint.state).map(Some).map_err(unreadable)
     }
 
     fn set_report(&mut self, Batch { events, state }: Batch<impl Serialize>) -> Result<(), Error> {
@@ -87,5 +100,24 @@ impl Messages {
             self.report.extend(events.iter().map(|(id, data)| format!("message={id} {data}\n")));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_checkpoint_is_an_error() {
+        let state = |checkpoint| {
+            let mut messages = Messages::new("kafka://a/t");
+            messages.set_checkpoint(checkpoint);
+            messages.state::<u64>()
+        };
+
+        assert_eq!(state(r#"{"location":"kafka://a/t","state":7} rejected"#), Ok(Some(7)));
+        assert_eq!(state(r#"{"location":"azqueue://a/q","state":[]}"#), Ok(None));
+        assert!(state(r#"{"location":"kafka://a/t","state":[]}"#).is_err());
+        assert!(state(r#"{"queue":"kafka://a/t","state":7}"#).is_err());
     }
 }

@@ -148,8 +148,13 @@ impl Selector {
         if is_ambiguous && selected.trailer.trial {
             caveats.push(format!("generation {} is a trial's", selected.name));
         }
-        if is_ambiguous && let Some(other) = series::find_foreign(&selected.trailer.series, generations) {
-            caveats.push(format!("generation {} is of another series; restore it by its name", other.name));
+
+        let (other, difference) = match &selected.trailer.origin {
+            Some(origin) => (origin.find_alternative(generations), "from another source or host"),
+            None => (series::find_foreign(&selected.trailer.series, generations), "of another series"),
+        };
+        if is_ambiguous && let Some(other) = other {
+            caveats.push(format!("generation {} is {difference}; restore it by its name", other.name));
         }
         caveats
     }

@@ -7,6 +7,7 @@
 //! A manifest is kept compressed in a temporary file while it is written or read, so its size does not affect memory
 //! use. Without a key, whoever can write to the backup location controls it, so nothing in it is trusted.
 
+use std::convert::identity;
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
@@ -20,6 +21,7 @@ use serde_json::value::RawValue;
 use zstd::stream::{Decoder, Encoder};
 
 use super::expiry::Ordinals;
+use super::format1::{self, Origin};
 use super::pieces::{COMPRESSION_LEVEL, Digest, MAX_OBJECT_SIZE, Piece};
 use super::series::Scope;
 use crate::error::{Error, Kind};
@@ -37,52 +39,100 @@ const MAX_FIELDS_LEN: u64 = 1 << 20;
 /// The binary logarithm of the largest window that a manifest may ask the decompressor to allocate.
 const MAX_WINDOW_LOG: u32 = 23;
 
+/// The version of a stored manifest or object. Only the newest is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    V1,
+    V2,
+}
+
+impl Format {
+    fn header(self) -> &'static [u8] {
+        match self {
+            Format::V1 => format1::HEADER,
+            Format::V2 => HEADER,
+        }
+    }
+
+    fn parse_record(self, text: &[u8]) -> Option<Record> {
+        match self {
+            Format::V1 => format1::parse_record(text),
+            Format::V2 => serde_json::from_slice::<Line>(text).ok()?.into_record(identity),
+        }
+    }
+
+    fn parse_trailer(self, text: &[u8]) -> Option<Trailer> {
+        match self {
+            Format::V1 => format1::parse_trailer(text),
+            Format::V2 => serde_json::from_slice(text).ok(),
+        }
+    }
+}
+
 /// The last line of a manifest. A truncated manifest has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename = "trailer")]
 pub struct Trailer {
     /// The logical date of the run, or else the start of the backup, in whole seconds.
+    #[serde(rename = "time_ms")]
     pub time_ms: i64,
     /// The start of the backup.
+    #[serde(rename = "started_ns")]
     pub(super) started_ns: i64,
     /// The time by which the source had been read.
+    #[serde(rename = "finished_ms")]
     pub(super) finished_ms: i64,
     /// Greater than that of every generation that existed when the backup started, whatever the clocks say.
+    #[serde(rename = "sequence")]
     pub(super) sequence: u64,
     /// Equal for all attempts of a run.
+    #[serde(rename = "run")]
     pub(super) run: String,
     /// The name that all generations of a location share.
+    #[serde(rename = "series")]
     pub series: String,
+    /// Set in format 1, which has no series and no scope.
+    #[serde(skip)]
+    pub(super) origin: Option<Origin>,
     /// The tenant whose task has made the backup.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "tenant", skip_serializing_if = "Option::is_none")]
     pub(super) tenant: Option<String>,
     /// True if the trial of an edited job has made the backup.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "trial", default, skip_serializing_if = "std::ops::Not::not")]
     pub trial: bool,
+    #[serde(rename = "scope")]
     pub(super) scope: Scope,
+    #[serde(rename = "ordinals")]
     pub(super) ordinals: Ordinals,
     /// The source directory itself, if it is closed to other users.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "root", skip_serializing_if = "Option::is_none")]
     pub(super) root: Option<PrivateRoot>,
     /// The source directory itself, if it is on a local disk.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "directory", skip_serializing_if = "Option::is_none")]
     pub(super) directory: Option<SourceDirectory>,
     /// Number of files and symlinks.
+    #[serde(rename = "files")]
     pub files: u64,
+    #[serde(rename = "bytes")]
     pub bytes: u64,
     /// False if an entry could not be read.
+    #[serde(rename = "complete")]
     pub complete: bool,
     /// The digest of all preceding lines.
+    #[serde(rename = "sha256")]
     pub(super) sha256: Digest,
 }
 
 /// The directory that was backed up, which has no record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SourceDirectory {
+    #[serde(rename = "mode")]
     mode: Option<u32>,
+    #[serde(rename = "owner")]
     owner: Option<Owner>,
+    #[serde(rename = "mtime_ns")]
     mtime_ns: Option<i64>,
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "attributes", default, skip_serializing_if = "is_default")]
     pub(super) attributes: Attributes,
 }
 
@@ -134,8 +184,10 @@ pub(super) struct Content {
 /// The place of a small file in its bundle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Slice {
+    #[serde(rename = "offset")]
     pub(super) offset: u64,
     /// The [abbreviated](Digest::abbreviated) digest of the file alone.
+    #[serde(rename = "digest")]
     pub(super) digest: String,
 }
 
@@ -155,44 +207,49 @@ impl Content {
     }
 }
 
-/// A record as it is serialized.
+/// A record as it is serialized. The formats differ in how they list the pieces.
 #[derive(Debug, Serialize, Deserialize)]
-struct Line {
+pub(super) struct Line<P: Default + PartialEq = Vec<Piece>> {
     #[serde(rename = "type")]
     kind: LineKind,
+    #[serde(rename = "path")]
     path: String,
-    #[serde(default, skip_serializing_if = "is_default")]
-    size: u64,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pieces: Vec<Piece>,
-    #[serde(skip_serializing_if = "is_default")]
+    #[serde(rename = "size", default, skip_serializing_if = "is_default")]
+    pub(super) size: u64,
+    #[serde(rename = "pieces", default, skip_serializing_if = "is_default")]
+    pieces: P,
+    #[serde(rename = "slice", skip_serializing_if = "is_default")]
     slice: Option<Slice>,
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "target", default, skip_serializing_if = "is_default")]
     target: String,
     /// What a special file is, or why an entry is unreadable.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "note", default, skip_serializing_if = "is_default")]
     note: String,
-    #[serde(skip_serializing_if = "is_default")]
+    #[serde(rename = "mode", skip_serializing_if = "is_default")]
     mode: Option<u32>,
-    #[serde(skip_serializing_if = "is_default")]
+    #[serde(rename = "owner", skip_serializing_if = "is_default")]
     owner: Option<Owner>,
-    #[serde(skip_serializing_if = "is_default")]
+    #[serde(rename = "mtime_ns", skip_serializing_if = "is_default")]
     mtime_ns: Option<i128>,
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "version", default, skip_serializing_if = "is_default")]
     version: String,
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "properties", default, skip_serializing_if = "is_default")]
     properties: Properties,
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "attributes", default, skip_serializing_if = "is_default")]
     attributes: Attributes,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
 enum LineKind {
+    #[serde(rename = "file")]
     File,
+    #[serde(rename = "directory")]
     Directory,
+    #[serde(rename = "symlink")]
     Symlink,
+    #[serde(rename = "special")]
     Special,
+    #[serde(rename = "unreadable")]
     Unreadable,
 }
 
@@ -265,9 +322,15 @@ impl Line {
             attributes,
         }
     }
+}
+
+impl<P: Default + PartialEq> Line<P> {
+    pub(super) fn is_file(&self) -> bool {
+        self.kind == LineKind::File
+    }
 
     /// Returns `None` if the fields contradict each other.
-    fn into_record(self) -> Option<Record> {
+    pub(super) fn into_record(self, to_pieces: impl FnOnce(P) -> Vec<Piece>) -> Option<Record> {
         let Line {
             kind,
             path,
@@ -283,7 +346,7 @@ impl Line {
             properties,
             attributes,
         } = self;
-        let content = Content { pieces, slice };
+        let content = Content { pieces: to_pieces(pieces), slice };
         if !content.has_size(size) || (size > 0 && kind != LineKind::File) {
             return None;
         }
@@ -390,6 +453,7 @@ impl Writer {
         Ok(Manifest {
             name: name.to_owned(),
             trailer,
+            format: Format::V2,
             file,
             length: self.length,
             longest_line: self.longest_line,
@@ -403,7 +467,8 @@ pub(super) struct Manifest {
     /// The name of the generation.
     pub(super) name: String,
     pub(super) trailer: Trailer,
-    /// Compressed, but not encrypted.
+    format: Format,
+    /// As it is stored, but not encrypted.
     file: File,
     /// The offset of the trailer in the text.
     length: u64,
@@ -411,14 +476,14 @@ pub(super) struct Manifest {
 }
 
 impl Manifest {
-    /// Checks the header, the trailer and the checksum of the compressed manifest in `file`.
+    /// Checks the header, the trailer and the checksum of the manifest in `file`.
     ///
     /// # Errors
     /// Returns [`Kind::Rejected`] if the manifest is damaged.
-    pub(super) fn check(name: &str, file: File) -> Result<Manifest, Error> {
-        let mut lines = Lines::open(name, &file)?;
+    pub(super) fn check(name: &str, format: Format, file: File) -> Result<Manifest, Error> {
+        let mut lines = Lines::open(name, format, &file)?;
         let mut digest = Context::new(&SHA256);
-        digest.update(HEADER);
+        digest.update(format.header());
 
         // Only the trailer is needed whole, so longer lines are read in parts.
         let mut line_start = lines.end;
@@ -439,15 +504,15 @@ impl Manifest {
             }
         }
 
-        let Lines { line, end, .. } = lines;
+        let (line, end) = lines.into_last();
         let is_whole = line.len() as u64 == end - line_start && line.ends_with(b"\n");
-        let trailer: Option<Trailer> = if is_whole { serde_json::from_slice(&line).ok() } else { None };
+        let trailer = if is_whole { format.parse_trailer(&line) } else { None };
         let trailer = trailer.ok_or_else(|| damaged(name, "it has no trailer"))?;
         if Digest::from(digest.finish()) != trailer.sha256 {
             return Err(damaged(name, "it does not match its checksum"));
         }
 
-        Ok(Manifest { name: name.to_owned(), trailer, file, length: line_start, longest_line })
+        Ok(Manifest { name: name.to_owned(), trailer, format, file, length: line_start, longest_line })
     }
 
     /// Returns `true` if reading the records may take more than a few megabytes.
@@ -463,7 +528,7 @@ impl Manifest {
     /// Returns the records. Nothing follows an error.
     pub(super) fn records(&self) -> impl Iterator<Item = Result<Record, Error>> + Send + '_ {
         // Each step takes the reader and puts it back only on success, so an error ends the iteration.
-        let mut state = Some(Lines::open(&self.name, &self.file));
+        let mut state = Some(Lines::open(&self.name, self.format, &self.file));
         std::iter::from_fn(move || {
             let read = state.take()?.and_then(|mut lines| {
                 if lines.end >= self.length {
@@ -494,10 +559,11 @@ impl Read for FileReader<'_> {
     }
 }
 
-/// Reads the lines of a compressed manifest, in bounded memory.
+/// Reads the lines of a manifest, in bounded memory.
 struct Lines<'a> {
     name: &'a str,
-    reader: BufReader<Decoder<'static, BufReader<FileReader<'a>>>>,
+    format: Format,
+    reader: BufReader<Box<dyn Read + Send + 'a>>,
     line: Vec<u8>,
     /// The offset in the text at which `line` ends.
     end: u64,
@@ -506,14 +572,21 @@ struct Lines<'a> {
 
 impl<'a> Lines<'a> {
     /// Reads the header.
-    fn open(name: &'a str, file: &'a File) -> Result<Lines<'a>, Error> {
-        let mut decoder = Decoder::new(FileReader { file, offset: 0 }).map_err(temp_error)?;
-        decoder.window_log_max(MAX_WINDOW_LOG).map_err(temp_error)?;
+    fn open(name: &'a str, format: Format, file: &'a File) -> Result<Lines<'a>, Error> {
+        let stored = FileReader { file, offset: 0 };
+        let text: Box<dyn Read + Send> = match format {
+            Format::V1 => Box::new(stored),
+            Format::V2 => {
+                let mut decoder = Decoder::new(stored).map_err(temp_error)?;
+                decoder.window_log_max(MAX_WINDOW_LOG).map_err(temp_error)?;
+                Box::new(decoder)
+            }
+        };
 
         let mut lines =
-            Lines { name, reader: BufReader::new(decoder), line: Vec::new(), end: 0, last_path: None };
-        lines.advance(HEADER.len() as u64)?;
-        if lines.line != HEADER {
+            Lines { name, format, reader: BufReader::new(text), line: Vec::new(), end: 0, last_path: None };
+        lines.advance(format.header().len() as u64)?;
+        if lines.line != format.header() {
             return Err(damaged(name, "it has no header that this release knows"));
         }
         Ok(lines)
@@ -532,12 +605,16 @@ impl<'a> Lines<'a> {
         Ok(self.reader.fill_buf().map_err(|error| read_error(self.name, error))?.is_empty())
     }
 
+    /// Releases the file, and returns the current line with its end.
+    fn into_last(self) -> (Vec<u8>, u64) {
+        (self.line, self.end)
+    }
+
     fn parse_record(&mut self) -> Result<Record, Error> {
         // The parser's message could quote a whole line.
         let is_whole = self.line.ends_with(b"\n") && is_within_limits(&self.line);
-        let line: Option<Line> = if is_whole { serde_json::from_slice(&self.line).ok() } else { None };
-        let record =
-            line.and_then(Line::into_record).ok_or_else(|| damaged(self.name, "an entry is invalid"))?;
+        let record = if is_whole { self.format.parse_record(&self.line) } else { None };
+        let record = record.ok_or_else(|| damaged(self.name, "an entry is invalid"))?;
 
         let path = record.entry.path_bytes();
         let previous_path = self.last_path.replace(path.to_vec());
@@ -589,7 +666,7 @@ mod tests {
     fn download(bytes: &[u8]) -> Result<Vec<Record>, Error> {
         let mut file = temp_file()?;
         file.write_all(bytes).unwrap();
-        Manifest::check("g", file)?.records().collect()
+        Manifest::check("g", Format::V2, file)?.records().collect()
     }
 
     #[test]
@@ -604,7 +681,7 @@ mod tests {
         assert!(writer.push(Record { entry: long_name, ..record.clone() }).is_err());
         assert!(writer.push(Record::of(record.entry.clone())).is_err());
 
-        let manifest = Manifest::check("g", writer.finish("g").unwrap().file).unwrap();
+        let manifest = Manifest::check("g", Format::V2, writer.finish("g").unwrap().file).unwrap();
         assert!(manifest.has_long_records());
         assert!(manifest.records().eq([Ok(record)]));
     }

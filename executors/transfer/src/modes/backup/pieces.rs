@@ -11,8 +11,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ring::digest::SHA256;
 use serde::{Deserialize, Serialize};
 
+use super::format1;
 use super::keys::Keys;
-use super::manifest::{Content, Manifest, buffer_of, temp_error};
+use super::manifest::{Content, Format, Manifest, buffer_of, temp_error};
 use super::repository::{Directory, OBJECTS};
 use crate::error::{Error, Kind, Origin};
 use crate::store::{Entry, WriteOutcome};
@@ -241,7 +242,8 @@ impl Pieces {
         self.index_of(digest).map(|index| self.entry(index)).transpose()
     }
 
-    /// Stores an object unless it is there already.
+    /// Stores an object unless it is there already. One of format 1 is replaced, because the generations of both
+    /// formats can then read it, and the new one needs no reader of format 1.
     pub(super) fn store(&self, NewObject { content, mut frame }: NewObject) -> Result<Piece, Error> {
         let digest = self.keys.digest(&content);
         let size = saturate(content.len() as u64);
@@ -262,10 +264,12 @@ impl Pieces {
         let stored_size = self.keys.sealed_len(frame.len());
         let piece = Piece { digest, size, stored_size: saturate(stored_size as u64) };
 
+        let is_readable = || matches!(self.fetch(digest), Ok((Format::V2, _)));
+
         // Another release of the compressor may have written an intact object of another length.
         if let Some(listed) = listed
             && listed != piece
-            && self.read(digest).is_ok()
+            && is_readable()
         {
             return Ok(listed);
         }
@@ -274,8 +278,9 @@ impl Pieces {
         let is_first = self.added.lock().unwrap_or_else(PoisonError::into_inner).insert(digest);
 
         // After a power loss, a file that was never synced can have its name and its length, but not its content.
-        let is_intact =
-            || listed == Some(piece) && (!self.directory.is_file_system() || self.read(digest).is_ok());
+        // An object that is as long as its content may be of format 1.
+        let length_suffices = !self.directory.is_file_system() && piece.stored_size != size;
+        let is_intact = || listed == Some(piece) && (length_suffices || is_readable());
         if is_first && !is_intact() {
             let mut stored = content;
             stored.clear();
@@ -284,20 +289,26 @@ impl Pieces {
                 .seal(&format!("{OBJECTS}{}", digest.path()), frame.as_slice(), &mut stored)
                 .map_err(failed)?;
             drop(frame);
-            self.upload(digest, &stored)?;
+            self.upload(piece, &stored)?;
         }
         Ok(piece)
     }
 
-    fn upload(&self, digest: Digest, bytes: &[u8]) -> Result<(), Error> {
+    fn upload(&self, Piece { digest, size, .. }: Piece, bytes: &[u8]) -> Result<(), Error> {
         let path = digest.path();
         let faulty = self.listed(digest)?;
         let mut existing = faulty.clone();
         let mut failure =
             Error::new(Kind::Conflict, format!("cannot write objects/{path}: it keeps changing"));
         for _ in 0..MAX_ATTEMPTS {
+            let written = match &existing {
+                // Generations of format 1 may depend on this file.
+                Some(file) if file.size == u64::from(size) => self.directory.replace(file, bytes),
+                _ => self.directory.put(&path, bytes, existing.as_ref()),
+            };
+
             // A concurrent backup may be storing the same object.
-            match self.directory.put(&path, bytes, existing.as_ref()) {
+            match written {
                 Ok(WriteOutcome::Done { .. }) => return Ok(()),
                 Ok(WriteOutcome::Changed) => {}
                 Err(error @ Error { kind: Kind::NotFound | Kind::Disk, .. }) => failure = error,
@@ -318,6 +329,11 @@ impl Pieces {
     /// # Errors
     /// The origin is [`Origin::IntegrityCheck`] only if the object is missing or damaged.
     pub(super) fn read(&self, digest: Digest) -> Result<Vec<u8>, Error> {
+        self.fetch(digest).map(|(_, content)| content)
+    }
+
+    /// Like [`Pieces::read`], but also returns the format in which the object is stored.
+    fn fetch(&self, digest: Digest) -> Result<(Format, Vec<u8>), Error> {
         let path = digest.path();
         let fault = |cause| {
             Error::new(Kind::Rejected, format!("objects/{path} {cause} in the backup"))
@@ -340,24 +356,32 @@ impl Pieces {
 
             let mut stored = buffer_of(file.size);
             if self.directory.read(&file, 0, &mut stored)?.is_some()
-                && let Some(content) = self.decode(digest, stored)
+                && let Some(object) = self.decode(digest, stored)
             {
-                return Ok(content);
+                return Ok(object);
             }
         }
         Err(fault("is damaged"))
     }
 
     /// Returns `None` unless `stored` is the object with this name.
-    fn decode(&self, digest: Digest, stored: Vec<u8>) -> Option<Vec<u8>> {
+    fn decode(&self, digest: Digest, stored: Vec<u8>) -> Option<(Format, Vec<u8>)> {
         let mut frame = Vec::with_capacity(stored.len());
         self.keys.open(&format!("{OBJECTS}{}", digest.path()), stored.as_slice(), &mut frame).ok()?;
         drop(stored);
 
+        // The content of an object of format 1 may itself be a frame, so only the digest tells the formats apart.
+        if let Some(content) = self.decompress(digest, &frame) {
+            return Some((Format::V2, content));
+        }
+        (self.keys.id().is_none() && format1::is_object(digest, &frame)).then_some((Format::V1, frame))
+    }
+
+    fn decompress(&self, digest: Digest, frame: &[u8]) -> Option<Vec<u8>> {
         // Decompression fails rather than exceed the capacity, whatever the frame claims.
-        let claimed = zstd::zstd_safe::get_frame_content_size(&frame).ok()?;
+        let claimed = zstd::zstd_safe::get_frame_content_size(frame).ok()?;
         let capacity = usize::try_from(claimed.unwrap_or(u64::MAX).min(MAX_OBJECT_SIZE)).ok()?;
-        let content = zstd::bulk::decompress(&frame, capacity).ok()?;
+        let content = zstd::bulk::decompress(frame, capacity).ok()?;
         (self.keys.digest(&content) == digest).then_some(content)
     }
 

@@ -8,15 +8,16 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use berth_transfer_spec::Store;
 use jiff::Timestamp;
 
 use super::capture::reason_of;
-use super::envelope;
 use super::generation::{self, Generation, Selector};
 use super::keys::Keys;
-use super::manifest::{Manifest, Trailer, damaged, temp_error, temp_file};
+use super::manifest::{Format, Manifest, Trailer, damaged, temp_error, temp_file};
 use super::parallel::map_in_order;
 use super::pieces::Pieces;
+use super::{envelope, format1};
 use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::TransferSpec;
@@ -185,7 +186,7 @@ impl Repository {
     }
 
     fn is_own(&self, file: &Entry) -> bool {
-        split_file_name(file).1 == self.extension()
+        split_file_name(file).1 == self.extension() || (format_of(file) == Format::V1 && !self.is_encrypted())
     }
 
     /// Fails unless all manifests have this backup's key. Passing over one would have its objects deleted, and
@@ -195,7 +196,7 @@ impl Repository {
         let Some(foreign) = files.iter().find(|file| !is_own(file)) else { return Ok(()) };
 
         let (cause, remedy) = match split_file_name(foreign).1 {
-            PLAIN_EXTENSION => (
+            PLAIN_EXTENSION | format1::EXTENSION => (
                 "is not encrypted",
                 "if the location was written with a key, it has been tampered with, so do not restore from it; \
                  otherwise, encrypted backups need a new location",
@@ -297,7 +298,7 @@ impl Repository {
             BufReader::with_capacity(capacity, Download { directory: &self.generations, file, offset: 0 });
         let frame = temp_file()?;
         match self.keys.open(&format!("{GENERATIONS}{}", file.path), stored, &frame) {
-            Ok(()) => Manifest::check(name, frame),
+            Ok(()) => Manifest::check(name, format_of(file), frame),
             Err(error @ envelope::Error::NotAuthentic) => Err(damaged(name, error)),
             Err(envelope::Error::Io(error)) => Err(error.downcast::<Error>().unwrap_or_else(temp_error)),
         }
@@ -361,6 +362,10 @@ impl Repository {
 /// Splits the file name of a manifest into the name of its generation and its extension.
 fn split_file_name(file: &Entry) -> (&str, &str) {
     file.path.split_once('.').unwrap_or((&file.path, ""))
+}
+
+fn format_of(manifest: &Entry) -> Format {
+    if split_file_name(manifest).1 == format1::EXTENSION { Format::V1 } else { Format::V2 }
 }
 
 /// Reads a stored manifest. Its I/O errors wrap those of [`Repository::manifest`].
@@ -451,10 +456,28 @@ impl Directory {
         bytes: &[u8],
         existing: Option<&Entry>,
     ) -> Result<WriteOutcome, Error> {
+        self.ends.sink.put(&self.new_entry(path, bytes), bytes, existing)
+    }
+
+    /// Overwrites a file in such a way that a power loss leaves the old or the new content.
+    pub(super) fn replace(&self, existing: &Entry, bytes: &[u8]) -> Result<WriteOutcome, Error> {
+        if Store::of(&self.spec.to) != Some(Store::Disk) {
+            return self.put(&existing.path, bytes, Some(existing));
+        }
+
+        // A local file is synced before it is renamed only if it is written in parts.
+        let file = self.new_entry(&existing.path, bytes);
+        let parts = self.ends.sink.begin(&file, file.size, Some(existing))?;
+        let value = copy::digest::part(0, bytes);
+        parts.put(0, bytes, value)?;
+        parts.finish(&[value], &blake3::hash(bytes))
+    }
+
+    fn new_entry(&self, path: &str, bytes: &[u8]) -> Entry {
         let size = bytes.len() as u64;
         let version = self.writer.clone();
         let modified = Some(Timestamp::now());
-        self.ends.sink.put(&Entry { size, version, modified, ..Entry::at(path.into()) }, bytes, existing)
+        Entry { size, version, modified, ..Entry::at(path.into()) }
     }
 
     /// Writes a file without a time or a version, so that the store's own clock dates it.

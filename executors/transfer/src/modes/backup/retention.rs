@@ -5,25 +5,20 @@ use super::generation::Generation;
 use super::lease::{Lease, Purpose};
 use super::parallel::map_in_order;
 use super::repository::Repository;
-use super::series;
+use super::{Backup, series};
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 
-/// Applies retention after the generation `own` has been written. `released` is the result of deleting the
+/// Applies retention after a backup has written its generation. `released` is the result of deleting the
 /// backup's lease. Returns the number of deleted generations.
 ///
 /// Nothing that this reports fails an `exact` backup, because the generation is as it should be.
-pub(super) fn apply(
-    spec: &TransferSpec,
-    repository: &Repository,
-    policy: Policy,
-    own: &str,
-    released: Result<(), Error>,
-) -> Result<u64, Error> {
+pub(super) fn apply(backup: &Backup<'_>, policy: Policy, released: Result<(), Error>) -> Result<u64, Error> {
+    let Backup { spec, repository, name: own, origin, .. } = backup;
     let skip = |cause: &Error| spec.report.notice(format_args!("retention was skipped: {cause}"));
 
     let generations = repository.generations()?;
-    let Some(written) = generations.iter().find(|generation| generation.name == own) else {
+    let Some(written) = generations.iter().find(|generation| generation.name == *own) else {
         let cause = "a concurrent backup with a later time has already deleted it";
         spec.report.warn(format_args!("generation {own} is not retained: {cause}"));
         return Ok(0);
@@ -39,7 +34,8 @@ pub(super) fn apply(
         return Ok(0);
     }
 
-    let decision = expiry::decide(&generations, policy, own);
+    let adopted = origin.adopt(&generations, &written.trailer.scope, &spec.report);
+    let decision = expiry::decide(&adopted, policy, own);
     report(spec, repository, &generations, &decision);
 
     if let Err(cause) = series::ensure_owns(&written.trailer, &generations, repository.location()) {

@@ -113,7 +113,7 @@ pub(super) fn find_foreign<'a>(own: &str, generations: &'a [Generation]) -> Opti
 }
 
 fn claims_location(generation: &Generation) -> bool {
-    !generation.is_damaged && !generation.trailer.trial
+    !generation.is_damaged && !generation.trailer.trial && generation.trailer.origin.is_none()
 }
 
 /// The files that a backup selects.
@@ -121,18 +121,29 @@ fn claims_location(generation: &Generation) -> bool {
 #[serde(default)]
 pub(super) struct Scope {
     /// A hash of the resolved source. The versions of files are comparable only within one source.
+    #[serde(rename = "source")]
     pub(super) source: String,
     /// The same, but of the source's template if that has variables that differ between runs.
+    #[serde(rename = "source_template")]
     pub(super) source_template: String,
+    #[serde(rename = "include")]
     pub(super) include: Vec<String>,
+    #[serde(rename = "exclude")]
     pub(super) exclude: Vec<String>,
     /// The template of each pattern, if a job has made the backup.
+    #[serde(rename = "include_templates")]
     pub(super) include_templates: Vec<String>,
+    #[serde(rename = "exclude_templates")]
     pub(super) exclude_templates: Vec<String>,
+    #[serde(rename = "changes")]
     pub(super) changes: Changes,
+    #[serde(rename = "min_size")]
     pub(super) min_size: u64,
+    #[serde(rename = "max_size")]
     pub(super) max_size: Option<u64>,
+    #[serde(rename = "newer_than_ms")]
     pub(super) newer_than_ms: Option<u64>,
+    #[serde(rename = "older_than_ms")]
     pub(super) older_than_ms: Option<u64>,
 }
 
@@ -142,8 +153,11 @@ pub(super) struct Scope {
 /// selection. Otherwise, every generation would be the last of its scope.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Changes {
+    #[serde(rename = "source")]
     source: u8,
+    #[serde(rename = "include")]
     include: u8,
+    #[serde(rename = "exclude")]
     exclude: u8,
 }
 

@@ -238,7 +238,7 @@ fn difference(
     if entry.mode != stored.mode || entry.owner != stored.owner {
         return Ok(Some("its mode or owner differs"));
     }
-    if !stored.attributes.are_kept_in(&entry.attributes) {
+    if !stored.has_unknown_attributes && !stored.attributes.are_kept_in(&entry.attributes) {
         return Ok(Some("its extended attributes or its ACL differ"));
     }
     Ok(None)

@@ -151,9 +151,14 @@ fn read_if_permitted(
     destination: &mut dyn Destination,
 ) -> Result<Option<Checkpoint>, Error> {
     let ready = if spec.options.mode == Mode::Copy { destination.require_checkpoints() } else { Ok(()) };
-    match ready.and_then(|()| Checkpoint::read(destination, None)) {
-        Err(Error { kind: Kind::AccessDenied | Kind::Invalid, .. }) => Ok(None),
-        read => read.map(Some),
+    let stored = match ready.and_then(|()| destination.checkpoints(None)) {
+        Err(Error { kind: Kind::AccessDenied | Kind::Invalid, .. }) => return Ok(None),
+        stored => stored?,
+    };
+
+    match Checkpoint::new(stored, destination) {
+        Err(Error { kind: Kind::AccessDenied, .. }) => Ok(None),
+        checkpoint => checkpoint.map(Some),
     }
 }
 

@@ -33,6 +33,7 @@ use super::advise;
 use super::load::Load;
 use super::tally::{Stored, Tally, Versions};
 use super::transform::Mask;
+use crate::canonical::Canonical as _;
 use crate::copy::Summary;
 use crate::error::{self, Error};
 use crate::spec::options::{Lookback, Options, Verify};
@@ -243,7 +244,7 @@ pub(super) fn load_id(spec: &TransferSpec) -> Result<String, Error> {
         &transforms.drop,
         casts,
     );
-    Ok(checkpoint::id(&format!("{source:?} {values:?}")))
+    Ok(checkpoint::id(&format!("{} {}", source.canonical(), values.canonical())))
 }
 
 /// How a load finds the updates that are older than its lookback.

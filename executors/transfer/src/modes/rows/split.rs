@@ -26,6 +26,7 @@ use jiff::Timestamp;
 use super::load::{self, Draft, Load};
 use super::source::{self, Input, RowSource};
 use super::{columns_of, destination_table, incremental, sql};
+use crate::canonical::Canonical;
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::report::Report;
@@ -103,8 +104,8 @@ impl Identity {
     }
 }
 
-fn digest(value: &impl std::fmt::Debug) -> String {
-    blake3::hash(format!("{value:?}").as_bytes()).to_hex()[..32].to_owned()
+fn digest(value: &impl Canonical) -> String {
+    blake3::hash(value.canonical().as_bytes()).to_hex()[..32].to_owned()
 }
 
 /// Disconnects the earlier attempts of this task, which would keep their locks forever if their node is frozen. Each
@@ -233,7 +234,7 @@ fn resume<'a>(
 ) -> Result<Option<Load<'a>>, Error> {
     let mut table = source::require_table(spec, source::read_settings(spec))?;
     if let Some(splittable) = table.as_splittable() {
-        splittable.join(&plan.shared);
+        splittable.join(&plan.shared)?;
     }
 
     let source = RowSource::new(spec, Input::table(spec, table, None)?, &plan.absent_fields)?;

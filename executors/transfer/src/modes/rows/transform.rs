@@ -17,9 +17,11 @@ use std::collections::HashSet;
 use std::fs;
 
 use berth_transfer_spec::Store;
+use berth_transfer_spec::cast::Cast;
 use ring::hmac;
 
 use super::lookup::LookupTable;
+use crate::canonical::Canonical as _;
 use crate::error::Error;
 use crate::format::html;
 use crate::format::json::read_scalar;
@@ -342,7 +344,7 @@ pub(crate) fn settings(spec: &TransferSpec) -> Result<Settings, Error> {
     transforms.extend(add.iter().map(|(name, _)| format!("`add {name}`")));
 
     losses.extend(drop.iter().map(|name| format!("`drop {name}`")));
-    let digest = |cast| blake3::hash(format!("{cast:?}").as_bytes()).to_string();
+    let digest = |cast: &Cast| blake3::hash(cast.canonical().as_bytes()).to_string();
     losses.extend(
         spec.options
             .casts

@@ -35,11 +35,16 @@ use crate::task::progress::Counts;
 /// The content of a position file.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Claim {
+    #[serde(rename = "source")]
     source: String,
+    #[serde(rename = "start")]
     start: Option<String>,
+    #[serde(rename = "end")]
     end: String,
     /// A batch without rows has no data file.
+    #[serde(rename = "has_rows")]
     has_rows: bool,
+    #[serde(rename = "settings")]
     settings: Settings,
 }
 

@@ -32,7 +32,7 @@ use crate::spec::options::{Options, RowsMode};
 use crate::table::column::{Column, Field};
 use crate::table::query::without_terminator;
 use crate::table::rows::{self, Row, Rows};
-use crate::table::split::Splittable;
+use crate::table::split::{Splittable, unreadable_plan};
 use crate::table::{Count, Destination, Export, Import, Layout, Omission, ReadBack, ReadSettings, Table};
 pub(crate) use batch::Batch;
 use process::{Process, Program};
@@ -544,8 +544,14 @@ impl Splittable for Connector {
         Ok(serde_json::json!(self.columns).to_string())
     }
 
-    fn join(&mut self, shared: &str) {
-        self.columns = serde_json::from_str::<Vec<_>>(shared).ok().filter(|all| columns::are_valid(all));
+    fn join(&mut self, shared: &str) -> Result<(), Error> {
+        let stored: Option<Vec<_>> = serde_json::from_str(shared).map_err(unreadable_plan)?;
+        if stored.as_ref().is_some_and(|all| !columns::are_valid(all)) {
+            return Err(unreadable_plan("its columns are invalid"));
+        }
+
+        self.columns = stored;
+        Ok(())
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) fn poll(poller: &mut Messages, dir: &Path) -> Result<Batch<Vec<Receip
     let options = Options { concurrency: 1, retry_timeout: RETRY_TIMEOUT, ..Options::default() };
     let queue = AzQueue::open(location, &connection, name, &options)?;
 
-    let reported: Vec<Receipt> = poller.state().unwrap_or_default();
+    let reported: Vec<Receipt> = poller.state()?.unwrap_or_default();
     for receipt in &reported {
         if !poller.rejected.contains(&receipt.id) {
             queue.delete(receipt)?;

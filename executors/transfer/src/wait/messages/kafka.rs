@@ -18,8 +18,10 @@ const EVENTS_MAX: usize = 200;
 /// A position of the bundled Kafka connector.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Position {
+    #[serde(rename = "topic_id")]
     topic_id: String,
     /// The next offset of each partition.
+    #[serde(rename = "offsets")]
     offsets: Vec<u64>,
 }
 
@@ -31,7 +33,7 @@ pub(super) fn poll(poller: &Messages, dir: &Path) -> Result<Batch<Position>, Err
 
     let failed = |cause: String| Error::invalid(format!("cannot poll {location}: {cause}"));
     let end = serde_json::from_str(&end).map_err(|error| failed(format!("invalid position: {error}")))?;
-    advance(poller.state(), end).map_err(failed)
+    advance(poller.state()?, end).map_err(failed)
 }
 
 /// Returns the events between two positions, and the position after these events.

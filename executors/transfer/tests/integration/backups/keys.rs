@@ -94,7 +94,7 @@ fn wrong_missing_or_unexpected_key_changes_nothing() -> Result<()> {
 #[test]
 fn manifest_of_an_unknown_format_protects_its_objects() -> Result<()> {
     let workspace = source("echo 1 > a")?;
-    workspace.write("bk/generations/2026-01-31T03-00-00Z-5f0c2a91d3e7.ndjson", "{}\n")?;
+    workspace.write("bk/generations/2026-01-31T03-00-00Z-5f0c2a91d3e7.cbor", "{}\n")?;
     workspace.run(BACKUP)?.expect(exit::INVALID, "unknown format").map(drop)
 }
 

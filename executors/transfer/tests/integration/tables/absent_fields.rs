@@ -26,6 +26,7 @@ pub(super) const CASES: &[Case] = &[
     another_source_leaves_the_column_and_warns,
     transformations_accept_an_absent_field,
     strings_stay_strings_in_a_json_column,
+    unreadable_checkpoint_fails_the_load,
 ];
 
 #[test]
@@ -199,6 +200,21 @@ fn required_column_has_a_remedy(servers: &Servers) -> Result<()> {
         )?;
         users.merge("users.ndjson", r#"{"id":2}"#, "drop mail")?;
         users.expect("mail", "ann@x;none")?;
+    }
+    Ok(())
+}
+
+fn unreadable_checkpoint_fails_the_load(servers: &Servers) -> Result<()> {
+    for users in create_users(servers, "unreadable")? {
+        let Users { scheme, connection, .. } = users;
+        users.merge("unreadable.ndjson", WITH_MAIL, "")?;
+        servers
+            .sql(connection, "INSERT INTO berth_checkpoints VALUES ('unreadable', 'watermark/0', '{}')")?;
+
+        servers.write("unreadable.ndjson", WITHOUT_MAIL)?;
+        let from_to = format!("unreadable.ndjson -> {scheme}://{connection}/unreadable");
+        servers.copy(&from_to, "rows merge", exit::INVALID, "checkpoint `watermark/0`")?;
+        users.expect("name", "Ann")?;
     }
     Ok(())
 }

@@ -34,20 +34,29 @@ const STAGING_HASH_DIGITS: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Plan {
     /// A digest of the run and its spec.
+    #[serde(rename = "owner")]
     pub(super) owner: String,
     /// A digest of the columns on both sides.
+    #[serde(rename = "layout")]
     pub(super) layout: String,
     /// When the plan was made.
+    #[serde(rename = "time")]
     pub(super) time: String,
+    #[serde(rename = "tasks")]
     pub(super) tasks: u32,
     /// `None` stands for all rows of a source that cannot be split.
+    #[serde(rename = "splits")]
     pub(super) splits: Vec<Option<String>>,
     /// The result of [`crate::table::split::Splittable::share`].
+    #[serde(rename = "shared")]
     pub(super) shared: String,
+    #[serde(rename = "has_created_table")]
     pub(super) has_created_table: bool,
     /// The fields that no document has, but whose columns are written.
+    #[serde(rename = "absent_fields")]
     pub(super) absent_fields: Vec<String>,
     /// What the source does not represent, and what else was reported before the first row.
+    #[serde(rename = "report")]
     pub(super) report: Totals,
 }
 
@@ -64,32 +73,43 @@ impl Plan {
 /// The completion marker of a split, which is committed with its rows.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Marker {
+    #[serde(rename = "rows")]
     pub(super) rows: u64,
+    #[serde(rename = "bytes")]
     pub(super) bytes: u64,
     /// The snapshot that the rows are from, and their checksum in it.
+    #[serde(rename = "snapshot")]
     pub(super) snapshot: Option<String>,
+    #[serde(rename = "checksum")]
     pub(super) checksum: Option<String>,
     /// What casts and lookups have counted.
+    #[serde(rename = "counters")]
     pub(super) counters: Vec<u64>,
 }
 
 /// Why a plan must not be continued.
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
 pub(super) enum End {
+    #[serde(rename = "published")]
     Published,
     /// Its staging tables are being dropped, or no longer fit the columns.
+    #[serde(rename = "obsolete")]
     Obsolete,
     /// A task has failed with this message, and another attempt would fail too.
+    #[serde(rename = "failed")]
     Failed(String),
 }
 
 /// The result of a run's load, which is committed with the rows of the table.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Receipt {
+    #[serde(rename = "rows")]
     pub(super) rows: u64,
+    #[serde(rename = "bytes")]
     pub(super) bytes: u64,
+    #[serde(rename = "data_version")]
     pub(super) data_version: Option<String>,
+    #[serde(rename = "report")]
     pub(super) report: Totals,
 }
 
@@ -146,10 +166,8 @@ impl<'t> PlanStore<'t> {
 
         let mut markers = BTreeMap::new();
         for (name, value) in &records {
-            if let Some(suffix) = name.strip_prefix(MARKER)
-                && let Ok(number) = suffix.parse::<usize>()
-            {
-                markers.insert(number, self.parse::<Marker>(value)?);
+            if let Some(number) = name.strip_prefix(MARKER) {
+                markers.insert(self.parse::<usize>(number)?, self.parse::<Marker>(value)?);
             }
         }
 

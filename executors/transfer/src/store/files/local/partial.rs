@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
-use std::io::{self, Write};
+use std::io::{self, Read as _, Write};
 use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, PoisonError};
 
@@ -52,8 +52,10 @@ impl<'a> PartialFile<'a> {
         }
 
         let header = format!("{} {part_size}", source.fingerprint());
-        // A manifest that cannot be read records no parts, so the file starts over.
-        let text = io::read_to_string(&manifest).unwrap_or_default();
+        // A crash can leave any bytes in the manifest. Such lines record no parts.
+        let mut bytes = Vec::new();
+        manifest.read_to_end(&mut bytes)?;
+        let text = String::from_utf8_lossy(&bytes);
         let mut lines = text.lines();
 
         // The recorded parts are valid only for the same version of the source and the same part size.

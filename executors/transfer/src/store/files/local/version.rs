@@ -13,6 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use rustix::fs::XattrFlags;
 use rustix::io::Errno;
 
+use crate::canonical::Canonical as _;
 use crate::store::Entry;
 use crate::store::acl::Acl;
 use crate::store::attributes::Class;
@@ -65,9 +66,10 @@ pub(super) fn settle(entry: &Entry) {
 /// got all that this user could set.
 pub(super) fn seal(copy: &Entry, source: &Entry) -> String {
     let user = rustix::process::geteuid().as_raw();
-    let owner = copy.owner.map(|owner| (owner.uid, owner.gid));
+    let mode = copy.mode.canonical();
+    let owner = copy.owner.map(|owner| (owner.uid, owner.gid)).canonical();
     let mut hasher = blake3::Hasher::new();
-    hasher.update(format!("{} {user} {:?} {owner:?}", source.fingerprint(), copy.mode).as_bytes());
+    hasher.update(format!("{} {user} {mode} {owner}", source.fingerprint()).as_bytes());
 
     for (name, mut value) in copy.attributes.extended().filter(|(name, _)| Class::of(name) != Class::Label) {
         // The owner's rights are set after the record, and are covered by the mode.

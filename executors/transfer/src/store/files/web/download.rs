@@ -17,6 +17,7 @@ use ureq::http::Method;
 use ureq::{Body, BodyReader};
 
 use super::url::{Address, masked};
+use crate::canonical::Canonical as _;
 use crate::error::{Error, Kind};
 use crate::http::{Class, ErrorResponse, Headers, PreparedRequest, Response, Service};
 use crate::spec::options::Options;
@@ -55,7 +56,8 @@ impl Client {
 
     /// Returns the version of a file. A validator identifies a version only together with its URL.
     pub(super) fn version(&self, head: &Head) -> Option<String> {
-        let identity = format!("{} {:?} {}", self.address.url, head.location, head.validator.as_ref()?);
+        let identity =
+            format!("{} {} {}", self.address.url, head.location.canonical(), head.validator.as_ref()?);
         Some(blake3::hash(identity.as_bytes()).to_string())
     }
 

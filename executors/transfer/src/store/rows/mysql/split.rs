@@ -34,7 +34,9 @@ impl Splittable for Mysql {
         Ok(String::new())
     }
 
-    fn join(&mut self, _: &str) {}
+    fn join(&mut self, _: &str) -> Result<(), Error> {
+        Ok(())
+    }
 
     fn snapshot_id(&mut self) -> Result<Option<String>, Error> {
         self.conn.query_first("SELECT uuid()").map_err(|error| self.failed(&error))

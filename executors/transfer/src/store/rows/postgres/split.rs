@@ -26,8 +26,9 @@ impl Splittable for Postgres {
         self.query_text("SELECT pg_export_snapshot()")
     }
 
-    fn join(&mut self, shared: &str) {
+    fn join(&mut self, shared: &str) -> Result<(), Error> {
         self.shared_snapshot = Some(shared.to_owned());
+        Ok(())
     }
 
     fn snapshot_id(&mut self) -> Result<Option<String>, Error> {

@@ -36,8 +36,13 @@ impl Index {
         self.settings.get(name)?.as_str()
     }
 
-    fn state(&self) -> Option<State> {
-        State::deserialize(&self.mappings["_meta"][STATE_KEY]).ok()
+    fn state(&self) -> Result<Option<State>, Error> {
+        Option::deserialize(&self.mappings["_meta"][STATE_KEY]).map_err(|error| {
+            let name = &self.name;
+            Error::invalid(format!(
+                "cannot read `_meta.{STATE_KEY}` of index {name}: {error}; correct or delete it"
+            ))
+        })
     }
 }
 
@@ -46,9 +51,12 @@ impl Index {
 #[serde(default)]
 pub(crate) struct State {
     /// The fields that the document IDs are made of. Empty if the rows had no key.
+    #[serde(rename = "key")]
     pub(crate) key: Option<Vec<String>>,
     /// A digest of the definition of each top-level field that a transfer derived from its source.
+    #[serde(rename = "derived")]
     pub(crate) derived: BTreeMap<String, String>,
+    #[serde(rename = "checkpoints")]
     pub(crate) checkpoints: Checkpoints,
 }
 
@@ -82,7 +90,8 @@ impl Search {
 
         // A rollover does not copy `_meta` to the new backing index, so use the newest index that has a
         // state.
-        let state = indexes.iter().rev().find_map(Index::state).unwrap_or_default();
+        let state = indexes.iter().rev().find_map(|index| index.state().transpose());
+        let state = state.transpose()?.unwrap_or_default();
         let Some(index) = indexes.pop() else { return Ok(None) };
 
         let is_view = |alias: &Value| {
@@ -219,5 +228,22 @@ impl Search {
 pub(super) fn remove_state(mappings: &mut Value) {
     if let Some(meta) = mappings.get_mut("_meta").and_then(Value::as_object_mut) {
         meta.remove(STATE_KEY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn state_keeps_its_names_and_is_never_taken_for_missing() {
+        let state = |meta| Index { mappings: json!({ "_meta": meta }), ..Index::default() }.state();
+
+        let stored = json!({ "key": ["id"], "derived": { "id": "0f" }, "checkpoints": { "receipt/1": "2" } });
+        assert_eq!(json!(state(json!({ "berth": stored })).unwrap()), stored);
+        assert_eq!(state(json!({ "other": 1 })), Ok(None));
+        assert!(state(json!({ "berth": { "checkpoints": [] } })).is_err());
     }
 }
