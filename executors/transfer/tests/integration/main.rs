@@ -18,6 +18,7 @@ mod objects;
 mod pages;
 mod privacy;
 mod queues;
+mod releases;
 mod remote;
 mod round_trip_files;
 mod round_trip_tables;

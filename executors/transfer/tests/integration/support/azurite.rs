@@ -1,6 +1,7 @@
 //! Azurite, the Azure Storage emulator. `BERTH_TEST_AZURITE` is `azurite-blob`, with `azurite-table` and
 //! `azurite-queue` in the same directory.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
@@ -24,9 +25,11 @@ pub(crate) struct AzuriteOptions<'a> {
     pub(crate) tables: bool,
     /// Further arguments, such as `--oauth basic`. With `--cert` and `--key`, the endpoints use HTTPS.
     pub(crate) arguments: &'a [&'a str],
+    /// The directory with the data of an earlier instance. Without one, the data is kept in memory.
+    pub(crate) data: Option<&'a Path>,
 }
 
-/// One service with two accounts, which keeps its data in memory.
+/// One service with two accounts.
 pub(crate) struct Azurite {
     pub(crate) server: Server,
     accounts: [AzureAccount; 2],
@@ -44,23 +47,24 @@ impl Azurite {
     }
 
     pub(crate) fn start_with(options: &AzuriteOptions<'_>) -> Result<Option<Azurite>> {
-        let (service, kind) = if options.tables { ("table", "aztable") } else { ("blob", "az") };
-        Azurite::start_service(service, kind, options)
+        Azurite::start_service(if options.tables { "table" } else { "blob" }, options)
     }
 
     pub(crate) fn start_queues() -> Result<Option<Azurite>> {
-        Azurite::start_service("queue", "azqueue", &AzuriteOptions::default())
+        Azurite::start_service("queue", &AzuriteOptions::default())
     }
 
-    fn start_service(
-        service: &str,
-        kind: &'static str,
-        options: &AzuriteOptions<'_>,
-    ) -> Result<Option<Azurite>> {
+    /// Starts the `blob`, `queue` or `table` service.
+    pub(crate) fn start_service(service: &str, options: &AzuriteOptions<'_>) -> Result<Option<Azurite>> {
         let Some(program) = require_variable("BERTH_TEST_AZURITE") else { return Ok(None) };
         let home = tempfile::tempdir()?;
         let port = free_port();
 
+        let kind = match service {
+            "queue" => "azqueue",
+            "table" => "aztable",
+            _ => "az",
+        };
         let scheme = if options.arguments.contains(&"--cert") { "https" } else { "http" };
         let accounts = ACCOUNTS.map(|name| AzureAccount {
             name: name.to_owned(),
@@ -71,7 +75,11 @@ impl Azurite {
         let keys = accounts.each_ref().map(|account| format!("{}:{}", account.name, account.key()));
 
         let mut command = Command::new(program.with_file_name(format!("azurite-{service}")));
-        command.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry", "--inMemoryPersistence"]);
+        command.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry"]);
+        match options.data {
+            Some(dir) => command.arg("--location").arg(dir),
+            None => command.arg("--inMemoryPersistence"),
+        };
         command.arg(format!("--{service}Host")).arg("127.0.0.1");
         command.arg(format!("--{service}Port")).arg(port.to_string());
         command.args(options.arguments).env("AZURITE_ACCOUNTS", keys.join(";")).current_dir(&home);
