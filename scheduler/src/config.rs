@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use berth_raft::config::Settings;
 use berth_raft::membership::MemberId;
-use berth_raft::node::INITIALIZED_MARKER;
 use berth_tls::CertificateFiles;
 use berth_types::id::ClusterId;
 
@@ -75,15 +74,6 @@ pub enum Bootstrap {
     },
     /// The first server of [`formation::Config::peers`], which [`formation::wait`] has allowed to found a cluster.
     Found { cluster: ClusterId },
-    /// An initial member of a new cluster without TLS. All of them must be started with the same list. The `berth`
-    /// program does not use this, but it lets tests start several servers in one process.
-    Initial {
-        cluster: String,
-        /// The ID of this member in `members`.
-        id: MemberId,
-        /// All initial members, with their peer addresses.
-        members: Vec<(MemberId, String)>,
-    },
     /// A member that was added to an existing cluster by its leader.
     Join {
         /// The ID that the leader has assigned.
@@ -99,7 +89,7 @@ impl Bootstrap {
     pub fn member(&self) -> MemberId {
         match self {
             Bootstrap::Standalone { .. } | Bootstrap::Found { .. } => FIRST_MEMBER,
-            Bootstrap::Initial { id, .. } | Bootstrap::Join { id, .. } => *id,
+            Bootstrap::Join { id, .. } => *id,
         }
     }
 }
@@ -107,24 +97,16 @@ impl Bootstrap {
 /// An invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The number of initial members is unsupported. Even numbers are rejected, because the extra member adds
-    /// no fault tolerance.
-    #[error("a cluster must have 1, 3 or 5 initial servers, not {0}")]
-    Size(usize),
-    #[error("server {0} is not in the list of servers")]
-    NotListed(MemberId),
     #[error("duplicate `{0}` in the list of servers")]
     Duplicate(String),
     #[error("server IDs start at 1")]
     ZeroId,
-    /// An initial member's address has no fixed port, so its peers could not connect to it.
-    #[error("initial servers need a fixed port, but server {0} has none")]
+    /// A member's address has no fixed port, so its peers could not connect to it.
+    #[error("the servers of a cluster need a fixed port, but server {0} has none")]
     NoPort(MemberId),
     /// The node lease is so short that healthy nodes would be declared lost.
     #[error("the node lease must last at least three heartbeat intervals")]
     ShortLease,
-    #[error("cannot read {path}: {cause}")]
-    Unreadable { path: PathBuf, cause: String },
 }
 
 impl Config {
@@ -139,19 +121,6 @@ impl Config {
 
         match &self.bootstrap {
             Bootstrap::Standalone { .. } | Bootstrap::Found { .. } => Ok(()),
-            Bootstrap::Initial { id, members, .. } => {
-                // On later starts, the list only helps to find members that have moved.
-                let marker = self.data_dir.join(INITIALIZED_MARKER);
-                let is_new = !berth_durable::exists(&marker)
-                    .map_err(|error| Error::Unreadable { path: marker, cause: error.to_string() })?;
-                if is_new && !matches!(members.len(), 1 | 3 | 5) {
-                    return Err(Error::Size(members.len()));
-                }
-                if is_new && !members.iter().any(|(listed, _)| listed == id) {
-                    return Err(Error::NotListed(*id));
-                }
-                check_distinct(members)
-            }
             Bootstrap::Join { members, .. } => check_distinct(members),
         }
     }

@@ -450,30 +450,28 @@ fn node_config(
     shutdown: CancellationToken,
 ) -> Result<node::Config, StartError> {
     let own = config.peer_advertise.clone().unwrap_or_else(|| peer_address.to_string());
-    let (mode, peers, address) = match &config.bootstrap {
+    let (mode, peers) = match &config.bootstrap {
         Bootstrap::Standalone { cluster } => {
-            let members = vec![(FIRST_MEMBER, own.clone())];
+            let membership = Membership::founded(FIRST_MEMBER, own.clone(), 1);
+            let members: Vec<_> = membership.members().cloned().collect();
 
-            // The cluster ID is derived from the name and the members. The random suffix keeps two standalone
-            // servers with the same configuration from getting the same ID.
+            // The random suffix keeps two standalone servers with the same configuration from getting the same ID.
             let name = format!("{cluster}/{:032x}", random()?);
-            (bootstrap(&name, FIRST_MEMBER, &members)?, Vec::new(), own)
+            let identity = identity(cluster_id(&name, &members), FIRST_MEMBER)?;
+            (recovery::StartMode::Bootstrap { identity, membership }, Vec::new())
         }
         Bootstrap::Found { cluster } => {
             let identity = identity(ClusterId(cluster.0), FIRST_MEMBER)?;
             let membership = Membership::founded(FIRST_MEMBER, own.clone(), config.formation.peers.len());
-            (recovery::StartMode::Bootstrap { identity, membership }, Vec::new(), own)
+            (recovery::StartMode::Bootstrap { identity, membership }, Vec::new())
         }
-        Bootstrap::Initial { cluster, id, members } => {
-            (bootstrap(cluster, *id, members)?, members.clone(), address_of(*id, members).unwrap_or(own))
-        }
-        Bootstrap::Join { id, cluster, members } => (join(ClusterId(cluster.0), *id)?, members.clone(), own),
+        Bootstrap::Join { id, cluster, members } => (join(ClusterId(cluster.0), *id)?, members.clone()),
     };
 
     Ok(node::Config {
         directory: config.data_dir.clone(),
         mode,
-        address,
+        address: own,
         peers,
         listed: config.formation.peers.clone(),
         settings: config.raft.clone(),
@@ -481,17 +479,6 @@ fn node_config(
         runtime: tokio::runtime::Handle::current(),
         shutdown,
     })
-}
-
-fn bootstrap(
-    name: &str,
-    id: MemberId,
-    members: &[(MemberId, String)],
-) -> Result<recovery::StartMode, StartError> {
-    let membership = Membership::initial(members.iter().cloned());
-    let all: Vec<_> = membership.members().cloned().collect();
-    let identity = identity(cluster_id(name, &all), id)?;
-    Ok(recovery::StartMode::Bootstrap { identity, membership })
 }
 
 fn join(cluster: ClusterId, id: MemberId) -> Result<recovery::StartMode, StartError> {
@@ -502,10 +489,6 @@ fn join(cluster: ClusterId, id: MemberId) -> Result<recovery::StartMode, StartEr
 /// incarnation lets peers notice if this member ID later returns with a different directory.
 fn identity(cluster: ClusterId, id: MemberId) -> Result<Identity, StartError> {
     Ok(Identity { cluster, member: id, incarnation: random_u64()? })
-}
-
-fn address_of(id: MemberId, members: &[(MemberId, String)]) -> Option<String> {
-    members.iter().find(|(listed, _)| *listed == id).map(|(_, address)| address.clone())
 }
 
 fn random_u64() -> Result<u64, StartError> {

@@ -31,7 +31,7 @@ mod snapshots;
 mod status;
 mod logger;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raft::eraftpb::{HardState, Message, MessageType};
@@ -78,10 +78,6 @@ pub struct InitialState {
     pub membership: Membership,
     /// The latest snapshot on disk.
     pub snapshot: Option<Manifest>,
-    /// Initial members with which this member has never completed a handshake. This member does not campaign
-    /// until the set is empty, because it could otherwise win with the votes of members that have lost their
-    /// disks.
-    pub awaiting_handshake: BTreeSet<MemberId>,
 }
 
 /// The Raft state of one member. `O` is the state machine's result for one entry.
@@ -106,7 +102,6 @@ pub struct Driver<O> {
     site_lease: SiteLease,
     pipeline: Pipeline,
     snapshots: Snapshots,
-    awaiting_handshake: BTreeSet<MemberId>,
     peers: Arc<BTreeMap<MemberId, PeerProgress>>,
     status: Status,
     /// The output collected since the last turn.
@@ -139,7 +134,6 @@ impl<O> Driver<O> {
             applied,
             membership,
             snapshot,
-            awaiting_handshake,
         } = start;
 
         if let Some(manifest) = &snapshot {
@@ -169,7 +163,6 @@ impl<O> Driver<O> {
             site_lease: SiteLease::default(),
             pipeline: Pipeline::default(),
             snapshots: Snapshots::default(),
-            awaiting_handshake,
             peers: Arc::default(),
             out: Output::default(),
             settings,
@@ -189,7 +182,7 @@ impl<O> Driver<O> {
                 self.on_ticks_missed(ticks);
             }
             Input::Message(message) => self.on_message(message),
-            Input::HandshakeCompleted { peer, incarnation } => self.on_handshake(peer, incarnation),
+            Input::HandshakeCompleted { peer, incarnation } => self.members.record_incarnation(peer, incarnation),
             Input::Listening { address } => self.members.record_advertised(address),
             Input::Located { member, address } => self.members.record_address(member, address),
             Input::Unreachable { peer } => self.with_raw(|raw| raw.report_unreachable(peer)),
@@ -289,7 +282,7 @@ impl<O> Driver<O> {
             MessageType::MsgSnapshot => self.on_snapshot_message(message),
             // This message completes a leadership transfer by starting an election at once. Ignore it while
             // this member must not campaign.
-            MessageType::MsgTimeoutNow if self.is_installing() || !self.may_campaign() => {}
+            MessageType::MsgTimeoutNow if self.is_installing() => {}
             _ => self.step_raw(message),
         }
     }

@@ -87,8 +87,7 @@ impl Identity {
     }
 }
 
-/// Derives the cluster ID from the cluster name and the initial members. Every initial member computes the
-/// same ID, so they can start in any order.
+/// Derives a cluster ID from a name and the first members.
 pub fn cluster_id(name: &str, members: &[Member]) -> ClusterId {
     let mut hasher = blake3::Hasher::new_derive_key("berth cluster id v1");
     hasher.update(name.as_bytes());

@@ -87,7 +87,7 @@ pub struct Config {
 
 /// The dependencies of a member.
 pub struct Deps<M, W> {
-    /// The cluster's initial state. Must be the same on all initial members.
+    /// The state of a new cluster.
     pub initial: M,
     pub observer: W,
     /// Accepts connections from peers.
@@ -123,10 +123,6 @@ impl Node {
         let opened = open_storage(&config, initial)?;
 
         let identity = opened.identity.clone();
-        if !opened.start.awaiting_handshake.is_empty() {
-            tracing::info!(members = ?opened.start.awaiting_handshake, "waiting for a handshake with these initial servers");
-        }
-
         let log = Arc::new(opened.log);
         let snapshots = Arc::new(opened.snapshots);
         observer.on_restored(opened.applier.machine(), opened.applier.applied());

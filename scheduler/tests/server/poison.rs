@@ -19,7 +19,7 @@ use berth_daemon::{panics, telemetry};
 use berth_proto::v1::ListJobsRequest;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_raft::machine::poison::Suspect;
-use berth_scheduler::config::{Bootstrap, Config};
+use berth_scheduler::config::Config;
 use berth_scheduler::recovery::skip_entry::{Error, Evidence, Plan};
 use berth_state::injected_bugs::{POISON_JOB, inject_crash};
 use berth_types::job_spec::JobSpec;
@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use crate::requests::{submission, test_job};
-use crate::servers::{DEADLINE, Running, free_addresses, standalone_config};
+use crate::servers::{DEADLINE, Running, free_addresses, member_config};
 
 /// The environment variable that holds a child process's [`Member`].
 const MEMBER: &str = "BERTH_TEST_MEMBER";
@@ -75,11 +75,7 @@ async fn server_process() {
     panics::abort_on_panic();
     telemetry::init(&telemetry::Config::default()).unwrap();
     crash.into_iter().for_each(|crash| inject_crash(crash.function()));
-    let members = (1..).zip(peers.iter().map(ToString::to_string)).collect();
-    let bootstrap = Bootstrap::Initial { cluster: "test".into(), id, members };
-    let peer_listen = peers[usize::try_from(id).unwrap() - 1];
-    let running =
-        Running::start(Config { listen, peer_listen, bootstrap, ..standalone_config(data_dir) }).await;
+    let running = Running::start(Config { listen, ..member_config(data_dir, id, &peers) }).await;
     running.tasks.stopping().await;
 }
 
@@ -180,6 +176,12 @@ async fn wait(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 async fn poison(members: &[Member]) -> u64 {
     let mut processes: Vec<Process> = members.iter().map(Member::start).collect();
     wait("the first job", async || members[0].submit("before", 1).await.is_ok()).await;
+
+    // A new cluster takes a snapshot when its feature level rises, and that must not cover the poison entry.
+    for member in members {
+        member.wait_for_jobs(&["before"]).await;
+    }
+
     let buggy = || members.iter().filter(|member| member.crash.is_some());
     wait("the servers to name the entry", async || {
         // The client retries, so the log may contain the command several times.

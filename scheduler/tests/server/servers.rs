@@ -8,10 +8,14 @@ use std::time::{Duration, Instant};
 use berth_daemon::metrics::{Health, Registry};
 use berth_daemon::tasks::Tasks;
 use berth_raft::config::Settings;
-use berth_scheduler::config::{Bootstrap, Config};
-use berth_scheduler::leader;
+use berth_raft::driver::ChangeRequest;
+use berth_raft::membership::MemberId;
+use berth_scheduler::config::{Bootstrap, Config, FIRST_MEMBER};
+use berth_scheduler::raft_log::Log;
 use berth_scheduler::raft_log::rate_limit::RateLimit;
 use berth_scheduler::server::Server;
+use berth_scheduler::{formation, leader};
+use berth_types::id::ClusterId;
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -24,7 +28,12 @@ pub(crate) struct Running {
 impl Running {
     pub(crate) async fn start(config: Config) -> Running {
         let tasks = Tasks::new();
+        let is_founder = matches!(config.bootstrap, Bootstrap::Found { .. });
+        let peers = config.formation.peers.clone();
         let server = Server::start(config, &tasks, &Registry::new(), &Health::new()).await.unwrap();
+        if is_founder {
+            tokio::spawn(tasks.token().run_until_cancelled_owned(add_listed_servers(server.log().clone(), peers)));
+        }
         Running { tasks, server }
     }
 
@@ -51,10 +60,38 @@ pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
 /// Returns the configurations of a three-member cluster. The member in the first directory has ID 1.
 pub(crate) fn three_configs(data_dirs: [PathBuf; 3]) -> Vec<Config> {
     let addresses = free_addresses(3);
-    let members: Vec<_> = (1..).zip(addresses.iter().map(ToString::to_string)).collect();
-    let initial = |id| Bootstrap::Initial { cluster: "test".into(), id, members: members.clone() };
-    let per_member = (1..).zip(data_dirs).zip(addresses);
-    per_member.map(|((id, data_dir), address)| config(data_dir, address, initial(id))).collect()
+    (1..).zip(data_dirs).map(|(id, data_dir)| member_config(data_dir, id, &addresses)).collect()
+}
+
+/// Returns the configuration of one of the servers at these peer addresses. The first founds the cluster, and the others
+/// start as if it had invited them.
+pub(crate) fn member_config(data_dir: PathBuf, id: MemberId, addresses: &[SocketAddr]) -> Config {
+    let cluster = ClusterId(7);
+    let peers: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+    let bootstrap = if id == FIRST_MEMBER {
+        Bootstrap::Found { cluster }
+    } else {
+        let others = (1..).zip(peers.clone()).filter(|(other, _)| *other != id);
+        Bootstrap::Join { id, cluster, members: others.collect() }
+    };
+
+    let peer_listen = addresses[usize::try_from(id).unwrap() - 1];
+    let formation = formation::Config { peers, ..Default::default() };
+    Config { formation, ..config(data_dir, peer_listen, bootstrap) }
+}
+
+/// Adds the listed servers to a cluster that is forming. The leader itself adds only those that wait for an invitation.
+async fn add_listed_servers(log: Log, peers: Vec<String>) {
+    loop {
+        let membership = log.node().status().borrow().membership.clone();
+        let next = peers.get(usize::try_from(membership.next_id()).unwrap() - 1);
+        let Some(address) = next.filter(|_| membership.is_forming()) else { return };
+
+        // This fails until the founder has elected itself, and while the previous change is in progress.
+        if log.node().change_membership(ChangeRequest::Add { address: address.clone() }).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
 }
 
 fn config(data_dir: PathBuf, peer_listen: SocketAddr, bootstrap: Bootstrap) -> Config {
@@ -82,10 +119,17 @@ fn config(data_dir: PathBuf, peer_listen: SocketAddr, bootstrap: Bootstrap) -> C
     }
 }
 
+/// Starts the servers of a cluster, and waits until each knows all of them as voters.
 pub(crate) async fn start_all(configs: &[Config]) -> Vec<Running> {
     let mut servers = Vec::new();
     for config in configs {
         servers.push(Running::start(config.clone()).await);
+    }
+
+    for running in &servers {
+        let mut status = running.server.log().node().status();
+        let formed = status.wait_for(|status| status.membership.voters().count() == configs.len());
+        tokio::time::timeout(DEADLINE, formed).await.expect("the cluster forms").unwrap();
     }
     servers
 }

@@ -49,6 +49,8 @@ use crate::simulation::Simulation;
 
 /// The number of servers at each site.
 pub(crate) const SERVERS: u64 = 3;
+/// The server that founds the cluster, and adds the others.
+const FOUNDER: u64 = 1;
 pub(crate) const CLUSTER: id::ClusterId = id::ClusterId(7);
 /// The Raft tick interval.
 const TICK_MS: u64 = 50;
@@ -142,11 +144,11 @@ pub(crate) enum Waiter {
 impl Server {
     pub(crate) fn new(id: u64, options: &Options, skew: u64) -> Server {
         let identity = identity(id);
-        let start_mode = if id > SERVERS {
-            StartMode::Join { identity }
+        let start_mode = if id == FOUNDER {
+            let size = usize::try_from(SERVERS).expect("the cluster is small");
+            StartMode::Bootstrap { identity, membership: Membership::founded(id, peer_address(id), size) }
         } else {
-            let membership = Membership::initial((1..=SERVERS).map(|id| (id, peer_address(id))));
-            StartMode::Bootstrap { identity, membership }
+            StartMode::Join { identity }
         };
 
         Server {

@@ -161,6 +161,7 @@ impl Simulation {
         for id in 1..=self.options.servers() {
             self.start_server(id);
         }
+        self.events.schedule(0, Event::Formation);
         for agent in 0..AGENTS {
             self.start_agent(agent);
         }
@@ -282,6 +283,7 @@ impl Simulation {
             Event::Fault(fault) => self.on_fault(fault),
             Event::Outage(step) => self.on_outage(step),
             Event::Shutdown(shutdown) => self.poll_shutdown(shutdown),
+            Event::Formation => self.form_cluster(),
             Event::Sites => self.on_sites_tick(),
             Event::Heal(partition) => self.network.heal(partition),
             Event::Operator => {

@@ -73,6 +73,10 @@ impl Members {
         self.addresses.insert(member, address);
     }
 
+    pub(super) fn record_incarnation(&mut self, member: MemberId, incarnation: u64) {
+        self.incarnations.insert(member, incarnation);
+    }
+
     pub(super) fn record_advertised(&mut self, address: String) {
         self.advertised = Some(address);
     }
@@ -84,20 +88,6 @@ impl Members {
 }
 
 impl<O> Driver<O> {
-    pub(super) fn on_handshake(&mut self, peer: MemberId, incarnation: u64) {
-        self.members.incarnations.insert(peer, incarnation);
-        if self.awaiting_handshake.remove(&peer) {
-            tracing::info!(peer, remaining = ?self.awaiting_handshake, "completed the handshake with an initial server");
-        }
-    }
-
-    /// Returns `true` if this member may request votes. An initial member must first complete a handshake
-    /// with all other initial members. It then knows the incarnation (data directory ID) of every potential
-    /// voter, and can reject a voter that has lost its persisted vote and log.
-    pub(super) fn may_campaign(&self) -> bool {
-        self.awaiting_handshake.iter().all(|id| self.membership.was_removed(*id))
-    }
-
     pub(super) fn on_change(&mut self, request: u64, change: &ChangeRequest) {
         if let Some(id) = self.already_applied(change) {
             let result = Ok(ChangeResult { id, membership: Arc::clone(&self.membership) });

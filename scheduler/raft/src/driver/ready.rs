@@ -82,10 +82,6 @@ impl Pipeline {
     }
 }
 
-fn is_not_vote_request(message: &Message) -> bool {
-    !matches!(message.get_msg_type(), MessageType::MsgRequestPreVote | MessageType::MsgRequestVote)
-}
-
 impl<O> Driver<O> {
     /// Takes the next `Ready` from raft-rs, and queues its messages, its write and its apply work.
     pub(super) fn take_ready(&mut self) {
@@ -107,13 +103,6 @@ impl<O> Driver<O> {
             let is_heartbeat =
                 |message: &mut Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
             messages.extend(after_write.extract_if(.., is_heartbeat));
-        }
-
-        if !self.may_campaign() {
-            // Suppress only this member's own vote requests. Its election timer keeps running, so that it
-            // still votes for others.
-            messages.retain(is_not_vote_request);
-            after_write.retain(is_not_vote_request);
         }
 
         let states = ready.take_read_states();

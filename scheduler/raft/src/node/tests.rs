@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Config, Deps, FatalError, Node, NodeHandle, StartError};
 use crate::config::Settings;
 use crate::driver::{ChangeRequest, ProposeError, Role};
-use crate::identity::{self, Identity};
+use crate::identity::{ClusterId, Identity};
 use crate::membership::{Membership, Suffrage};
 use crate::metrics::Metrics;
 use crate::sim::cluster;
@@ -92,8 +92,7 @@ impl Members {
     }
 
     fn identity(&self, member: u64, incarnation: u64) -> Identity {
-        let members: Vec<_> = self.membership().members().cloned().collect();
-        Identity { cluster: identity::cluster_id("test", &members), member, incarnation }
+        Identity { cluster: ClusterId(7), member, incarnation }
     }
 
     fn path(&self, member: u64) -> std::path::PathBuf {
@@ -477,41 +476,6 @@ async fn removed_member_is_notified_and_stops() {
 
     propose(&running, "two").await;
     stop_all(running).await;
-}
-
-/// A new cluster elects no leader until all initial members have met. The two wiped members therefore wait
-/// for member 1, which rejects their new incarnations.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wiped_majority_cannot_form_empty_cluster() {
-    let (members, mut running) = start_three().await;
-    propose(&running, "one").await;
-    for member in running.drain(..) {
-        member.unwrap().stop().await.unwrap();
-    }
-
-    let mut again = Vec::new();
-    for member in [2, 3] {
-        std::fs::remove_dir_all(members.path(member)).unwrap();
-        let listener = members.rebind(member).await;
-        let identity = members.identity(member, 700 + member);
-        let mode = StartMode::Bootstrap { identity, membership: members.membership() };
-        again.push(members.start_with(member, listener, mode).unwrap());
-    }
-
-    let mut status = again[0].handle.status();
-    let elected = status.wait_for(|status| status.leader.is_some());
-    assert!(tokio::time::timeout(Duration::from_secs(4), elected).await.is_err(), "they elected a leader");
-
-    let first = members.start(1, members.rebind(1).await);
-    for member in again {
-        let result = tokio::time::timeout(Duration::from_secs(20), member.node.join()).await.unwrap();
-        assert!(
-            matches!(result, Err(FatalError::Rejected { rejection: Rejection::OtherIncarnation { .. }, .. })),
-            "{result:?}"
-        );
-    }
-
-    first.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

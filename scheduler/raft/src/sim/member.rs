@@ -71,14 +71,7 @@ impl<M: StateMachine> Member<M> {
         seed: u64,
     ) -> Result<Self, Error> {
         let opened = recovery::open(log, snapshots, mode, initial, settings, seed)?;
-        let awaiting_handshake = opened.start.awaiting_handshake.clone();
-        let mut driver = Driver::new(opened.start).expect("raft-rs accepts the recovered state");
-
-        // An initial member does not campaign until it has completed a handshake with all other initial
-        // members. The simulated network has no handshakes, so report them as completed.
-        for peer in awaiting_handshake {
-            driver.step(Input::HandshakeCompleted { peer, incarnation: 0 });
-        }
+        let driver = Driver::new(opened.start).expect("raft-rs accepts the recovered state");
 
         Ok(Self {
             identity: opened.identity,

@@ -20,7 +20,6 @@ mod read;
 mod tail;
 mod commit_marker;
 
-use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -43,12 +42,10 @@ pub use tail::Tail;
 const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const INCARNATIONS: TableDefinition<'_, u64, u64> = TableDefinition::new("incarnations");
+// Older logs also have the key `unmet` in `META`. Its value is an empty list, and the name must not be reused.
 const IDENTITY: &str = "identity";
 const HARD_STATE: &str = "hard_state";
 const START: &str = "start";
-/// The key for the IDs of the initial members that have not completed a handshake; see
-/// [`LogStore::record_handshake`].
-const AWAITING_HANDSHAKE: &str = "unmet";
 const FORMAT: &str = "format";
 /// The key for the transaction counter. To detect lost writes, the counter is checked against the commit
 /// marker and against the last count that this member reported to its peers.
@@ -152,9 +149,6 @@ pub struct Recovered {
     pub identity: Option<Identity>,
     /// Term, vote and commit index.
     pub hard_state: HardState,
-    /// The initial cluster members that have never completed a handshake with this member. Empty unless this
-    /// member is itself an initial member.
-    pub awaiting_handshake: BTreeSet<MemberId>,
     /// The entry before the first entry of the log.
     pub start: EntryId,
     /// The entries, without gaps.
@@ -254,14 +248,8 @@ impl LogStore {
         Ok(found)
     }
 
-    /// Initializes an empty directory with a member's identity. The log begins after `start`. For an initial
-    /// member, `awaiting_handshake` lists the other initial members.
-    pub fn initialize(
-        &self,
-        identity: &Identity,
-        start: EntryId,
-        awaiting_handshake: &BTreeSet<MemberId>,
-    ) -> Result<(), Error> {
+    /// Initializes an empty directory with a member's identity. The log begins after `start`.
+    pub fn initialize(&self, identity: &Identity, start: EntryId) -> Result<(), Error> {
         const OPERATION: &str = "writing the identity";
         let hard_state = HardState { term: start.term, commit: start.index, ..HardState::default() };
         self.transaction(OPERATION, |transaction| {
@@ -276,30 +264,7 @@ impl LogStore {
 
             put(&mut meta, IDENTITY, &identity.encode(), OPERATION)?;
             put(&mut meta, START, &encode_id(start), OPERATION)?;
-            put(&mut meta, AWAITING_HANDSHAKE, &encode_ids(awaiting_handshake), OPERATION)?;
             put(&mut meta, HARD_STATE, &with_checksum(encode_hard_state(&hard_state)), OPERATION)
-        })
-    }
-
-    /// Durably records that this member and a peer have exchanged incarnations (the IDs of their data
-    /// directories).
-    pub fn record_handshake(&self, member: MemberId) -> Result<(), Error> {
-        const OPERATION: &str = "recording a handshake";
-
-        // Most handshakes repeat an earlier one, and need no disk sync.
-        {
-            let reading = self.database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
-            let meta = reading.open_table(META).map_err(|error| Error::new(OPERATION, error))?;
-            if !awaiting_handshake(&meta, OPERATION)?.contains(&member) {
-                return Ok(());
-            }
-        }
-
-        self.transaction(OPERATION, |transaction| {
-            let mut meta = transaction.open_table(META).map_err(|error| Error::new(OPERATION, error))?;
-            let mut remaining = awaiting_handshake(&meta, OPERATION)?;
-            remaining.remove(&member);
-            put(&mut meta, AWAITING_HANDSHAKE, &encode_ids(&remaining), OPERATION)
         })
     }
 
@@ -430,27 +395,6 @@ fn with_checksum(bytes: Vec<u8>) -> Vec<u8> {
 fn verify_checksum(record: &[u8]) -> Option<&[u8]> {
     let (checksum, bytes) = record.split_first_chunk::<4>()?;
     (u32::from_le_bytes(*checksum) == crc32c::crc32c(bytes)).then_some(bytes)
-}
-
-fn awaiting_handshake(
-    meta: &impl ReadableTable<&'static str, &'static [u8]>,
-    operation: &'static str,
-) -> Result<BTreeSet<MemberId>, Error> {
-    match meta.get(AWAITING_HANDSHAKE).map_err(|error| Error::new(operation, error))? {
-        Some(record) => {
-            decode_ids(record.value()).ok_or_else(|| Error::corrupt("invalid list of pending handshakes"))
-        }
-        None => Ok(BTreeSet::new()),
-    }
-}
-
-fn encode_ids(ids: &BTreeSet<MemberId>) -> Vec<u8> {
-    with_checksum(ids.iter().flat_map(|id| id.to_le_bytes()).collect())
-}
-
-fn decode_ids(record: &[u8]) -> Option<BTreeSet<MemberId>> {
-    let (ids, rest) = verify_checksum(record)?.as_chunks::<8>();
-    rest.is_empty().then(|| ids.iter().map(|id| u64::from_le_bytes(*id)).collect())
 }
 
 fn encode_id(id: EntryId) -> Vec<u8> {

@@ -9,8 +9,6 @@
 //! 3. The log is aligned with that snapshot. No transaction spans both databases, so a crash can leave the
 //!    snapshot ahead of the log.
 
-use std::collections::BTreeSet;
-
 use raft::eraftpb::HardState;
 use redb::StorageBackend;
 
@@ -33,13 +31,8 @@ const INITIAL_ENTRY: EntryId = EntryId { term: 1, index: 1 };
 pub enum StartMode {
     /// The directory must already belong to a member; an empty one is an error.
     Existing,
-    /// Initialize an initial member of a new cluster.
-    Bootstrap {
-        /// The identity of the new member. All initial members have the same cluster ID.
-        identity: Identity,
-        /// All initial members.
-        membership: Membership,
-    },
+    /// Initialize the founder of a new cluster.
+    Bootstrap { identity: Identity, membership: Membership },
     /// Like [`StartMode::Bootstrap`], but for a restored cluster. The log starts after `entry`, because the
     /// restored state comes from an earlier log.
     Restore { identity: Identity, membership: Membership, entry: EntryId },
@@ -96,8 +89,7 @@ impl<M: StateMachine> Opened<M> {
     }
 }
 
-/// Opens or creates the databases and restores the state. `initial` is the state of a new cluster, and must
-/// be the same on all initial members.
+/// Opens or creates the databases and restores the state. `initial` is the state of a new cluster.
 pub fn open<M: StateMachine>(
     log: impl StorageBackend,
     snapshots: impl StorageBackend,
@@ -122,14 +114,13 @@ pub fn open<M: StateMachine>(
             let entry = if let StartMode::Restore { entry, .. } = mode { *entry } else { INITIAL_ENTRY };
             bootstrap(&log, &snapshots, identity, membership, entry, &initial)?;
             recovered.start = entry;
-            recovered.awaiting_handshake = others(identity, membership);
             recovered.hard_state =
                 HardState { term: entry.term, commit: entry.index, ..HardState::default() };
             identity.clone()
         }
         (None, StartMode::Join { identity }) => {
             snapshots.clear()?;
-            log.initialize(identity, EntryId::default(), &BTreeSet::new())?;
+            log.initialize(identity, EntryId::default())?;
             identity.clone()
         }
     };
@@ -157,15 +148,14 @@ pub fn open<M: StateMachine>(
         applied,
         membership,
         snapshot: newest,
-        awaiting_handshake: recovered.awaiting_handshake,
     };
     Ok(Opened { identity, log, snapshots, applier, start })
 }
 
 /// Checks that a directory belonging to `found` can be started in this mode.
 ///
-/// The cluster ID is compared only for [`StartMode::Join`]. Initial members derive it from the configured
-/// member list, which operators may edit after the membership has changed.
+/// The cluster ID is compared only for [`StartMode::Join`]. In the other modes, it is the ID that a new
+/// cluster would get.
 ///
 /// # Errors
 /// Returns [`Error::OtherMember`] if the directory belongs to a different member.
@@ -184,11 +174,7 @@ pub fn check(found: &Identity, mode: &StartMode) -> Result<(), Error> {
     Ok(())
 }
 
-fn others(identity: &Identity, membership: &Membership) -> BTreeSet<MemberId> {
-    membership.members().map(|member| member.id).filter(|id| *id != identity.member).collect()
-}
-
-/// Initializes an initial member. The identity is written last, so an interrupted bootstrap leaves the
+/// Initializes the first member of a new or restored cluster. The identity is written last, so an interrupted bootstrap leaves the
 /// directory uninitialized.
 fn bootstrap<M: StateMachine>(
     log: &LogStore,
@@ -212,7 +198,7 @@ fn bootstrap<M: StateMachine>(
     };
     SnapshotJob { header, view: initial.view() }.write(snapshots)?;
 
-    log.initialize(identity, entry, &others(identity, membership))?;
+    log.initialize(identity, entry)?;
     Ok(())
 }
 

@@ -238,11 +238,6 @@ impl Admission {
         }
     }
 
-    /// Records a completed handshake with a peer. Blocks on a disk write the first time.
-    pub fn record_handshake(&self, member: MemberId) -> Result<(), Rejection> {
-        self.log.record_handshake(member).map_err(|error| cannot_record(member, &error))
-    }
-
     /// Checks that an admitted member still belongs to the cluster.
     pub fn check_present(&self, member: MemberId) -> Result<(), Rejection> {
         if self.status.borrow().membership.was_removed(member) {

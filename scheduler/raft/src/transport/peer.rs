@@ -229,7 +229,6 @@ impl Link {
             if identity.member != peer {
                 return Err(Rejection::OtherMember);
             }
-            admission.record_handshake(peer)?;
             Ok(identity.incarnation)
         });
 

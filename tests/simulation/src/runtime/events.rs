@@ -168,6 +168,8 @@ pub(crate) enum Event {
     Sites,
     /// The operator gets a turn to replace members, and to back up or restore the cluster.
     Operator,
+    /// The founder adds the next server to a new cluster.
+    Formation,
 }
 
 impl Event {
@@ -209,6 +211,7 @@ impl Event {
             | Event::Quiet
             | Event::Sites
             | Event::Operator
+            | Event::Formation
             | Event::CheckIdle => None,
         }
     }
@@ -266,6 +269,7 @@ impl Event {
             Event::CheckIdle => 2_600,
             Event::Sites => 3_500,
             Event::Operator => 3_600,
+            Event::Formation => 3_601,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The replacement of members. The host of a removed member joins again with empty disks and a new Raft ID.
+//! The formation of the cluster, and the replacement of members. The host of a removed member joins again with empty disks and a new Raft ID.
 //!
 //! A simulated host keeps its server ID, but its `member_id` in Raft changes with each replacement. A fault
 //! calls `remove_member`. The periodic `replace_members` then acts as an operator would: it wipes the host,
@@ -8,8 +8,11 @@ use berth_raft::driver::{ChangeRequest, Input, Status};
 use berth_raft::sim::disk::SimDisk;
 use berth_raft::storage::recovery::StartMode;
 
-use super::{SERVERS, identity, peer_address};
+use super::{FOUNDER, SERVERS, identity, peer_address};
+use crate::runtime::events::Event;
 use crate::simulation::Simulation;
+
+const FORMATION_INTERVAL_MS: u64 = 50;
 
 impl Simulation {
     /// Returns the server that has this Raft ID.
@@ -23,6 +26,19 @@ impl Simulation {
             running.member.step(Input::Change { request: 0, change });
         }
         self.drive(leader);
+    }
+
+    /// Has the founder add the next server, until the first site has all of its members.
+    pub(crate) fn form_cluster(&mut self) {
+        let now = self.now;
+        let founder = self.server(FOUNDER);
+        let awake = founder.up.as_ref().filter(|_| founder.paused_until <= now);
+        match awake.map(|running| running.member.status().membership.next_id()) {
+            Some(next) if next > SERVERS => return,
+            Some(next) => self.request_change(FOUNDER, ChangeRequest::Add { address: peer_address(next) }),
+            None => {}
+        }
+        self.events.schedule(now + FORMATION_INTERVAL_MS, Event::Formation);
     }
 
     /// Asks the leader to remove a server, or the next one if that is the leader, unless a replacement is in progress.

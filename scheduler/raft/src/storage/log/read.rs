@@ -1,6 +1,5 @@
 //! Reads and validates the entire log at startup.
 
-use std::collections::BTreeSet;
 
 use raft::eraftpb::{Entry, HardState};
 use redb::{Database, ReadableDatabase, ReadableTable};
@@ -38,7 +37,6 @@ pub(super) fn recover(database: &Database) -> Result<Recovered, Error> {
         return Ok(Recovered {
             identity: None,
             hard_state: HardState::default(),
-            awaiting_handshake: BTreeSet::new(),
             start: EntryId::default(),
             entries: Vec::new(),
         });
@@ -79,8 +77,7 @@ pub(super) fn recover(database: &Database) -> Result<Recovered, Error> {
         )));
     }
 
-    let awaiting_handshake = super::awaiting_handshake(&meta, OPERATION)?;
-    Ok(Recovered { identity: Some(identity), hard_state, awaiting_handshake, start, entries })
+    Ok(Recovered { identity: Some(identity), hard_state, start, entries })
 }
 
 fn validate_entry(index: u64, record: &[u8], previous: EntryId) -> Result<Entry, Error> {

@@ -48,7 +48,7 @@ fn batch(term: u64, indexes: std::ops::RangeInclusive<u64>) -> WriteBatch {
 fn initialized(disk: &SimDisk) -> LogStore {
     let (store, recovered) = LogStore::open(disk.backend()).unwrap();
     assert_eq!(recovered.identity, None);
-    store.initialize(&identity(), EntryId::default(), &[2, 3].into()).unwrap();
+    store.initialize(&identity(), EntryId::default()).unwrap();
     store
 }
 
@@ -224,19 +224,8 @@ fn rejects_second_initialization() {
     let store = initialized(&disk);
     let other = Identity { member: 2, ..identity() };
     assert!(
-        matches!(store.initialize(&other, EntryId::default(), &[].into()), Err(Error::AlreadyInitialized(owner)) if owner == identity())
+        matches!(store.initialize(&other, EntryId::default()), Err(Error::AlreadyInitialized(owner)) if owner == identity())
     );
-}
-
-#[test]
-fn handshake_record_survives_crash() {
-    let disk = SimDisk::new(4);
-    let store = initialized(&disk);
-    store.record_handshake(3).unwrap();
-    store.record_handshake(9).unwrap();
-    disk.crash();
-    drop(store);
-    assert_eq!(reopened(&disk).awaiting_handshake, [2].into());
 }
 
 /// `record_incarnation(peer, incarnation)` returns the first incarnation ever recorded for that peer.
