@@ -74,12 +74,12 @@ pub fn to_proto(reason: &EndReason) -> v1::EndReason {
     message
 }
 
-/// Converts a failure source. Older agents omit the field, in which case the task is held responsible.
-/// `field` is the error path.
+/// Converts a failure source. `field` is the error path.
 pub(super) fn failure_source_from_proto(source: i32, field: &str) -> Result<reason::FailureSource, Error> {
     let unknown = |_| Error::at(field, ErrorKind::UnknownValue(source));
     match agent::FailureSource::try_from(source).map_err(unknown)? {
-        agent::FailureSource::Unspecified | agent::FailureSource::Task => Ok(reason::FailureSource::Task),
+        agent::FailureSource::Unspecified => Err(Error::at(field, ErrorKind::Missing)),
+        agent::FailureSource::Task => Ok(reason::FailureSource::Task),
         agent::FailureSource::Node => Ok(reason::FailureSource::Node),
         agent::FailureSource::MissingProgram => Ok(reason::FailureSource::MissingProgram),
         agent::FailureSource::Restart => Ok(reason::FailureSource::Restart),

@@ -182,6 +182,7 @@ impl FakeAgent {
     /// reports from 1.
     async fn report_success(&self, sequence: u64, order: &agent::Assignment, epoch: u64) {
         let ended = agent::Ended {
+            failure_source: agent::FailureSource::Task.into(),
             reason: Some(v1::EndReason {
                 kind: v1::end_reason::Kind::Succeeded.into(),
                 ..Default::default()
