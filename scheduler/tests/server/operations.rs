@@ -60,10 +60,16 @@ async fn stop_all(servers: Vec<Running>) {
 async fn servers_move_singly_and_all_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let mut current = configs(&dir);
+    stop_all(start_all(&current).await).await;
+
+    // A server that has a name in `server.peers` is never looked for elsewhere.
+    for config in &mut current {
+        config.formation.peers.clear();
+    }
     let mut servers = start_all(&current).await;
     wait_for_members(&servers, &current).await;
 
-    // Only the listen address changes. All three servers still list the old one.
+    // Only the listen address changes. The log still has the old one.
     current[2].peer_listen = configs(&dir)[2].peer_listen;
     servers.pop().unwrap().stop().await;
     servers.push(Running::start(current[2].clone()).await);

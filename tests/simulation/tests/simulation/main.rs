@@ -181,7 +181,7 @@ fn elects_and_commits_in_batches_with_slow_disks() {
 
 #[test]
 fn frozen_attempts_continue_after_an_outage_but_never_beside_their_successors() {
-    let seeds = size(1, 30, 500);
+    let seeds = size(2, 30, 500);
     let counts = run_scenario(Scenario::Outages, seeds);
     assert!(counts.outages >= seeds, "only {} outages", counts.outages);
     assert!(counts.thaws >= 3 * seeds, "only {} attempts were thawed", counts.thaws);
@@ -189,7 +189,7 @@ fn frozen_attempts_continue_after_an_outage_but_never_beside_their_successors() 
 
 #[test]
 fn attempts_continue_after_the_servers_were_cut_off_from_all_nodes() {
-    let seeds = size(1, 30, 500);
+    let seeds = size(2, 30, 500);
     let counts = run_scenario(Scenario::Blackouts, seeds);
     assert!(counts.blackouts >= seeds, "only {} blackouts", counts.blackouts);
     assert!(counts.thaws >= 3 * seeds, "only {} attempts were thawed", counts.thaws);
