@@ -19,12 +19,15 @@ pub trait Canonical {
     fn digest(&self) -> u128;
 }
 
-/// The name of an enum variant, for use in log fields. `canonical!` implements it for every enum.
+/// The name and number of an enum variant. The name is a Rust identifier, so it may be logged but never stored.
+/// `canonical!` implements it for every enum.
 pub trait VariantName {
     /// The names of all variants.
     const VARIANT_NAMES: &'static [&'static str];
 
     fn variant_name(&self) -> &'static str;
+
+    fn variant_number(&self) -> u32;
 }
 
 /// Declares the field numbers by which a type is hashed and encoded. Omitting a field is a compile error.
@@ -87,6 +90,12 @@ macro_rules! digest {
             fn variant_name(&self) -> &'static str {
                 match self {
                     $($name::$variant { .. } => stringify!($variant),)+
+                }
+            }
+
+            fn variant_number(&self) -> u32 {
+                match self {
+                    $($name::$variant { .. } => $number,)+
                 }
             }
         }

@@ -3,9 +3,10 @@
 //! Whoever sent the entry will send it again: a client retries, an agent resends its reports, and the leader repeats
 //! its decision. A skipped entry therefore leaves a record that rejects such repetitions for a while.
 
+mod kinds;
+
 use berth_types::command::reply::{Applied, Rejection, Reply};
 use berth_types::command::{Command, Envelope, Origin, Submit};
-use berth_types::encoding::canonical::VariantName as _;
 use berth_types::encoding::hash;
 use berth_types::id::EntryId;
 use berth_types::model::SkippedEntry;
@@ -68,7 +69,7 @@ fn fingerprint(envelope: &Envelope) -> u128 {
         (Origin::Client | Origin::Operator, command) => hash::fingerprint(command),
         // These commands are built from the current state, so a repetition is rarely identical.
         (Origin::Leader | Origin::Agent, command) => {
-            hash::fingerprint(&(envelope.actor.clone(), command.variant_name().to_owned()))
+            hash::fingerprint(&(envelope.actor.clone(), kinds::stored_name(command)))
         }
     }
 }
