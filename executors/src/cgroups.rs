@@ -23,7 +23,7 @@ use mounts::REQUIRED_CONTROLLERS;
 pub use nesting::nest_in_container;
 use tenants::TenantGroups;
 
-pub(crate) mod containers;
+pub mod containers;
 mod controllers;
 mod mounts;
 mod nesting;

@@ -20,7 +20,6 @@
 pub mod cgroups;
 mod cleanup;
 mod container;
-pub mod contract;
 pub mod devices;
 pub mod discovery;
 pub mod docker;

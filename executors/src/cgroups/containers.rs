@@ -52,7 +52,7 @@ pub(crate) fn limit_slice() -> Result<String, Error> {
 ///
 /// Only a path with the container's ID counts. In a hierarchy that the engine does not manage, the container shares the
 /// engine's own cgroup.
-pub(crate) fn find_freezer(mounts: &Mounts, memberships: &str, id: &str) -> CgroupSet {
+pub fn find_freezer(mounts: &Mounts, memberships: &str, id: &str) -> CgroupSet {
     let path_in = |controller: &str| {
         memberships.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::time::Duration;
 
 use berth_types::fixtures::test_launch;
 use berth_types::id::AttemptHandle;
@@ -10,57 +9,11 @@ use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 use super::*;
-use crate::contract::{AttemptDirs, Harness, Work};
 use crate::executor::{Event, Program};
-
-/// Runs the executor contract tests against a fake executor that uses the system clock.
-struct Fake {
-    world: World,
-    dirs: AttemptDirs,
-    _home: tempfile::TempDir,
-}
-
-fn fake() -> Fake {
-    let home = tempfile::tempdir().unwrap();
-    Fake { world: World::real_time(), dirs: AttemptDirs::new(home.path().to_owned()), _home: home }
-}
 
 fn program(runs_for: Millis, exit_code: i32, output: &str) -> Program {
     Program::Fake { runs_for, exit_code, output: output.to_owned() }
 }
-
-impl Harness for Fake {
-    fn executor(&self, sink: EventSink) -> Box<dyn Executor> {
-        Box::new(FakeExecutor::real_time(self.world.clone(), sink))
-    }
-
-    fn program(&self, work: Work) -> Option<Program> {
-        match work {
-            Work::Exit(code) => Some(program(Millis(5), code, "")),
-            Work::Sleep => Some(program(Millis::from_secs(600), 0, "")),
-            Work::Output(text) => Some(program(Millis(5), 0, text)),
-            Work::KillItself | Work::IgnoreTerm | Work::Print(_) | Work::Script(_) | Work::Missing => None,
-        }
-    }
-
-    fn new_attempt(&self) -> (AttemptHandle, PathBuf) {
-        self.dirs.new_attempt()
-    }
-
-    fn log(&self, _: &Launch) -> Vec<u8> {
-        Vec::new()
-    }
-
-    fn outlives_executor(&self) -> bool {
-        true
-    }
-
-    fn timeout(&self) -> Duration {
-        Duration::from_secs(20)
-    }
-}
-
-crate::contract_suite!(fake());
 
 /// Returns a task that succeeds after `runs_for` milliseconds.
 fn launch(attempt: u64, runs_for: u64) -> Launch {

@@ -2,7 +2,7 @@
 
 use crate::fixture::DockerFixture;
 
-berth_executors::contract_suite!(match DockerFixture::new() {
+berth_executor_contract::contract_suite!(match DockerFixture::new() {
     Some(fixture) => fixture,
     None => return,
 });
@@ -12,6 +12,6 @@ fn freezes_thaws_and_kills() {
     if berth_test_support::Capability::Sandboxes.require()
         && let Some(fixture) = DockerFixture::new()
     {
-        berth_executors::contract::freezing::freezes_thaws_and_kills(&fixture);
+        berth_executor_contract::freezing::freezes_thaws_and_kills(&fixture);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-use berth_executors::contract::{AttemptDirs, Harness, Work};
+use berth_executor_contract::{AttemptDirs, Harness, Work};
 use berth_executors::docker::{
     Config, DisconnectConfig, DockerExecutor, ImageConfig, SWEEP_INTERVAL, VolumeConfig,
 };

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 
+use berth_executor_contract::{Harness, Work};
 use berth_executors::cgroups::Mounts;
-use berth_executors::contract::{Harness, Work};
 use berth_executors::executor::{
     AttemptResult, Event, EventSink, Executor, Health, Kind, Launch, Program, Recovered, ResolvedImage,
 };
@@ -40,7 +40,7 @@ mod tasks;
 mod users;
 
 mod contract {
-    berth_executors::contract_suite!(match super::Host::new() {
+    berth_executor_contract::contract_suite!(match super::Host::new() {
         Some(host) => host,
         None => return,
     });
@@ -48,7 +48,7 @@ mod contract {
     #[test]
     fn freezes_thaws_and_kills() {
         if let Some(host) = super::Host::new() {
-            berth_executors::contract::freezing::freezes_thaws_and_kills(&host);
+            berth_executor_contract::freezing::freezes_thaws_and_kills(&host);
         }
     }
 }

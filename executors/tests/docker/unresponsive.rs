@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use berth_executors::contract::AttemptDirs;
+use berth_executor_contract::AttemptDirs;
 use berth_executors::devices::Devices;
 use berth_executors::docker::{Config, DockerExecutor, ImageConfig, SWEEP_INTERVAL, VolumeConfig};
 use berth_executors::executor::{Event, Executor, Health, Launch, Program, Recovered};

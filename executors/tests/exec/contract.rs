@@ -7,12 +7,12 @@ use crate::fixture::{ExecFixture, REUSED};
 
 mod isolated {
     use super::*;
-    berth_executors::contract_suite!(ExecFixture::new(IsolationChoice::Best));
+    berth_executor_contract::contract_suite!(ExecFixture::new(IsolationChoice::Best));
 
     #[test]
     fn freezes_thaws_and_kills() {
         if crate::fixture::has_cgroups().is_some() {
-            berth_executors::contract::freezing::freezes_thaws_and_kills(&ExecFixture::new(
+            berth_executor_contract::freezing::freezes_thaws_and_kills(&ExecFixture::new(
                 IsolationChoice::Best,
             ));
         }
@@ -21,7 +21,7 @@ mod isolated {
 
 mod reused {
     use super::*;
-    berth_executors::contract_suite!({
+    berth_executor_contract::contract_suite!({
         REUSED.set(true);
         ExecFixture::new(IsolationChoice::Best)
     });
@@ -29,5 +29,5 @@ mod reused {
 
 mod plain {
     use super::*;
-    berth_executors::contract_suite!(ExecFixture::new(IsolationChoice::Plain));
+    berth_executor_contract::contract_suite!(ExecFixture::new(IsolationChoice::Plain));
 }

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
+use berth_executor_contract::{AttemptDirs, Harness, Work};
 use berth_executors::cgroups::{self, Mode, Mounts};
-use berth_executors::contract::{AttemptDirs, Harness, Work};
 use berth_executors::devices::Devices;
 use berth_executors::exec::{Config, ExecExecutor, IsolationChoice, PythonConfig};
 use berth_executors::executor::{AttemptResult, Event, EventSink, Executor, Launch, Program};

@@ -29,7 +29,7 @@ const PRINT_IMPORT: &str = "import library; print(library.IMPORT)";
 
 mod forked {
     use super::*;
-    berth_executors::contract_suite!({
+    berth_executor_contract::contract_suite!({
         FORKED.set(true);
         ExecFixture::new(Best)
     });

@@ -147,7 +147,6 @@ const LAYERS: &[Layers] = &[
             "docker",
             "runtimes",
             "fake",
-            "contract",
         ],
         unrestricted: &[],
     },

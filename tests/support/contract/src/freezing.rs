@@ -11,9 +11,9 @@ use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
 use super::{Fixture, Harness, Work};
-use crate::cgroups::Mounts;
-use crate::cgroups::containers::find_freezer;
-use crate::executor::{Contact, Launch, Recovered};
+use berth_executors::cgroups::Mounts;
+use berth_executors::cgroups::containers::find_freezer;
+use berth_executors::executor::{Contact, Launch, Recovered};
 
 const SCRIPT: &str = "trap 'echo stopped; exit' TERM; while :; do echo tick; sleep 0.1; done";
 const HOUR: Millis = Millis(3_600_000);

@@ -18,7 +18,9 @@ use berth_types::job_spec::{StopOptions, StopScope, StopSignal};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
 
-use crate::executor::{AttemptResult, Event, EventSink, Executor, Health, Launch, Program, Recovered};
+use berth_executors::executor::{
+    AttemptResult, Event, EventSink, Executor, Health, Launch, Program, Recovered,
+};
 
 pub mod freezing;
 
@@ -103,7 +105,7 @@ macro_rules! contract_suite {
         $(
             #[test]
             fn $rule() {
-                $crate::contract::$rule(&$harness);
+                $crate::$rule(&$harness);
             }
         )*
     };
