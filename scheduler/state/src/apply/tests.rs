@@ -4,3 +4,4 @@
 mod cascades;
 mod erasure;
 pub(crate) mod random;
+mod releases;
