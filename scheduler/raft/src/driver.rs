@@ -125,21 +125,7 @@ pub struct StartError(#[from] raft::Error);
 impl<O> Driver<O> {
     /// Creates a driver from the persisted state.
     pub fn new(start: InitialState) -> Result<Self, StartError> {
-        let InitialState {
-            member,
-            seed,
-            settings,
-            mut tail,
-            hard_state,
-            applied,
-            membership,
-            snapshot,
-        } = start;
-
-        if let Some(manifest) = &snapshot {
-            let conf_state = manifest.header.membership.conf_state();
-            tail.advertise_snapshot(manifest.header.entry, conf_state, manifest.encode().into());
-        }
+        let InitialState { member, seed, settings, tail, hard_state, applied, membership, snapshot } = start;
 
         let config = settings.raft(member, applied.index);
         let raw = RawNode::new(&config, tail, &logger::logger())?;
@@ -168,6 +154,12 @@ impl<O> Driver<O> {
             settings,
         };
 
+        // A snapshot that was written at a stop has not yet been used to compact the log.
+        if let Some(manifest) = &snapshot {
+            driver.advertise(manifest);
+            driver.on_snapshot_built(manifest);
+        }
+
         driver.update_election();
         driver.update_status();
         Ok(driver)
@@ -182,7 +174,9 @@ impl<O> Driver<O> {
                 self.on_ticks_missed(ticks);
             }
             Input::Message(message) => self.on_message(message),
-            Input::HandshakeCompleted { peer, incarnation } => self.members.record_incarnation(peer, incarnation),
+            Input::HandshakeCompleted { peer, incarnation } => {
+                self.members.record_incarnation(peer, incarnation)
+            }
             Input::Listening { address } => self.members.record_advertised(address),
             Input::Located { member, address } => self.members.record_address(member, address),
             Input::Unreachable { peer } => self.with_raw(|raw| raw.report_unreachable(peer)),

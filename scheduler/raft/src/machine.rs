@@ -11,8 +11,8 @@ use crate::entry::EntryId;
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 
 /// A deterministic state machine: applying the same entries in the same order produces the same state on
-/// every member.
-pub trait StateMachine: Sized + Send + 'static {
+/// every member. A clone is cheap, and independent of the original.
+pub trait StateMachine: Clone + Send + 'static {
     /// The result of applying an entry, returned to the proposer.
     type Outcome: Clone + Send + 'static;
     /// An immutable view of the state, from which a snapshot can be written. Cheap to take.

@@ -12,6 +12,7 @@
 //! A disk error stops the member. A panic on any of these threads aborts the process, because a partially
 //! working member is worse than a missing one.
 
+mod applied_hash;
 mod apply;
 mod budget;
 mod handle;
@@ -47,6 +48,8 @@ use crate::metrics::Metrics;
 use crate::storage::recovery::{self, Opened, StartMode};
 use crate::storage::{log, snapshots};
 use crate::transport::{self, Admission, ForwardHandler, Rejection, Tasks, Transport};
+
+use applied_hash::AppliedHash;
 
 pub use budget::Priority;
 pub use handle::NodeHandle;
@@ -120,7 +123,8 @@ impl Node {
         deps: Deps<M, W>,
     ) -> Result<(Self, NodeHandle<M::Outcome>), StartError> {
         let Deps { initial, mut observer, listener, peering, forward, metrics } = deps;
-        let opened = open_storage(&config, initial)?;
+        let mut opened = open_storage(&config, initial)?;
+        let applied_hash = AppliedHash::verify(&mut opened, &config.directory)?;
 
         let identity = opened.identity.clone();
         let log = Arc::new(opened.log);
@@ -195,6 +199,8 @@ impl Node {
 
         let apply = apply::ApplyThread {
             applier: opened.applier,
+            applied_hash,
+            builder: None,
             replay_cost: replay_cost::ReplayCost::default(),
             observer,
             snapshots,
@@ -318,6 +324,15 @@ pub enum StartError {
     Recovery(#[from] recovery::Error),
     #[error(transparent)]
     TooOld(#[from] TooOldError),
+    /// Replaying the log has given another state hash than this member recorded for the same entry.
+    #[error(
+        "cannot start: replaying the log up to entry {index} gives a different state than this server had. Nothing \
+         has been changed. If you have replaced the `berth` program, start the previous one on this data directory, \
+         stop it with SIGTERM so that it writes a snapshot, and then upgrade. Otherwise this host's memory or disk is \
+         faulty: run `berth operator remove` on a healthy server and rejoin with an empty data directory, or restore \
+         a backup if this is the only server"
+    )]
+    ReplayDiffers { index: u64 },
     /// raft-rs rejected the recovered state.
     #[error(transparent)]
     Driver(#[from] driver::StartError),

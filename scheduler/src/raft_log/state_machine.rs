@@ -22,7 +22,7 @@ pub const HASH_INTERVAL: u64 = 10_000;
 const HASHES_RETAINED: usize = 16;
 
 /// The cluster state, with its most recent hashes.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ClusterStateMachine {
     state: State,
     hashes: Arc<VecDeque<(u64, u128)>>,

@@ -32,7 +32,9 @@ impl Running {
         let peers = config.formation.peers.clone();
         let server = Server::start(config, &tasks, &Registry::new(), &Health::new()).await.unwrap();
         if is_founder {
-            tokio::spawn(tasks.token().run_until_cancelled_owned(add_listed_servers(server.log().clone(), peers)));
+            tokio::spawn(
+                tasks.token().run_until_cancelled_owned(add_listed_servers(server.log().clone(), peers)),
+            );
         }
         Running { tasks, server }
     }

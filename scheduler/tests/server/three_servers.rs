@@ -4,7 +4,7 @@
 //! it if `start` is true. `write(server, key, command)` commits a command without gRPC, under an optional
 //! idempotency key.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -131,8 +131,9 @@ fn corrupt_log(data_dir: &Path) {
     let file = File::options().read(true).write(true).open(data_dir.join("raft-log.redb")).unwrap();
     let (store, mut recovered) = LogStore::open(FileBackend::new(file).unwrap()).unwrap();
     let mut changed = 0;
-    for entry in recovered.entries.iter_mut().filter(|entry| !entry.data.is_empty()) {
-        let mut envelope = Envelope::decode(&entry.data).unwrap();
+    for entry in &mut recovered.entries {
+        // The other entries start a term or change the membership.
+        let Ok(mut envelope) = Envelope::decode(&entry.data) else { continue };
         if let Command::ApplyTenants { tenants, .. } = &mut envelope.command {
             let (tenant, _) = &mut tenants[0];
             tenant.spec.weight += 1;
@@ -192,12 +193,27 @@ async fn assert_diverged_member_stops(is_leader: bool) {
     let configs = three_configs(dirs(&dir));
     let mut servers = start_all(&configs).await;
     let at = (leader(&servers).await + 1) % 3;
-    apply_tenant(&servers[0], "odd").await;
-    catch_up(&servers[at], applied(&servers[0])).await;
 
-    // Alter a follower's log while it is down. Replaying that log gives it a different state from the others.
+    // Keep a follower's snapshot from before the next entry, so that it can be made to replay that entry.
+    let snapshots = configs[at].data_dir.join("raft-snapshots.redb");
     servers.remove(at).stop().await;
+    let earlier = fs::read(&snapshots).unwrap();
+    servers.insert(at, Running::start(configs[at].clone()).await);
+    let writer = &servers[leader(&servers).await];
+    apply_tenant(writer, "odd").await;
+    let last = writer.server.log().node().status().borrow().last.index;
+    catch_up(&servers[at], last).await;
+
+    // Alter its log while it is down. Replaying that log gives it a different state from the others.
+    servers.remove(at).stop().await;
+    fs::write(&snapshots, earlier).unwrap();
     corrupt_log(&configs[at].data_dir);
+
+    // The member notices that by itself, unless it has lost the record of its own hash.
+    let refused = Server::start(configs[at].clone(), &Tasks::new(), &Registry::new(), &Health::new()).await;
+    let error = refused.unwrap_err().to_string();
+    assert!(error.contains("gives a different state than this server had"), "{error}");
+    fs::remove_file(configs[at].data_dir.join("raft-applied")).unwrap();
     let diverged = Running::start(configs[at].clone()).await;
     let healthy = servers;
 

@@ -140,7 +140,7 @@ impl<O> Driver<O> {
     }
 
     /// Offers this snapshot to followers from now on, unless a newer one is known.
-    fn advertise(&mut self, manifest: &Manifest) {
+    pub(super) fn advertise(&mut self, manifest: &Manifest) {
         let entry = manifest.header.entry;
         let tail = self.raw.mut_store();
         if tail.advertised_snapshot().is_none_or(|known| known.index <= entry.index) {

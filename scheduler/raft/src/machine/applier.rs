@@ -4,9 +4,10 @@
 //! change, or the empty entry that a new leader appends at the start of its term. The returned `Applied`
 //! tells the driver the results, so that it can answer the proposers.
 //!
-//! A snapshot is due after a configured number of entries or bytes. It is written from an immutable view of
-//! the state, so the applier can continue meanwhile.
+//! A snapshot is due after a configured number of entries or bytes, and when the feature level rises. It is written from
+//! an immutable view of the state, so the applier can continue meanwhile.
 
+use std::mem;
 use std::sync::Arc;
 
 use raft::eraftpb::{Entry, EntryType};
@@ -90,9 +91,30 @@ impl<M: StateMachine> Applier<M> {
     /// Panics if the entries do not directly follow the last applied entry, which means that the log is
     /// corrupt.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<Applied<M::Outcome>, TooOldError> {
+        let level = self.machine.feature_level();
         let applied = self.apply_all(entries);
         self.guard.end(self.applied.index);
+
+        // Once a snapshot covers the older entries, this member never needs the rules of their level again.
+        self.requested |= self.machine.feature_level() > level;
         applied
+    }
+
+    /// Returns the state hash that applying these entries would give, and leaves the state as it is.
+    pub(crate) fn hash_after(&mut self, entries: &[Entry]) -> Result<u128, TooOldError> {
+        let membership = Membership::clone(&self.membership);
+        let mut trial =
+            Applier::new(self.machine.clone(), self.cluster, self.applied, membership, self.policy.clone());
+
+        // The trial skips the same entries, and a crash in it is diagnosed like any other.
+        trial.guard = mem::take(&mut self.guard);
+        let applied = trial.apply(entries);
+        self.guard = trial.guard;
+        applied.map(|_| trial.machine.state_hash())
+    }
+
+    pub(crate) fn skip_list_length(&self) -> u64 {
+        self.guard.skip_list_length()
     }
 
     fn apply_all(&mut self, entries: &[Entry]) -> Result<Applied<M::Outcome>, TooOldError> {

@@ -119,6 +119,10 @@ impl PoisonGuard {
         self.skip_list.contains(&index)
     }
 
+    pub(crate) fn skip_list_length(&self) -> u64 {
+        self.skip_list.len() as u64
+    }
+
     /// Records that all entries before `index` have been applied, and that this one is next.
     pub(crate) fn begin(&mut self, index: u64) {
         self.suspect.take_if(|suspect| suspect.index < index);

@@ -1,8 +1,11 @@
 //! The apply thread: owns the state machine, publishes its state and starts snapshots.
+//!
+//! It writes a last snapshot at a clean stop, so that the next process, which may be another release, replays nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -12,6 +15,7 @@ use crate::entry::EntryId;
 use crate::machine::applier::{Applier, SnapshotJob};
 use crate::machine::{Observer, StateMachine};
 use crate::metrics::Metrics;
+use crate::node::applied_hash::AppliedHash;
 use crate::node::input_queue::InputQueue;
 use crate::node::replay_cost::{ReplayCost, thread_cpu_time};
 use crate::node::{FatalError, threads};
@@ -36,6 +40,9 @@ pub(super) enum ApplyInput {
 
 pub(super) struct ApplyThread<M: StateMachine, W> {
     pub(super) applier: Applier<M>,
+    pub(super) applied_hash: AppliedHash,
+    /// The thread that was last started to write a snapshot.
+    pub(super) builder: Option<JoinHandle<()>>,
     pub(super) replay_cost: ReplayCost,
     pub(super) observer: W,
     pub(super) snapshots: Arc<SnapshotStore>,
@@ -56,6 +63,13 @@ pub(super) struct ApplyThread<M: StateMachine, W> {
 
 impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
     pub(super) fn run(mut self) {
+        self.apply_until_stopped();
+        if !self.stop.has_failed() {
+            self.write_last_snapshot();
+        }
+    }
+
+    fn apply_until_stopped(&mut self) {
         while !self.stop.is_stopped() {
             match self.work.recv_timeout(POLL_INTERVAL) {
                 Ok(ApplyInput::Work(work)) => {
@@ -109,6 +123,7 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
             },
         };
 
+        self.applied_hash.record(applied.entry, self.applier.machine().state_hash());
         Metrics::set(&self.metrics.applied, applied.entry.index);
         self.applied.send_replace(applied.entry);
         self.input_queue.report(Input::Applied(applied))
@@ -146,9 +161,37 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
             let _ = queue.send(ApplyInput::SnapshotFinished { bytes, cpu_time: thread_cpu_time() });
         });
 
-        if let Err(error) = started {
-            tracing::error!(error = &error as &dyn std::error::Error, "cannot start the snapshot thread");
-            self.finish_snapshot(0, Duration::ZERO);
+        match started {
+            Ok(builder) => self.builder = Some(builder),
+            Err(error) => {
+                tracing::error!(error = &error as &dyn std::error::Error, "cannot start the snapshot thread");
+                self.finish_snapshot(0, Duration::ZERO);
+            }
+        }
+    }
+
+    /// Writes a snapshot of the applied entries. A failure loses nothing, because the log still has them.
+    fn write_last_snapshot(self) {
+        let ApplyThread { applier, builder, snapshots, work, .. } = self;
+
+        // Close the queue, so that the builder cannot block on it.
+        drop(work);
+        if let Some(builder) = builder {
+            // A panic on that thread would already have aborted the process.
+            let _ = builder.join();
+        }
+
+        let job = SnapshotJob { header: applier.header(), view: applier.machine().view() };
+        let written = snapshots.latest().and_then(|latest| match latest {
+            Some(latest) if latest.header.entry.index < job.header.entry.index => {
+                job.write(&snapshots).map(drop)
+            }
+            // Nothing has been applied since the latest snapshot, or this member has just joined and has no state.
+            Some(_) | None => Ok(()),
+        });
+        if let Err(error) = written {
+            let error = &error as &dyn std::error::Error;
+            tracing::warn!(error, "cannot take a snapshot before stopping; the next start replays the log");
         }
     }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use redb::backends::FileBackend;
 
+use super::applied_hash::{self, AppliedHash};
 use super::{
     INITIALIZED_MARKER, LOG, SNAPSHOTS, StartError, create_marker, guard_against_poison, open_backend,
     skip_list_error,
@@ -18,7 +19,8 @@ use crate::membership::Membership;
 use crate::storage::recovery::{self, Opened, StartMode};
 
 /// The names of all files that a member stores in its data directory.
-pub const FILES: [&str; 5] = [INITIALIZED_MARKER, LOG, SNAPSHOTS, poison::MARKER, poison::SKIP_LIST];
+pub const FILES: [&str; 6] =
+    [INITIALIZED_MARKER, LOG, SNAPSHOTS, poison::MARKER, poison::SKIP_LIST, applied_hash::FILE];
 
 /// Returns the member's identity and its state after applying the entire log. This includes entries not known
 /// to be committed, because a leader may have acknowledged them.
@@ -28,6 +30,8 @@ pub const FILES: [&str; 5] = [INITIALIZED_MARKER, LOG, SNAPSHOTS, poison::MARKER
 pub fn read<M: StateMachine>(directory: &Path, initial: M) -> Result<(Identity, Applier<M>), StartError> {
     let mut opened = open(directory, &StartMode::Existing, initial)?;
     guard_against_poison(&mut opened, directory)?;
+    AppliedHash::verify(&mut opened, directory)?;
+
     let Opened { identity, mut applier, start, .. } = opened;
     for entry in start.tail.after(start.applied.index) {
         applier.apply(std::slice::from_ref(entry))?;

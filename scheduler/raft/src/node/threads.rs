@@ -31,6 +31,10 @@ impl StopSignal {
         self.shutdown.cancel();
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        self.fatal.get().is_some()
+    }
+
     pub(super) fn is_stopped(&self) -> bool {
         self.shutdown.is_cancelled()
     }

@@ -139,7 +139,12 @@ impl Target {
         let Some((welcome, epoch)) = self.reconnect().await else { return };
         let reason = v1::EndReason { kind: v1::end_reason::Kind::FailedExit.into(), ..Default::default() };
         let failure_source = agent::FailureSource::Task.into();
-        let ended = agent::Ended { reason: Some(reason), at_ms: fuzzer.number(), failure_source, ..Default::default() };
+        let ended = agent::Ended {
+            reason: Some(reason),
+            at_ms: fuzzer.number(),
+            failure_source,
+            ..Default::default()
+        };
         let live = fuzzer.pick(self.cluster.server.log().latest().state.index().live_attempts());
         let report = agent::AttemptReport {
             sequence: welcome.reported + 1,

@@ -27,7 +27,7 @@ impl SharedHistory {
 }
 
 /// The state machine of one member.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct CheckedMachine {
     inner: ClusterStateMachine,
     /// The shared history. Set when the state machine is handed to its member.

@@ -1,6 +1,5 @@
 //! Reads and validates the entire log at startup.
 
-
 use raft::eraftpb::{Entry, HardState};
 use redb::{Database, ReadableDatabase, ReadableTable};
 
