@@ -14,6 +14,7 @@ use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, CommitBlobs, ConditionResult, Envelope, NodeReport, Origin,
     Placement, Submit,
 };
+use berth_types::encoding::level;
 use berth_types::fixtures;
 use berth_types::fixtures::{SimpleCalendar, image_report, test_node};
 use berth_types::id::{
@@ -75,6 +76,7 @@ impl Cluster {
     /// Returns a cluster whose default tenant has no limits.
     pub fn unlimited() -> Cluster {
         let mut state = State::new();
+        state.tables.header.feature_level = level::MAX_SUPPORTED;
         // A test that sleeps for weeks skips the hourly commands of an idle leader.
         state.limits.time_gap = Millis(u64::MAX);
         Cluster { state, index: 0, now: Timestamp(1_000_000), unchecked: Some(0) }
@@ -108,7 +110,7 @@ impl Cluster {
         let audit_kinds = [AuditEventKind::Rule, AuditEventKind::Work, AuditEventKind::Run];
         let kind = audit_kinds[usize::try_from(self.index % 3).unwrap()];
         let envelope = Envelope {
-            feature_level: 1,
+            feature_level: self.state.tables().header.feature_level,
             cluster_epoch: self.state.tables().header.cluster_epoch,
             term: 1,
             time: self.state.entry_time(self.now),

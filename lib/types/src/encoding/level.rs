@@ -8,9 +8,9 @@ use crate::encoding::stored::{self, Stored};
 /// report no level.
 pub const BASE: u32 = 1;
 
-/// The highest feature level that this release supports. Until Berth's first release, format changes do not
-/// raise it.
-pub const MAX_SUPPORTED: u32 = 1;
+/// The highest feature level that this release supports. Its rules may change until a build that supports it is
+/// recorded in `tests/releases`. Those of lower levels never change.
+pub const MAX_SUPPORTED: u32 = 2;
 
 /// The node attribute that holds the agent's highest supported level.
 pub const ATTRIBUTE: &str = "berth.level";
