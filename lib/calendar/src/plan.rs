@@ -248,8 +248,8 @@ impl OwnerKey {
 struct CacheEntry {
     /// The business calendar that `plan` was compiled with.
     calendar: Option<Digested<BusinessCalendar>>,
-    /// The compiled schedule, or `None` if this release cannot compile it.
-    plan: Option<CompiledSchedule>,
+    /// The compiled schedule, or the reason why this release cannot compile it.
+    plan: Result<CompiledSchedule, Vec<ScheduleDiagnostic>>,
     /// A ring buffer of recent `next_after` arguments and results. `next` is its write position.
     memo: [(Timestamp, Option<Timestamp>); MEMO_SIZE],
     next: usize,
@@ -277,7 +277,7 @@ impl ScheduleCache {
                 owner.calendar.map_or(0, |calendar| calendar.holidays().len() / HOLIDAYS_PER_PATTERN);
             CacheEntry {
                 calendar: owner.calendar.cloned(),
-                plan: CompiledSchedule::compile(when, owner, &mut self.evaluations).ok(),
+                plan: CompiledSchedule::compile(when, owner, &mut self.evaluations),
                 // Nothing fires after the largest timestamp, so unused slots hold a correct result.
                 memo: [(Timestamp::MAX, None); MEMO_SIZE],
                 next: 0,
@@ -288,7 +288,12 @@ impl ScheduleCache {
 
 impl Calendar for ScheduleCache {
     fn supports(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> bool {
-        self.entry(when, owner).plan.is_some()
+        self.entry(when, owner).plan.is_ok()
+    }
+
+    fn rejection(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> Option<String> {
+        let diagnostics = self.entry(when, owner).plan.as_ref().err()?;
+        diagnostics.first().map(|diagnostic| diagnostic.message.clone())
     }
 
     fn next_after(
@@ -310,7 +315,7 @@ impl Calendar for ScheduleCache {
         }
 
         let mut evaluations = 0;
-        let result = entry.plan.as_ref()?.search(after, &mut evaluations).map(|next| next.at);
+        let result = entry.plan.as_ref().ok()?.search(after, &mut evaluations).map(|next| next.at);
         entry.memo[entry.next] = (after, result);
         entry.next = (entry.next + 1) % MEMO_SIZE;
         self.evaluations += evaluations;
@@ -319,7 +324,7 @@ impl Calendar for ScheduleCache {
 
     fn start_of(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>, time: Timestamp) -> Timestamp {
         let mut evaluations = 0;
-        let moved = self.entry(when, owner).plan.as_ref().and_then(|plan| {
+        let moved = self.entry(when, owner).plan.as_ref().ok().and_then(|plan| {
             let found = plan.search(time - Millis(1), &mut evaluations)?;
             plan.business_days.as_ref()?.moved(found, &mut evaluations)
         });

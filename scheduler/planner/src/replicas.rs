@@ -202,6 +202,20 @@ impl ReplicaScaler {
     }
 }
 
+/// Describes the stored schedules of a service that this release cannot evaluate, and that therefore have no effect.
+pub fn rejected_schedules(state: &State, calendar: &mut dyn Calendar, job: JobHandle) -> Vec<String> {
+    let Some(spec) = running_spec(state, job) else { return Vec::new() };
+    let owner = schedule_owner(state, job);
+
+    let describe = |(field, cron): (&str, &Cron)| {
+        let reason = calendar.rejection(&cron.recurrence(), owner)?;
+        Some(format!(
+            "the schedule in `{field}` cannot be evaluated: {reason}; correct the spec and apply it"
+        ))
+    };
+    spec.crons().filter_map(describe).collect()
+}
+
 /// Returns a service's minimum replica count at `time`, if its schedule raises it then.
 pub fn scheduled_minimum(
     state: &State,

@@ -2,12 +2,13 @@
 //!
 //! The leader calls [`check`] for every job in turn. It looks at the dates that are due and have not run, and follows
 //! what each waits for to the root (`trace.rs`). It also looks for what keeps the job from running at all
-//! (`stoppage.rs`). Each root cause that only a person can remove is a [`Stall`]. The leader proposes the result if it
+//! (`stoppage.rs`, `schedule.rs`). Each root cause that only a person can remove is a [`Stall`]. The leader proposes the result if it
 //! has changed, and the API, the metrics and the notifications all show that record.
 //!
 //! This module only reads the state. `notifications/stalls.rs` records its results.
 
 mod findings;
+mod schedule;
 mod stoppage;
 #[cfg(test)]
 mod tests;
@@ -60,8 +61,12 @@ pub fn check(
     job: JobHandle,
     now: Timestamp,
 ) -> Checked {
-    if stoppage::is_plainly_idle(state, job) {
-        return Checked { report: None, work: 1 };
+    let evaluations = calendar.evaluations();
+    let rejected_schedule = schedule::rejected_schedule(state, calendar, job, now);
+    let schedule_work = usize::try_from(calendar.evaluations() - evaluations).unwrap_or(usize::MAX);
+
+    if rejected_schedule.is_none() && stoppage::is_plainly_idle(state, job) {
+        return Checked { report: None, work: 1 + schedule_work };
     }
     if !is_watched(state, job) {
         return check_unwatched(state, job);
@@ -72,13 +77,14 @@ pub fn check(
     let blocked = trace.blocked_dates();
     stalls.extend(findings::stalls_of(&mut trace, blocked));
     stoppage::add_stalls(&mut trace, &mut stalls);
+    stalls.extend(rejected_schedule);
 
     for stall in &mut stalls {
         identify(&mut trace, stall);
     }
     carry_over(&mut trace, &mut stalls);
     let report = report_for(&mut trace, stalls);
-    Checked { report, work: trace.work() }
+    Checked { report, work: trace.work() + schedule_work }
 }
 
 /// A job that is paused or stopped keeps its stalls until their dates have succeeded all the same.

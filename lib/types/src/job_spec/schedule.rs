@@ -316,6 +316,11 @@ pub trait Calendar {
     /// server that supports it becomes the leader.
     fn supports(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> bool;
 
+    /// Explains why this release cannot evaluate the recurrence, or returns `None` if the calendar knows no reason.
+    fn rejection(&mut self, _when: &Recurrence, _owner: ScheduleOwner<'_>) -> Option<String> {
+        None
+    }
+
     /// Returns the first scheduled time after `after`, if any.
     fn next_after(
         &mut self,

@@ -89,7 +89,7 @@ pub enum StallKind {
     Hung,
     /// The job's own policies keep cancelling its runs or skipping its times.
     Discarded,
-    /// Nothing starts the job, although other jobs follow it.
+    /// Nothing starts the job, although it has a schedule or other jobs follow it.
     Untriggered,
     /// The job's upstream jobs have no period in common.
     Unjoined,

@@ -8,6 +8,7 @@ use berth_calendar::ScheduleCache;
 use berth_state::testing::Cluster;
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, HealthReport};
+use berth_types::job_spec::JobSpec;
 use berth_types::model::HealthStatus;
 use berth_types::reason::EndReason;
 
@@ -180,6 +181,29 @@ fn schedule_raises_the_minimum_for_its_duration() {
     );
     let changes = [199, 1, 599, 1].map(|seconds| service.run(seconds, |_| 0));
     assert_eq!(changes, [vec![], vec![3], vec![], vec![1]]);
+}
+
+#[test]
+fn stored_schedule_that_this_release_rejects_is_described() {
+    let mut service = TestService::new("replicas: 1\nrecycle: { cron: '20 * * * *' }");
+    let rejected = |service: &TestService| {
+        rejected_schedules(&service.cluster.state, &mut ScheduleCache::default(), service.job)
+    };
+    assert_eq!(rejected(&service), [""; 0]);
+
+    // Only the API compiles a schedule, so the state machine accepts this one as an earlier release might have.
+    let state = &service.cluster.state;
+    let mut spec = JobSpec::clone(state.spec(state.job(service.job).spec));
+    let stored = std::sync::Arc::make_mut(spec.service.as_mut().unwrap());
+    stored.recycle.cron.as_mut().unwrap().timezone = "Europe/Atlantis".into();
+    let reply = service.cluster.execute(berth_state::testing::submit(
+        JobSpec { tenant: "default".into(), name: "web".into(), ..spec },
+        None,
+    ));
+    assert!(matches!(reply, Reply::Submitted { .. }), "{reply:?}");
+
+    let [text] = &rejected(&service)[..] else { panic!("{:?}", rejected(&service)) };
+    assert!(text.contains("Europe/Atlantis"), "{text}");
 }
 
 /// Recycling is first due 200 s after the clock starts. It replaces the three instances once, although the

@@ -11,7 +11,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use berth_planner::explain;
+use berth_calendar::ScheduleCache;
+use berth_planner::{explain, replicas};
 use berth_proto::convert::{ProtoEnum, reason};
 use berth_proto::time;
 use berth_proto::v1::{self, ServiceOutcome};
@@ -425,6 +426,7 @@ impl<'a> ServiceSnapshot<'a> {
             self.status.instances.iter().filter_map(|instance| state.tables().nodes().get(instance.node?));
         warnings.extend(admission::services::unmeasured_memory(self.task, nodes.map(|node| &**node)));
 
+        warnings.extend(replicas::rejected_schedules(state, &mut ScheduleCache::default(), self.job));
         warnings.extend(self.network_warnings());
         warnings.extend(self.shared_node_warning(&restart));
         warnings.extend(self.status.blocked.clone());

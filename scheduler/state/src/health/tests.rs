@@ -428,3 +428,26 @@ fn job_that_follows_any_result_is_stalled_by_a_hung_run_but_not_by_failures() {
     jobs.minutes(5);
     assert_eq!(jobs.cause("b"), Some(StallKind::Hung));
 }
+
+#[test]
+fn stored_schedule_that_this_release_rejects_is_reported_until_it_is_corrected() {
+    // Only the API compiles a schedule, so the state machine accepts this one as an earlier release might have.
+    let mut spec = scheduled("a", 1, Overlap::Skip);
+    spec.schedule.as_mut().unwrap().when.timezone = "Europe/Atlantis".into();
+    let mut jobs = Jobs::new([]);
+    jobs.cluster.execute(submit(spec, None));
+    jobs.cluster.sleep(Millis(2 * MINUTE));
+
+    for _ in 0..2 {
+        check_jobs(&mut jobs.cluster, &mut berth_calendar::ScheduleCache::default());
+    }
+    let state = &jobs.cluster.state;
+    let text = state.job_health(jobs.handle("a")).unwrap().describe(state);
+    assert!(text.contains("Europe/Atlantis") && text.contains("berth job show default/a --spec"), "{text}");
+    assert_eq!(jobs.sent(), ["a late"]);
+
+    jobs.apply(scheduled("a", 1, Overlap::Skip));
+    jobs.succeed_for(2, &["a"]);
+    assert_eq!(jobs.status("a"), "healthy");
+    assert_eq!(jobs.sent(), ["a late", "a resolved"]);
+}
