@@ -28,9 +28,13 @@ pub(crate) fn require(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Runs clippy with all drivers, and checks that the binary also compiles without those that take longest to build.
+/// Runs clippy with all drivers.
 pub(crate) fn lint() -> Result<()> {
-    run(&mut command("clippy", &[STAND_IN, "--all-targets", "--", "-D", "warnings"]))?;
+    run(&mut command("clippy", &[STAND_IN, "--all-targets", "--", "-D", "warnings"]))
+}
+
+/// Checks that the binary also compiles without the drivers that take longest to build.
+pub(crate) fn check_small_build() -> Result<()> {
     run(&mut command("check", &["--no-default-features", "--features=mongodb,parquet"]))
 }
 

@@ -87,16 +87,6 @@ pub(crate) fn build_wheel(venv: &Venv) -> Result<PathBuf> {
     Ok(wheel.path())
 }
 
-/// `cargo xtask keep-release NAME`: archives server and agent data directories written by this release, to
-/// test that later releases can read them.
-pub(crate) fn archive_data_directories(arguments: &[&str]) -> Result<()> {
-    let [name] = arguments else { bail!("usage: cargo xtask keep-release NAME (for example, 0.2.0)") };
-    let test = ["test", "--workspace", "--test", "cluster", "--", "--ignored", "keep_this_release"];
-    run_command(cargo(&test).env("BERTH_TEST_RELEASE", name))?;
-    println!("commit tests/releases/{name}.tar.zst");
-    Ok(())
-}
-
 fn build_packages(binaries: &Path) -> Result<PathBuf> {
     let packages = workspace::fresh_dir("packages")?;
     let work = workspace::fresh_dir("packing")?;

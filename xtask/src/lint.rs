@@ -1,4 +1,5 @@
-//! `cargo xtask lint`: checks the formatting, the dependency graph, the `.proto` files, clippy's lints and the web UI.
+//! `cargo xtask lint`: checks the formatting, the dependency graph, the `.proto` files, clippy's lints in both
+//! workspaces, the Python code and the web UI.
 //! `cargo xtask fmt` formats the Rust and Markdown files.
 //!
 //! These checks are not part of `cargo xtask test`, so that a newer clippy cannot fail a user's tests.
@@ -6,6 +7,7 @@
 mod features;
 mod layers;
 mod markdown;
+mod python;
 mod web_ui;
 
 use anyhow::{Result, ensure};
@@ -19,20 +21,22 @@ type Check = fn() -> Result<()>;
 
 const BUF: &str = "@bufbuild/buf@1.76.0";
 
-const CHECKS: [(&str, Check); 7] = [
+const CHECKS: [(&str, Check); 9] = [
     ("formatting", check_formatting),
     ("Markdown", markdown::check),
     ("layers", layers::check),
     ("features", features::check),
     ("protobuf", run_buf),
     ("clippy", run_clippy),
+    ("clippy: berth-connect", connect::lint),
+    ("Python", python::check),
     ("web UI", web_ui::check),
 ];
 
 /// Runs all checks, even if one fails.
 pub(crate) fn run(host: &Host) -> Result<()> {
-    // Without npm or Python, the checks that use them fail below, and the others still run.
-    for installed in [host.require(&[("npm", "npm")]), Venv::require(host)] {
+    // Without npm, Python or a C++ compiler, the checks that use them fail below, and the others still run.
+    for installed in [host.require(&[("npm", "npm")]), Venv::require(host), connect::require(host)] {
         if let Err(error) = installed {
             eprintln!("{error:#}");
         }

@@ -34,7 +34,8 @@ usage: cargo xtask COMMAND [--install]
   test-cloud TARGET          run the object store tests in your own account; TARGET is az, s3://BUCKET or
                              gs://BUCKET, and docs/reference/stores.md lists the variables for credentials
   fmt                        format the Rust and Markdown files
-  lint                       check the formatting, the dependency graph, the .proto files, clippy's lints and the web UI
+  lint                       check the formatting, the dependency graph, the .proto files, and the Rust, Python and
+                             JavaScript code
   setup [SUITE]              prepare for running `cargo test` directly, and leave a Docker engine running
   setup --stop               stop that engine
   guest [--test NAME | PROGRAM] [ARG..]
@@ -51,7 +52,6 @@ usage: cargo xtask COMMAND [--install]
   dist [--profile NAME | --programs DIR] [--test]
                              write all packages to target/packages, from a release build or from prebuilt
                              binaries; --test installs and tests each package, which requires root
-  keep-release NAME          archive this build's data directories in tests/releases; requires root
 
 --install lets any command install missing Debian packages, with sudo if necessary. None of them starts or enables a service.
 BERTH_TEST_NO_SKIPS=1 makes a skipped test a failure, unless no setup could make it run on this host.
@@ -89,7 +89,6 @@ fn run(arguments: &[&str], host: Host) -> Result<()> {
         ["sim", rest @ ..] => bench::simulate(rest),
         ["bench", rest @ ..] => bench::run(rest, host),
         ["dist", rest @ ..] => dist::run(rest, host),
-        ["keep-release", rest @ ..] => dist::archive_data_directories(rest),
         [other, ..] => bail!("unknown command `{other}`\n{USAGE}"),
         [] => bail!("missing command\n{USAGE}"),
     }

@@ -18,7 +18,7 @@ mod leftovers;
 mod libtest;
 pub(crate) mod node;
 mod pool;
-mod python;
+pub(crate) mod python;
 mod report;
 mod simulation;
 mod suites;

@@ -16,13 +16,7 @@ pub(super) fn test_guide() -> Result<()> {
 }
 
 pub(super) fn test_sdk() -> Result<()> {
-    let tools: [&[&str]; 4] = [
-        &["ruff", "format", "--check"],
-        &["ruff", "check"],
-        &["mypy", "--exclude", "/airflow.py"],
-        &["pytest", "-q", "--ignore", GUIDE_TEST, "--ignore", AIRFLOW_TEST],
-    ];
-    run_tools("test", &tools)
+    run_tools("test", &[&["pytest", "-q", "--ignore", GUIDE_TEST, "--ignore", AIRFLOW_TEST]])
 }
 
 pub(super) fn test_airflow() -> Result<()> {
@@ -30,7 +24,7 @@ pub(super) fn test_airflow() -> Result<()> {
 }
 
 /// Installs the wheel and a dependency group of `pyproject.toml`, then runs each command line.
-fn run_tools(group: &str, tools: &[&[&str]]) -> Result<()> {
+pub(crate) fn run_tools(group: &str, tools: &[&[&str]]) -> Result<()> {
     // Building the wheel regenerates source files that the tools of another step may be reading.
     let _lock = workspace::lock("python")?;
     let venv = Venv::named(if group == "airflow" { group } else { "test" })?;

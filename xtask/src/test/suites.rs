@@ -281,9 +281,9 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "connectors",
-        about: "the lints and unit tests of berth-connect, and its remaining drivers with real servers",
+        about: "the unit tests of berth-connect, and its remaining drivers with real servers",
         steps: &[
-            standalone("connectors: lints", 8, &[Connect], connect::lint).exclusive(),
+            standalone("connectors: small build", 4, &[Connect], connect::check_small_build).exclusive(),
             standalone("connectors: unit tests", 2, &[Connect], connect::run_unit_tests).exclusive(),
             tests(
                 "connectors: transfers",
@@ -442,7 +442,7 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "upgrade",
-        about: "a rolling upgrade to a patched next release, and archived data directories",
+        about: "a rolling upgrade to a patched next release",
         steps: &[tests("upgrade", 7, &[], "cluster", &["upgrade::"]).exclusive()],
     },
     Suite {
@@ -475,7 +475,7 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "python",
-        about: "`python` tasks with uv, and the Python SDK: lints, types and tests of the installed wheel",
+        about: "`python` tasks with uv, and the tests of the Python SDK's installed wheel",
         steps: &[
             tests("python environments", 2, &[Uv], "exec", &["python::"]),
             tests("python job files", 1, &[Uv], "cluster", &["cli::interpreter::"]),
