@@ -47,17 +47,27 @@ pub(crate) fn run(options: &[&str]) -> Result<ExitCode> {
 
     let binary = std::env::current_exe()?;
     let target = binary.ancestors().nth(2).context("the binary is not in a target directory")?;
-    for name in ["first-build", "tests"] {
-        rows.extend(cargo_row(&target.join("measured").join(name))?);
+    for (name, command) in [("first-build", "bench all --build"), ("tests", "test")] {
+        let row = cargo_row(&target.join("measured").join(name))?;
+        rows.extend(row.map(|row| Row { command: command.to_owned(), ..row }));
     }
 
     println!("\n{}", page.compare(&rows));
     if save {
-        std::fs::write(PAGE, page.with_rows(&rows).0)?;
+        std::fs::write(PAGE, page.with_rows(&rows, &host()?).0)?;
         println!("saved the ratios to {PAGE}");
     }
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Names this host by its processor, or by its architecture if Linux reports no model, as on AArch64.
+fn host() -> Result<String> {
+    let processors = std::fs::read_to_string("/proc/cpuinfo").context("cannot read /proc/cpuinfo")?;
+    let field = processors.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
+    let model = field.map_or(std::env::consts::ARCH, |(_, model)| model.trim());
+    let cores = std::thread::available_parallelism()?;
+    Ok(format!("{model}, {cores} cores"))
 }
 
 fn title(benchmark: &str, row: &str) -> String {
@@ -73,7 +83,7 @@ fn measure(name: &str, rows: &mut Vec<Row>) -> Result<()> {
     ensure!(output.status.success(), "{}", output.status);
 
     for row in serde_json::from_slice::<Vec<Row>>(&output.stdout)? {
-        let row = Row { name: title(name, &row.name), ..row };
+        let row = Row { name: title(name, &row.name), command: format!("bench {name} --short"), ..row };
         match rows.iter_mut().find(|old| old.name == row.name) {
             Some(old) if row.regression_factor(old.ratio) < 1.0 => *old = row,
             Some(_) => {}

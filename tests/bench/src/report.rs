@@ -48,7 +48,9 @@ impl Report {
 
     /// Reports a row with a target ratio. Missing the target is not a failure.
     pub(crate) fn target(&mut self, row: Row, target: f64) {
-        let status = if row.regression_factor(target) <= 1.0 { "reached" } else { "not reached" };
+        let is_met = row.regression_factor(target) <= 1.0;
+        let status = if is_met { "reached" } else { "not reached" };
+        let row = row.with_target("ratio", &target.to_string(), is_met);
         self.add(row, &format!("; target {target} x: {status}"));
     }
 
@@ -63,6 +65,7 @@ impl Report {
         }
         let status = if is_met { "ok" } else { "FAILED" };
         let shown = row.kind.format(limit);
+        let row = row.with_target("value", &shown, is_met);
         self.add(row, &format!("; {side} {shown}: {status}"));
     }
 

@@ -16,6 +16,10 @@ pub(crate) struct Row {
     pub(crate) baseline: String,
     /// The value relative to the baseline, which depends much less on the host than the value does.
     pub(crate) ratio: f64,
+    /// The target or limit, as the saved table shows it.
+    pub(crate) target: Option<String>,
+    /// The arguments of `cargo xtask` that repeat the measurement. Only `berth-bench all` sets them.
+    pub(crate) command: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +54,25 @@ impl Row {
     }
 
     fn new(name: &str, kind: Kind, value: f64, baseline: &Baseline, ratio: f64) -> Row {
-        Row { name: name.to_owned(), kind, value, baseline: baseline.name.to_owned(), ratio }
+        Row {
+            name: name.to_owned(),
+            kind,
+            value,
+            baseline: baseline.name.to_owned(),
+            ratio,
+            target: None,
+            command: String::new(),
+        }
+    }
+
+    /// Records that the row's `measure`, which is its value or its ratio, should be `bound` or better.
+    pub(crate) fn with_target(self, measure: &str, bound: &str, is_met: bool) -> Row {
+        let sign = match self.kind {
+            Kind::Rate => '≥',
+            Kind::Time | Kind::Size | Kind::Count => '≤',
+        };
+        let verdict = if is_met { "" } else { ", **missed**" };
+        Row { target: Some(format!("{measure} {sign} {bound}{verdict}")), ..self }
     }
 
     /// Returns the regression factor relative to the ratio `other`: 2 means twice as bad.

@@ -24,18 +24,21 @@ impl Page {
         self.ratio(&row.name).is_some_and(|recorded| row.regression_factor(recorded) > REGRESSION_THRESHOLD)
     }
 
-    /// Returns the page with `rows` replaced or appended. Other rows are unchanged.
-    pub(crate) fn with_rows(&self, rows: &[Row]) -> Page {
+    /// Returns the page with `rows`, which were measured on `host`, replaced or appended. Other rows are
+    /// unchanged.
+    pub(crate) fn with_rows(&self, rows: &[Row], host: &str) -> Page {
         let mut lines: Vec<String> = self.0.lines().map(str::to_owned).collect();
         let mut end =
             lines.iter().rposition(|line| line.starts_with('|')).map_or(lines.len(), |last| last + 1);
         for row in rows {
             let line = format!(
-                "| {} | {} | {} | {} |",
+                "| {} | {} | {} | {} | {} | `cargo xtask {}` | {host} |",
                 row.name,
                 short(row.ratio),
                 row.baseline,
-                row.kind.format(row.value)
+                row.kind.format(row.value),
+                row.target.as_deref().unwrap_or("-"),
+                row.command
             );
             let old = lines.iter().position(|line| parse(line).is_some_and(|(name, _)| name == row.name));
             match old {
@@ -82,10 +85,10 @@ mod tests {
     const TEXT: &str = "\
 # Title
 
-| figure | ratio | baseline | value |
-|---|---|---|---|
-| launch: jobs | 0.500 | a loop | 500 /s |
-| build: first | 80.0 | a fixed build | 320 s |
+| figure | ratio | baseline | value | target | command | host |
+|---|---|---|---|---|---|---|
+| launch: jobs | 0.500 | a loop | 500 /s | - | `cargo xtask bench` | old |
+| build: first | 80.0 | a fixed build | 320 s | - | `cargo xtask build` | old |
 
 The end.
 ";
@@ -93,13 +96,53 @@ The end.
 
     #[test]
     fn replaces_measured_rows_and_keeps_others() {
-        let rows = [Row::rate("launch: jobs", 600.0, &LOOP), Row::time("launch: wait", 0.01, &LOOP)];
-        let page = Page(TEXT.to_owned()).with_rows(&rows);
-        let expected = TEXT
-            .replace("| 0.500 | a loop | 500 /s |", "| 0.600 | a loop | 600 /s |")
-            .replace("| 320 s |\n", "| 320 s |\n| launch: wait | 10.0 | a loop | 10.0 ms |\n");
+        let jobs = Row::rate("launch: jobs", 600.0, &LOOP).with_target("ratio", "0.7", false);
+        let wait = Row::time("launch: wait", 0.01, &LOOP).with_target("value", "20.0 ms", true);
+        let rows = [jobs, wait].map(|row| Row { command: "bench".to_owned(), ..row });
+        let page = Page(TEXT.to_owned()).with_rows(&rows, "new");
+
+        let expected = "\
+# Title
+
+| figure | ratio | baseline | value | target | command | host |
+|---|---|---|---|---|---|---|
+| launch: jobs | 0.600 | a loop | 600 /s | ratio ≥ 0.7, **missed** | `cargo xtask bench` | new |
+| build: first | 80.0 | a fixed build | 320 s | - | `cargo xtask build` | old |
+| launch: wait | 10.0 | a loop | 10.0 ms | value ≤ 20.0 ms | `cargo xtask bench` | new |
+
+The end.
+";
         assert_eq!(page.0, expected);
-        assert_eq!(page.with_rows(&rows), page);
+        assert_eq!(page.with_rows(&rows, "new"), page);
+    }
+
+    /// Each headline figure has the value of a saved row, and that row's ratio and baseline if it names any.
+    #[test]
+    fn readme_repeats_saved_figures() {
+        let readme = include_str!("../../../../README.md");
+        let page = include_str!("../../../../docs/reference/benchmarks.md");
+        let section = readme.split("\n## ").find(|section| section.starts_with("Performance")).unwrap();
+        let saved = table_cells(page);
+
+        // The first two rows are the header and its rule.
+        let headlines = table_cells(section).split_off(2);
+        assert!(!headlines.is_empty());
+
+        for headline in headlines {
+            let [workload, value, comparison] = headline[..] else { panic!("{headline:?}") };
+            let is_saved = saved.iter().any(|row| {
+                let [_, ratio, baseline, saved_value, ..] = row[..] else { return false };
+                let saved_comparison = format!("{ratio} × {baseline}");
+                value == saved_value && (comparison.is_empty() || comparison == saved_comparison)
+            });
+            assert!(is_saved, "the README's figure for `{workload}` is not in the table of benchmarks");
+        }
+    }
+
+    /// Returns the cells of each table row in `markdown`, without bold markers.
+    fn table_cells(markdown: &str) -> Vec<Vec<&str>> {
+        let rows = markdown.lines().filter_map(|line| line.strip_prefix('|')?.strip_suffix('|'));
+        rows.map(|row| row.split('|').map(|cell| cell.trim().trim_matches('*')).collect()).collect()
     }
 
     #[test]
@@ -117,7 +160,7 @@ The end.
         // The saved ratio is 0.00025, which three decimal places would round to zero. 3.5 is 40% more than
         // 2.5.
         let lookup = |seconds| Row::time("search: lookup", seconds, &LOOP);
-        let page = Page(TEXT.to_owned()).with_rows(&[lookup(2.5e-7)]);
+        let page = Page(TEXT.to_owned()).with_rows(&[lookup(2.5e-7)], "new");
         assert!(!page.is_slower(&lookup(2.5e-7)));
         assert!(page.is_slower(&lookup(3.5e-7)));
     }
