@@ -27,6 +27,8 @@ use crate::harness::{exit, programs};
 pub(super) const TENANT: &str = "finance";
 /// The commands with which a user's guide sets up tenants and access.
 const OPERATOR_COMMANDS: [&str; 3] = ["berth tenant apply ", "berth token create ", "berth audit"];
+/// Guides that also have examples for real hosts, which cannot run here.
+const PARTLY_RUNNABLE: [&str; 2] = ["guides/disaster-recovery.md", "guides/standby.md"];
 
 #[test]
 fn tutorial() {
@@ -95,12 +97,12 @@ fn three_servers_and_upgrade_guides() {
 
 #[test]
 fn backup_guide() {
-    run_standalone(&["guides/backup.md"]);
+    run_standalone(&["guides/disaster-recovery.md"]);
 }
 
 #[test]
 fn standby_drill() {
-    run_standalone(&["guides/standby-drill.md"]);
+    run_standalone(&["guides/standby.md"]);
 }
 
 #[test]
@@ -199,6 +201,10 @@ impl Reader {
                 // The shell creates the directory, so that its user can edit and delete the file.
                 self.shell.run(&format!("mkdir -p $(dirname {name})")).await?;
                 fs::write(self.shell.dir.join(name), content)?;
+                continue;
+            }
+
+            if PARTLY_RUNNABLE.contains(&guide) && !block.starts_with("console") {
                 continue;
             }
 
