@@ -1,4 +1,4 @@
-# A daily report over four databases. See docs/guides/sql-across-sources.md.
+# A daily report over four databases. See docs/guides/sql.md#query-several-stores.
 apiVersion: berth/v1
 kind: Job
 name: cross-source-report

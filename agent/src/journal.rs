@@ -1,4 +1,4 @@
-//! The journal: agent state that persists across restarts (`docs/adr/0169`).
+//! The journal: agent state that persists across restarts (`docs/design/agent.md#the-journal`).
 //!
 //! ```text
 //! journal              ID, cluster, epochs and term; fsynced before the agent acts on them

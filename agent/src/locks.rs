@@ -1,4 +1,4 @@
-//! `berth:8500`: the sessions, keys and locks of a service, through a subset of Consul's HTTP API (ADR 124).
+//! `berth:8500`: the sessions, keys and locks of a service, through a subset of Consul's HTTP API (`docs/design/services.md`).
 //!
 //! ```text
 //!   task ──> proxy ──> consul (HTTP) ──> instance ──> servers (gRPC)

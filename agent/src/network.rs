@@ -1,4 +1,4 @@
-//! The node's part in service discovery (`docs/adr/0121`).
+//! The node's part in service discovery (`docs/design/services.md#names`).
 //!
 //! ```text
 //!   servers ── routes ───┐                      ┌──> hosts files

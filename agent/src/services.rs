@@ -1,4 +1,4 @@
-//! Observes the running attempts of services: their health, memory, load and metrics (`docs/adr/0122`).
+//! Observes the running attempts of services: their health, memory, load and metrics (`docs/design/services.md#health`).
 //!
 //! ```text
 //! checks ──> verdict ──┬──> Input::Health ──> supervisor, and the node's proxy

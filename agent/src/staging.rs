@@ -1,4 +1,4 @@
-//! Staging: the work that needs the network before an attempt starts and after it ends (`docs/adr/0111`).
+//! Staging: the work that needs the network before an attempt starts and after it ends (`docs/design/python.md#large-outputs`).
 //!
 //! The supervisor, which is the agent's state machine, only knows how to start and stop attempts.
 //! `StagedExecutor` wraps each executor, and delays three things in the background:
@@ -6,7 +6,7 @@
 //! - A start waits for the routes of the services that the task expects, its *upload* (the directory
 //!   submitted with the job), its inputs, and the tokens of node identities. A container's image is pinned to
 //!   a digest and pulled last, because its name can come from an input.
-//! - A stop waits until the traffic to a service instance has drained (`docs/adr/0121`).
+//! - A stop waits until the traffic to a service instance has drained (`docs/design/services.md#names`).
 //! - A result is withheld from the supervisor until output files and large outputs are stored on the servers.
 //!
 //! An attempt that needs none of this passes straight through.

@@ -12,7 +12,7 @@
 //! 3. It stores the membership, and then the credentials. A membership without credentials therefore marks an
 //!    interrupted join, which the next start repeats under the same member ID.
 //!
-//! A server with a list instead of a token waits for the cluster to call it (`docs/adr/0226`), and stores the same.
+//! A server with a list instead of a token waits for the cluster to call it (`docs/design/replication.md`), and stores the same.
 
 use std::fs;
 use std::io;

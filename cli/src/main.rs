@@ -57,7 +57,7 @@ use clap_complete::CompleteEnv;
 use crate::commands::cli::{Cli, guesses, help, token_tenant};
 
 /// Uses mimalloc, because the system allocator accounted for much of the CPU time in benchmarks. See
-/// `docs/adr/0049`.
+/// `docs/design/building.md#the-allocator`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,5 +1,5 @@
 //! PID 1 of every container. It starts the task, reaps orphans and implements the stop contract
-//! (`docs/adr/0062`), like the init of the `exec` sandbox. See pid_namespaces(7).
+//! (`docs/design/jobs.md#stopping`), like the init of the `exec` sandbox. See pid_namespaces(7).
 //!
 //! ```text
 //! init supervise SIGNAL all|main STOPPED_MARKER EXITED_MARKER WORK_DIR COMMAND...
@@ -11,7 +11,7 @@
 //! take back what a container has left.
 //!
 //! The other two forms run `COMMAND` in `WORK_DIR`. The engine would enter that directory as root, whereas this program
-//! has only the task's permissions (`docs/adr/0088`). `enter` does nothing else, and serves `berth exec`.
+//! has only the task's permissions (`docs/design/sandbox.md`). `enter` does nothing else, and serves `berth exec`.
 //!
 //! The engine stores a container's environment on disk, so variables with secrets are empty there. If
 //! `BERTH_SECRET_ENV` names a file, both forms replace them with its NUL-terminated `NAME=VALUE` entries.

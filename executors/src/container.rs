@@ -1,5 +1,5 @@
 //! What a `container` task means, whichever runtime runs it: the rules of `docker run` for combining an image's
-//! defaults with the task's settings (`docs/adr/0166`).
+//! defaults with the task's settings (`docs/design/sandbox.md#containers-in-the-sandbox`).
 
 use std::path::{Path, PathBuf};
 

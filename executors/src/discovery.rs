@@ -1,5 +1,5 @@
 //! How executors tell the agent where a task is on the network, so that it can reach services and be reached as
-//! one (`docs/adr/0121`).
+//! one (`docs/design/services.md#names`).
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};

@@ -21,7 +21,7 @@
 //! container that went down with the engine is reported as lost, which costs its task no retry.
 //!
 //! Orphaned containers of this agent are removed, as are containers left by a previous data directory of the
-//! same node in the same cluster (`docs/adr/0013`).
+//! same node in the same cluster (`docs/design/sandbox.md#orphaned-containers`).
 //!
 //! A slow or unresponsive engine delays only the operations that depend on it. No executor method blocks on
 //! it for more than half a second, and the monitor keeps serving requests in the meantime.

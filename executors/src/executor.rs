@@ -48,7 +48,7 @@ pub struct Launch {
     /// The file that records the last contact with the servers. Executors enforce the disconnect
     /// timeout by it from a separate process, because the agent may be down.
     pub contact: PathBuf,
-    /// How many processes of this attempt have exited before. Only services are restarted (`docs/adr/0177`). The
+    /// How many processes of this attempt have exited before. Only services are restarted (`docs/design/services.md`). The
     /// directory then has the log of the earlier processes, but none of their records.
     pub restarts: u32,
     /// The launch parameters sent by the servers.

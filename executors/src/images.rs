@@ -1,4 +1,4 @@
-//! Gets images onto a node (`docs/adr/0167`).
+//! Gets images onto a node (`docs/design/sandbox.md#unpacking-layers`).
 //!
 //! `access` decides whether and how a tenant may contact a registry, with `credentials`. The `store` then fetches the
 //! image, for the sandbox or for the restricted engine. It runs unprivileged `helper` processes, and keeps their results

@@ -4,7 +4,7 @@
 //!   task: lo, eth0 198.18.0.7 ── berth-t…0007: 169.254.1.1, the host ── NAT ──> other hosts
 //! ```
 //! Namespaces are created in batches. One is reused only within a tenant, and only if it has no sockets and has never
-//! carried a packet (`docs/adr/0022`). Interfaces and routes are set up through netlink, and firewall rules with
+//! carried a packet (`docs/design/sandbox.md`). Interfaces and routes are set up through netlink, and firewall rules with
 //! `iptables`, so that they are where administrators expect them.
 //!
 //! Each namespace has a number that is unique on the host, and that determines its address and its

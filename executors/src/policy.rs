@@ -86,7 +86,7 @@ pub struct Policy {
 }
 
 /// Lets tasks run the programs of the user who started the agent, and read their host paths as the owners of those
-/// paths would (ADR 202).
+/// paths would (`docs/design/sandbox.md#berth-dev`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Workstation {
     /// The `PATH` of tasks outside containers.

@@ -1,4 +1,4 @@
-//! The executor of a real node. It passes each attempt to one of two runtimes (`docs/adr/0166`):
+//! The executor of a real node. It passes each attempt to one of two runtimes (`docs/design/sandbox.md`):
 //!
 //! ```text
 //! exec, python, transfer ───────────────> the sandbox (module `exec`)

@@ -1,4 +1,4 @@
-//! The directories of volumes, which are created once and never again (ADR 148).
+//! The directories of volumes, which are created once and never again (`docs/design/services.md#volumes`).
 //!
 //! Tasks see the subdirectory `files` of a volume's directory. Its absence tells a volume that has been emptied, or whose
 //! disk is not mounted, from one that is merely empty.

@@ -96,7 +96,7 @@ impl Caller {
         }
     }
 
-    /// Returns this caller with no more rights than a token of `tenant` can have (ADR 240).
+    /// Returns this caller with no more rights than a token of `tenant` can have (`docs/design/interfaces.md`).
     pub(crate) fn confine_to(self, tenant: &str, state: &State) -> Result<Caller, Denied> {
         if tenant.is_empty() || !self.scope.includes(tenant) {
             return Err(Denied::Tenant { subject: self.subject, tenant: tenant.to_owned() });

@@ -1,4 +1,4 @@
-//! The blob store: replicates the contents of uploads and large outputs outside the Raft log (ADR 110).
+//! The blob store: replicates the contents of uploads and large outputs outside the Raft log (`docs/design/python.md#blobs`).
 //!
 //! ```text
 //!   reserve (log) ──> write (all voters) ──> confirm (a majority) ──> commit (log)

@@ -1,4 +1,4 @@
-//! A server's two notions of time (`docs/adr/0081`). [`Clock`] is pure: its owner passes in the host's two
+//! A server's two notions of time (`docs/design/replication.md`). [`Clock`] is pure: its owner passes in the host's two
 //! clocks and the peers' responses. [`now`] reads the system clocks.
 //!
 //! ```text

@@ -151,7 +151,7 @@ pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
 mod tests {
     use super::*;
 
-    /// A leader that has lost its quorum must step down before node leases can expire (`docs/adr/0056`).
+    /// A leader that has lost its quorum must step down before node leases can expire (`docs/design/replication.md#node-leases`).
     #[test]
     fn deposed_leader_steps_down_within_node_lease() {
         let config = leader::Config::default();

@@ -1,5 +1,5 @@
 //! Deletes the logs, search entries and blobs of erased tenants from this server's disk, and confirms that in the
-//! Raft log (ADR 193). Every member does this, including standbys.
+//! Raft log (`docs/design/placement.md#erasure`). Every member does this, including standbys.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Forms a cluster from a list of names that is the same on every server (`docs/adr/0226`).
+//! Forms a cluster from a list of names that is the same on every server (`docs/design/replication.md#forming-a-cluster`).
 //!
 //! A server without state [`wait`]s on its peer port until it either may found a cluster or is invited into one. The
 //! leader's `Admitter` dials the listed names and invites those that wait. Both only carry out what `rules` decides.
@@ -43,7 +43,7 @@ pub struct Config {
     pub tokens: Vec<FirstToken>,
 }
 
-/// A token that was generated in advance, and that the founder puts in the initial state (`docs/adr/0228`).
+/// A token that was generated in advance, and that the founder puts in the initial state (`docs/design/security.md`).
 #[derive(Debug, Clone)]
 pub struct FirstToken {
     pub name: &'static str,

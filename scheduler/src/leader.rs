@@ -91,7 +91,7 @@ pub struct Config {
     pub lease: Millis,
     /// The agents' heartbeat interval.
     pub heartbeat: Millis,
-    /// In clusters with more nodes than this, idle nodes send heartbeats less often (`docs/adr/0048`).
+    /// In clusters with more nodes than this, idle nodes send heartbeats less often (`docs/design/replication.md#idle-nodes`).
     pub idle_heartbeat_above_nodes: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Stores task output, state events and audit events outside the Raft log (`docs/adr/0034`).
+//! Stores task output, state events and audit events outside the Raft log (`docs/design/observability.md#task-logs`).
 //!
 //! ```text
 //!   log batches from nodes ──> intake ─────┐

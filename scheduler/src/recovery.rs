@@ -1,5 +1,5 @@
 //! Disaster recovery: the backup file format, restoring a cluster into a new epoch, and fencing off the servers of the
-//! previous epoch (`docs/adr/0030`). Also scheduled backups, and skipping a poison entry (`docs/adr/0077`).
+//! previous epoch (`docs/design/recovery.md#restore`). Also scheduled backups, and skipping a poison entry.
 
 pub mod backup;
 pub mod epoch_fencing;

@@ -1,5 +1,5 @@
 //! A rate limit that a tenant shares with its descendants, none of which can starve the others
-//! (`docs/adr/0134`).
+//! (`docs/design/placement.md#shares`).
 //!
 //! The total follows the generic cell rate algorithm (GCRA; ITU-T I.371, Annex A), a token bucket that
 //! measures work in time. At 100 units per second, each unit moves `paid_until` forward by 10 ms. Work is

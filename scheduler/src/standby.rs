@@ -1,4 +1,4 @@
-//! Measures how far the standbys lag behind the active site (ADR 126).
+//! Measures how far the standbys lag behind the active site (`docs/design/recovery.md#standby-site`).
 //!
 //! A *standby* is a non-voting server at a second site, and its lag is what a failover would lose. It repeats
 //! a linearizable read. When one completes, the standby has everything that was committed before the read

@@ -1,4 +1,4 @@
-//! Checks and tests the client build: `berth` without the server, the agent and the sandbox (ADR 162).
+//! Checks and tests the client build: `berth` without the server, the agent and the sandbox (`docs/design/building.md`).
 
 use std::path::{Path, PathBuf};
 

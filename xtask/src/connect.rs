@@ -1,4 +1,4 @@
-//! Checks and builds `berth-connect`, which has a Cargo workspace of its own (ADR 89).
+//! Checks and builds `berth-connect`, which has a Cargo workspace of its own (`docs/design/transfers.md#connectors`).
 
 use std::ffi::OsString;
 use std::path::Path;

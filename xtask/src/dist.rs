@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: builds all packages in `target/packages` (`docs/adr/0038`).
+//! `cargo xtask dist`: builds all packages in `target/packages` (`docs/design/building.md#packages`).
 //!
 //! ```text
 //!   binaries --> tree (bin, lib, share) --> tarball, deb, images, wheels --+--> contents, bill of
@@ -106,7 +106,7 @@ fn build_packages(binaries: &Path) -> Result<PathBuf> {
     Ok(packages)
 }
 
-/// Writes the SDK's wheel, and a platform wheel that also contains the programs (`docs/adr/0160`).
+/// Writes the SDK's wheel, and a platform wheel that also contains the programs (`docs/design/building.md#the-wheel`).
 fn package_wheels(tree: &Path, packages: &Path) -> Result<()> {
     let venv = Venv::named("dist")?;
     venv.install(&["wheel==0.48.0"])?;

@@ -1,4 +1,4 @@
-//! The per-node service proxy (ADR 120), a process that outlives the agent.
+//! The per-node service proxy (`docs/design/services.md#tunnels`), a process that outlives the agent.
 //!
 //! ```text
 //!   task ── virtual IP ──┐                               ┌──> local task

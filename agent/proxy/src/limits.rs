@@ -1,7 +1,7 @@
 //! Admission control for the service proxy, whose file descriptors and memory all tenants on a node share.
 //!
 //! Each connection needs a `Permit`, and is refused without one. The limits are dynamic thresholds: what a
-//! user may hold depends on what remains free, so the heaviest user is refused first (ADR 149).
+//! user may hold depends on what remains free, so the heaviest user is refused first (`docs/design/services.md#transparency`).
 //!
 //! 1. A tenant may not hold more of the proxy's connections than remain free, so a lone tenant gets at most
 //!    half. It also has a fixed limit for each `Origin`. Tenants such as `shop` and `shop--acme` form a

@@ -1,4 +1,4 @@
-//! Each tenant's share of the kernel memory that the proxy's sockets hold (`docs/adr/0134`).
+//! Each tenant's share of the kernel memory that the proxy's sockets hold (`docs/design/placement.md#shares`).
 //!
 //! Data queues up in a socket whenever the other end of its connection does not read. Small fixed buffers
 //! would bound that, but would also make every distant client slow. So `enforce` periodically measures the

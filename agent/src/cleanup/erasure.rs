@@ -1,4 +1,4 @@
-//! Deletes the files of erased tenants (`docs/adr/0193`).
+//! Deletes the files of erased tenants (`docs/design/placement.md#erasure`).
 //!
 //! When a tenant is erased, every node must delete its data and confirm that to the servers. The supervisor
 //! first removes the tenant's attempts. `FileErasure::run` then deletes the rest: caches, volumes, run

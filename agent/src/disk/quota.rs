@@ -1,8 +1,8 @@
-//! Decides what to do when a tenant exceeds its disk quota on this node (`docs/adr/0032`).
+//! Decides what to do when a tenant exceeds its disk quota on this node (`docs/design/agent.md#disk-quotas`).
 //!
 //! The least disruptive sufficient action is chosen: delete what finished work has left behind, stop tasks with
 //! large working files, or block the tenant from storing more files. Volumes and the directories of active
-//! runs are never deleted. A tenant and those that are named after it have one quota (`docs/adr/0194`).
+//! runs are never deleted. A tenant and those that are named after it have one quota (`docs/design/agent.md#groups-of-tenants`).
 //!
 //! Such tenants, for example `shop` and `shop--acme`, are the *members* of a *group*. This module does no
 //! I/O: the periodic cleanup measures the usage and carries out the returned `Actions`. With a quota of 10

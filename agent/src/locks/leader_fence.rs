@@ -1,4 +1,4 @@
-//! Keeps an instance's fence armed exactly while the instance may believe that it leads its service (ADRs 124, 150).
+//! Keeps an instance's fence armed exactly while the instance may believe that it leads its service (`docs/design/services.md`).
 //!
 //! Every reply from the servers says which of the instance's sessions holds the leader lock. Replies can be reordered,
 //! so one that disagrees with the fence only triggers a renewal. That is made under the fence's lock, and decides.

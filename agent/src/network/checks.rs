@@ -1,4 +1,4 @@
-//! Checks the node's network setup periodically, and repairs it (`docs/adr/0133`). The checks use no tenant's input, so a
+//! Checks the node's network setup periodically, and repairs it. The checks use no tenant's input, so a
 //! failure that persists makes the node unhealthy.
 //!
 //! Tasks reach services through firewall rules and a kernel route that lead to the node's proxy, and other

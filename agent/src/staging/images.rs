@@ -1,4 +1,4 @@
-//! Agrees with the servers on the digest of a container's image (`docs/adr/0164`).
+//! Agrees with the servers on the digest of a container's image (`docs/design/sandbox.md#pinned-digests`).
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Disconnect timeouts: which attempts may run, given the node's last contact with the servers (`docs/adr/0176`).
+//! Disconnect timeouts: which attempts may run, given the node's last contact with the servers (`docs/design/agent.md#freezing`).
 //!
 //! ```text
 //! running ──timeout──> expired ──┬─ no freeze limit: stopped

@@ -1,4 +1,4 @@
-//! Erases tenants on the leader's request (`docs/adr/0193`).
+//! Erases tenants on the leader's request (`docs/design/placement.md#erasure`).
 //!
 //! ```text
 //! kill their attempts ──> remove those and purge the journal ──> delete their files ──> confirm

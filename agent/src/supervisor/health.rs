@@ -1,4 +1,4 @@
-//! Decides whether the node is healthy (`docs/adr/0085`).
+//! Decides whether the node is healthy (`docs/design/agent.md#node-health`).
 //!
 //! An attempt's failure depends on its tenant's input, so it only triggers a self-test, which uses none. The
 //! node is unhealthy exactly while its latest self-test has failed.

@@ -1,4 +1,4 @@
-//! Reports the health of services to the leader (`docs/adr/0122`).
+//! Reports the health of services to the leader (`docs/design/services.md#health`).
 //!
 //! Reports are level-triggered: changes are sent promptly, and all statuses are repeated periodically and in each new
 //! session. An attempt has no status until its checks reach a verdict, so an agent restart changes nothing by itself.

@@ -1,4 +1,4 @@
-//! Restarts the crashed processes of services, with or without the servers (`docs/adr/0177`).
+//! Restarts the crashed processes of services, with or without the servers (`docs/design/services.md#restarts`).
 //!
 //! ```text
 //! running ── exit ──> backoff ── due ──> running

@@ -175,11 +175,12 @@ mod tests {
 
     #[test]
     fn commands_in_comparison_table_parse() {
-        let rows = include_str!("../../../docs/reference/commands-compared.md")
-            .lines()
-            .filter(|line| line.starts_with("| "));
-        let commands = rows.filter_map(|row| row.split(" | ").nth(1)?.strip_prefix('`')?.strip_suffix('`'));
-        let commands: Vec<&str> = commands.flat_map(|commands| commands.split("; ")).collect();
+        let guide = include_str!("../../../docs/guides/migration.md");
+        let (_, section) = guide.split_once("## Equivalent commands").unwrap();
+        let rows = section.lines().skip_while(|line| !line.starts_with("| "));
+        let rows = rows.take_while(|line| line.starts_with("| "));
+        let cells = rows.filter_map(|row| row.split(" | ").nth(1));
+        let commands: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
         assert!(commands.len() >= 50, "{commands:?}");
 
         for command in commands {

@@ -1,4 +1,4 @@
-//! Stand-ins for the subcommands that the client build omits (ADR 162). Each accepts any arguments, and fails with a remedy.
+//! Stand-ins for the subcommands that the client build omits. Each accepts any arguments, and fails with a remedy.
 #![allow(clippy::unused_async, reason = "the signatures match those of the real subcommands")]
 
 use std::ffi::OsString;

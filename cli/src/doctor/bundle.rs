@@ -1,4 +1,4 @@
-//! Debug bundles for bug reports (`docs/adr/0036`).
+//! Debug bundles for bug reports (`docs/design/observability.md#debug-bundles-and-the-doctor`).
 //!
 //! Parameters, notes and addresses can contain passwords, and errors quote them. Data that tenants can
 //! influence is therefore filtered through the allowlists below, which admit only names, numbers and Berth's

@@ -1,4 +1,4 @@
-//! Resolves the dependencies of a job's `python` tasks, and adds the versions to its upload (`docs/adr/0141`).
+//! Resolves the dependencies of a job's `python` tasks, and adds the versions to its upload (`docs/design/python.md`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

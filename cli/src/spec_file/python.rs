@@ -1,4 +1,4 @@
-//! Evaluates Python job files and resolves dependencies with the SDK, whose sources are embedded in the binary (ADR 114).
+//! Evaluates Python job files and resolves dependencies with the SDK, whose sources are embedded in the binary.
 //!
 //! The CLI unpacks the SDK into a temporary directory, and calls it as `python -m berth._cli FUNCTION DIR`.
 //! The function reads `DIR/request.json`, and writes its result or error message to `DIR/reply.json`, so

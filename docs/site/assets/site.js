@@ -5,11 +5,11 @@ const [home, search, field, hits, menu] = [".home", "search", "search input", ".
   document.querySelector(selector),
 );
 
-/** Returns 0 unless the section contains every word. Headings rank highest; ADRs and the method list rank lowest. */
+/** Returns 0 unless the section contains every word. Headings rank highest; design pages and the method list lowest. */
 function score({ href, page, heading, text }, words) {
   const count = (within, word) => within.toLowerCase().split(word).length - 1;
   const scores = words.map((word) => 8 * count(heading, word) + 2 * count(page, word) + Math.log2(1 + count(text, word)));
-  return scores.reduce((product, factor) => product * factor, /^(adr|reference\/methods)/.test(href) ? 0.2 : 1);
+  return scores.reduce((product, factor) => product * factor, /^(design|reference\/methods)/.test(href) ? 0.2 : 1);
 }
 
 function element(name, ...children) {

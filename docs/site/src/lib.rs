@@ -1,4 +1,4 @@
-//! Static site generator for the documentation (`docs/adr/0043`).
+//! Static site generator for the documentation (`docs/design/interfaces.md#the-documentation-site`).
 //!
 //! ```text
 //!   docs/**/*.md ──> page ────────┐

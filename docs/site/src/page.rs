@@ -6,7 +6,7 @@ use crate::link::{self, Target};
 use crate::markup::{code_block, escape};
 
 pub(crate) struct Page {
-    /// The page's path relative to the site root, such as `guides/backup.html`.
+    /// The page's path relative to the site root, such as `guides/cluster.html`.
     pub(crate) path: String,
     pub(crate) html: String,
     pub(crate) sections: Vec<Section>,

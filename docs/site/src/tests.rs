@@ -36,10 +36,11 @@ fn broken_links(page: &Page, pages: &[Page]) -> Vec<String> {
 }
 
 #[test]
-fn index_lists_every_decision_record() {
-    let index = include_str!("../../adr/README.md");
-    for name in SOURCES.iter().filter_map(|(path, _)| path.strip_prefix("adr/")) {
-        assert!(name == "README.md" || index.contains(name), "{name} is not listed in docs/adr/README.md");
+fn index_lists_every_design_page() {
+    let index = include_str!("../../design/README.md");
+    for name in SOURCES.iter().filter_map(|(path, _)| path.strip_prefix("design/")) {
+        let is_listed = name == "README.md" || index.contains(&format!("]({name})"));
+        assert!(is_listed, "{name} is not listed in docs/design/README.md");
     }
 }
 
@@ -152,4 +153,51 @@ fn detects_guarantees_without_a_test() {
     ] {
         assert!(!cites_tests(&row), "{row}");
     }
+}
+
+/// Returns the words of a page's prose that refer to the project's history.
+fn history_in(markdown: &str) -> Vec<String> {
+    // Examples are left out, because their IDs look like commit hashes.
+    let prose = markdown.split("```").step_by(2).collect::<Vec<_>>().join(" ").to_lowercase();
+    let words = prose.split(|c: char| !c.is_alphanumeric() && c != '-');
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let is_history = |words: &[&str]| match words {
+        ["is" | "are" | "be" | "been" | "being", "used", "to"] => false,
+        [_, "used", "to"] | [_, "older", "host"] => true,
+        [_, _, word] => is_commit_hash(word) || word.trim_end_matches('s') == DECISION_RECORD,
+        _ => false,
+    };
+    words.windows(3).filter(|words| is_history(words)).map(|words| words.join(" ")).collect()
+}
+
+/// The abbreviation of "architecture decision record", in parts so that a search for citations finds nothing.
+const DECISION_RECORD: &str = concat!("a", "dr");
+
+fn is_commit_hash(word: &str) -> bool {
+    (7..=40).contains(&word.len())
+        && word != "ed25519"
+        && word.chars().all(|c| c.is_ascii_hexdigit())
+        && word.contains(|c: char| c.is_ascii_digit())
+        && word.contains(|c: char| c.is_ascii_alphabetic())
+}
+
+#[test]
+fn pages_tell_no_history() {
+    // These name the commits that changed a format.
+    let exempt = ["guides/upgrade.md", "reference/backup-format.md"];
+    let others = [
+        ("../README.md", include_str!("../../../README.md")),
+        ("../ARCHITECTURE.md", include_str!("../../../ARCHITECTURE.md")),
+        ("../CONTRIBUTING.md", include_str!("../../../CONTRIBUTING.md")),
+    ];
+    for (path, markdown) in SOURCES.iter().chain(&others).filter(|(path, _)| !exempt.contains(path)) {
+        assert_eq!(history_in(markdown), [""; 0], "{path} must describe the product as it is today");
+    }
+}
+
+#[test]
+fn detects_history() {
+    let page = format!("It used\nto fail on an older host; see {DECISION_RECORD} 12 and `61f700a1c`.");
+    assert_eq!(history_in(&page).len(), 4);
+    assert_eq!(history_in("The key is used to sign.\n```\nnode 5c1f09ab\n```"), [""; 0]);
 }

@@ -1,4 +1,4 @@
-//! Apache Cassandra, through ScyllaDB's driver (ADR 93).
+//! Apache Cassandra, through ScyllaDB's driver (`docs/design/row-transfers.md#cassandra`).
 //!
 //! `berth-transfer` copies rows between stores. It runs this connector as a child process, and each of its
 //! requests calls one method of `Connector`. Values travel as text.

@@ -1,4 +1,4 @@
-//! Apache Kafka, through librdkafka. A topic is a stream of records whose values are JSON objects (ADR 96).
+//! Apache Kafka, through librdkafka. A topic is a stream of records whose values are JSON objects.
 
 mod client;
 mod headers;

@@ -1,5 +1,5 @@
 //! `berth-connect NAME`: the connectors that ship with Berth. `berth-transfer` starts this binary and speaks the
-//! connector protocol to it (ADR 89).
+//! connector protocol to it (`docs/design/transfers.md#connectors`).
 
 #[cfg(feature = "cassandra")]
 mod cassandra;

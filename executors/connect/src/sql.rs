@@ -1,4 +1,4 @@
-//! SQL databases (ADR 95). This module reads, splits and loads their tables. A [`Dialect`] supplies the SQL that
+//! SQL databases. This module reads, splits and loads their tables. A [`Dialect`] supplies the SQL that
 //! differs between them, and a [`Session`] runs it.
 
 mod catalog;

@@ -8,7 +8,7 @@
 //! writes the same file.
 //!
 //! A task with a freeze limit is frozen when its timeout expires, and thawed once the file gives it a new deadline
-//! (`docs/adr/0176`).
+//! (`docs/design/agent.md#freezing`).
 //!
 //! The timeout exists because the servers eventually start a disconnected node's tasks elsewhere, and two
 //! copies must not run at once. For example, with the last contact at 100 s, a timeout of 60 s and 1 s of

@@ -1,4 +1,4 @@
-//! Makes what a task has written durable before its result is recorded (ADR 208). See syncfs(2).
+//! Makes what a task has written durable before its result is recorded (`docs/design/agent.md#durable-results`). See syncfs(2).
 //!
 //! Later tasks read its run directory and its writable volumes. The task decides how many files those have, so
 //! each of their file systems is synced as a whole.

@@ -1,4 +1,4 @@
-//! Decides whose fault a failure is, and which failed reads are repeated (ADRs 209 and 210).
+//! Decides whose fault a failure is, and which failed reads are repeated (`docs/design/agent.md`).
 //!
 //! An error such as `ENOENT` or `EPERM` is an answer: the file is missing, or the host denies the feature. An error
 //! such as `EIO` or `EMFILE` answers nothing, and the same call may succeed a moment later. The second kind is called

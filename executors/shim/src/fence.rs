@@ -1,4 +1,4 @@
-//! Kills the holder of a service's leader lock before its session can expire (ADR 124).
+//! Kills the holder of a service's leader lock before its session can expire (`docs/design/services.md#fencing`).
 //!
 //! A task holds the lock through a session, which must be renewed with the servers. If renewals stop, as in a
 //! network partition, the servers give the lock to another instance. The old leader must be dead by then, or

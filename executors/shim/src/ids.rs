@@ -1,5 +1,5 @@
 //! The user and group IDs of containers, and the maps between them and the host's. See user_namespaces(7) and
-//! `docs/adr/0166`.
+//! `docs/design/sandbox.md#containers-in-the-sandbox`.
 //!
 //! | first host ID | use |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! The helper processes that fetch images, and unpack them for the sandbox (`docs/adr/0167`) or decompress them for
-//! the Docker engine (`docs/adr/0214`). See the OCI Image Format Specification.
+//! The helper processes that fetch images, and unpack them for the sandbox (`docs/design/sandbox.md`) or decompress them for
+//! the Docker engine (`docs/design/sandbox.md#access-to-the-engines-images`). See the OCI Image Format Specification.
 //!
 //! ```text
 //! agent --Describe--> helper --> Image

@@ -118,7 +118,7 @@ impl AsFd for Pidfd {
 }
 
 /// Identifies the current boot of the host, or the current start of the container that this process runs in. No process
-/// survives either, and PIDs are only meaningful within one (ADR 229).
+/// survives either, and PIDs are only meaningful within one (`docs/design/agent.md#running-in-a-container`).
 ///
 /// # Errors
 /// Returns an error if `/proc` is not mounted.

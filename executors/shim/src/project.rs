@@ -1,4 +1,4 @@
-//! A task's private copy of the project that was uploaded with its job (`docs/adr/0140`).
+//! A task's private copy of the project that was uploaded with its job (`docs/design/python.md#the-working-copy`).
 //!
 //! The project is copied into the working directory before the task starts. Once the task's processes are gone, the
 //! two are compared, because no other task sees what this one has written there.

@@ -1,5 +1,5 @@
 //! The task sandbox: namespaces, a private root file system, an unprivileged user and a seccomp filter. See
-//! namespaces(7), capabilities(7) and `docs/adr/0021`.
+//! namespaces(7), capabilities(7) and `docs/design/sandbox.md#the-sandbox`.
 //!
 //! This module plans a sandbox before the clone and enters it afterward. `rootfs` builds the root file system
 //! from the host, with volumes from `idmap`. `container` builds it from an `overlay` of an image's layers

@@ -1,4 +1,4 @@
-//! The node's cache of Python virtual environments (`docs/adr/0112`). Shims and the agent coordinate through
+//! The node's cache of Python virtual environments (`docs/design/python.md`). Shims and the agent coordinate through
 //! flock(2) and rename(2) alone, so any of them can be killed at any time.
 //!
 //! ```text

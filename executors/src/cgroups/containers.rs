@@ -1,4 +1,4 @@
-//! One parent cgroup for all containers, which limits their processes together (`docs/adr/0086`).
+//! One parent cgroup for all containers, which limits their processes together (`docs/design/agent.md#shares-of-a-node`).
 //!
 //! The engine creates each container's cgroup below it. There is no level for tenants, because the engine uses
 //! the same parent for every controller, and CPU time would no longer follow the tasks' requests.

@@ -1,4 +1,4 @@
-//! Sets cgroup limits with the controllers of `cgroups-rs` (`docs/adr/0057`). See cgroups(7).
+//! Sets cgroup limits with the controllers of `cgroups-rs` (`docs/design/sandbox.md#cgroups`). See cgroups(7).
 //!
 //! Each controller is constructed directly on the cgroup's directory. The library's `Cgroup` would read `mountinfo` for
 //! every task, and its `apply` discards errors.

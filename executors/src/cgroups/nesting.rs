@@ -1,4 +1,4 @@
-//! Keeps an agent that runs in a container, and its tasks, inside that container's v2 cgroup (`docs/adr/0229`).
+//! Keeps an agent that runs in a container, and its tasks, inside that container's v2 cgroup (`docs/design/agent.md`).
 //!
 //! ```text
 //! <the container's cgroup>/

@@ -1,4 +1,4 @@
-//! One cgroup per tenant, which limits the processes of all its tasks together (`docs/adr/0086`).
+//! One cgroup per tenant, which limits the processes of all its tasks together (`docs/design/agent.md#shares-of-a-node`).
 //!
 //! ```text
 //! attempts/                 three quarters of the host's PIDs; the rest is for the agent and the host

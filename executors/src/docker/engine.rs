@@ -7,7 +7,7 @@
 //! `Error::Unreachable`.
 //!
 //! The calls that lead up to a start outlast their timeouts while the engine passes its health checks, so that a slow
-//! engine only delays a task (`docs/adr/0217`).
+//! engine only delays a task (`docs/design/sandbox.md#slow-engines`).
 
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;

@@ -1,4 +1,4 @@
-//! Finds the images that the engine runs, and decides who may run them (`docs/adr/0087`, `docs/adr/0214`).
+//! Finds the images that the engine runs, and decides who may run them (`docs/design/sandbox.md#access-to-the-engines-images`).
 //!
 //! All tenants share the engine's images, so having one is not enough to run it. An image comes from one of these:
 //!

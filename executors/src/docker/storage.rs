@@ -1,5 +1,5 @@
 //! Records where the engine stores what a container writes outside Berth's mounts, so that the agent can
-//! measure it like the task's own directory (`docs/adr/0086`).
+//! measure it like the task's own directory (`docs/design/agent.md#shares-of-a-node`).
 
 use std::fs;
 use std::path::{Path, PathBuf};

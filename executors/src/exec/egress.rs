@@ -1,4 +1,4 @@
-//! Passes the agent's proxies and CAs to what Berth runs in a task's sandbox: downloads, builds and transfers (ADR 233).
+//! Passes the agent's proxies and CAs to what Berth runs in a task's sandbox: downloads, builds and transfers.
 
 use std::env;
 use std::path::PathBuf;

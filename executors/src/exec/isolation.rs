@@ -8,7 +8,7 @@
 //! kernel is too old, or if a root agent lacks cgroups, the sandbox or task networks and has not been
 //! configured to do without them. It is also unusable while the probe is *inconclusive*, because it has met a node
 //! error. Each self-test probes an unusable host again, and a *degraded* one, which works without a feature, while it
-//! has no tasks (ADR 211).
+//! has no tasks (`docs/design/agent.md#node-health`).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Turns a `python` task into a command and, if it has dependencies, a cached environment (`docs/adr/0112`).
+//! Turns a `python` task into a command and, if it has dependencies, a cached environment (`docs/design/python.md`).
 //!
 //! This module computes the cache key and describes the build. The shim runs `python/build.py` on a cache miss. The
 //! launcher runs as root and outside the task's limits, so it parses none of the project's files.

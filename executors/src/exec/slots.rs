@@ -1,4 +1,4 @@
-//! The node's slots (`docs/adr/0168`). A slot has cgroups, a network and a shim, and runs one attempt at a time.
+//! The node's slots (`docs/design/sandbox.md#slots`). A slot has cgroups, a network and a shim, and runs one attempt at a time.
 //!
 //! Setting those up is expensive compared with a short task. So when a task finishes, its shim (the
 //! supervisor process) can wait a few seconds for another task with the same `SlotKey`. This module only does

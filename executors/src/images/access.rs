@@ -1,4 +1,4 @@
-//! Decides whether and how a tenant may make this node contact a registry (`docs/adr/0214`).
+//! Decides whether and how a tenant may make this node contact a registry (`docs/design/sandbox.md`).
 //!
 //! Images are pulled from the host's network, outside the firewall rules for tasks. Without these checks, a
 //! tenant could use an image name such as `169.254.169.254/x` to send requests to addresses that its tasks

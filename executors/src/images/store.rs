@@ -421,7 +421,7 @@ impl Store {
         self.fetch_with_retries(pull, target, bytes_max, progress).await
     }
 
-    /// Evicts as many unused layers as the pull needs (`docs/adr/0216`).
+    /// Evicts as many unused layers as the pull needs (`docs/design/sandbox.md#evicting-layers`).
     ///
     /// A header can claim any size, so the whole layer is measured first. That fails, and nothing is evicted, if the
     /// layer is incomplete or could not fit anyway.

@@ -1,4 +1,4 @@
-//! Name resolution for tasks on a host whose name server listens on the loopback interface (`docs/adr/0165`).
+//! Name resolution for tasks on a host whose name server listens on the loopback interface (`docs/design/sandbox.md`).
 //!
 //! A task in its own network namespace has its own loopback interface, so it cannot reach such a server. It
 //! can reach the host only at the *gateway* address.

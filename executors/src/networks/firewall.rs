@@ -1,4 +1,4 @@
-//! The rules for traffic to and from tasks, and their reconciliation (`docs/adr/0133`).
+//! The rules for traffic to and from tasks, and their reconciliation (`docs/design/services.md#network-isolation`).
 //!
 //! Other software removes rules, for example when an operator reloads the host's firewall. The agent therefore compares the
 //! host's rules with those that it wants, periodically and before a task starts, and replaces them if they differ.

@@ -1,4 +1,4 @@
-//! IPv4 forwarding for tasks, which must not turn the host into a router (`docs/adr/0198`).
+//! IPv4 forwarding for tasks, which must not turn the host into a router (`docs/design/services.md#forwarding`).
 //!
 //! Linux forwards a packet if the interface that it arrived on has `forwarding` set. Writing `net.ipv4.ip_forward` sets it
 //! on all interfaces. That switch belongs to the operator, or to a Docker engine, and Berth never writes it. While it is

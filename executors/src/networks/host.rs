@@ -1,4 +1,4 @@
-//! Restores the host's network once no agent and no task needs it (`docs/adr/0198`).
+//! Restores the host's network once no agent and no task needs it (`docs/design/services.md#forwarding`).
 //!
 //! The agents on a host share its forwarding settings, routing rules and most firewall rules. Whichever stops last
 //! removes them, along with anything that a crashed agent has left.

@@ -1,4 +1,4 @@
-//! Tries the paths that tasks use, from a network namespace without a task (`docs/adr/0133`).
+//! Tries the paths that tasks use, from a network namespace without a task (`docs/design/services.md#network-isolation`).
 //!
 //! ```text
 //!   probe 198.18.0.7 ── berth-t…0007: the host: bthprob…0007 ── 240.18.0.7, a stand-in for other hosts

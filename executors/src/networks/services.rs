@@ -1,4 +1,4 @@
-//! The routes, NAT rules and links that carry traffic between tasks and the service proxy (`docs/adr/0121`).
+//! The routes, NAT rules and links that carry traffic between tasks and the service proxy (`docs/design/services.md#names`).
 //!
 //! ```text
 //!   task 198.18.0.7 ──> web-0 = 198.19.4.1 ── DNAT on the host ──> proxy

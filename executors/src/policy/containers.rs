@@ -1,4 +1,4 @@
-//! The parts of the node policy that grant images, registries and host ports (`docs/adr/0087`).
+//! The parts of the node policy that grant images, registries and host ports (`docs/design/sandbox.md`).
 //!
 //! The node policy is the section of an agent's configuration in which the operator says what tasks may use
 //! on this host. Each entry is a *grant*: a value, and the tenants that may use it.

@@ -1,4 +1,4 @@
-//! The one form in which the node policy grants something to tenants (`docs/adr/0132`).
+//! The one form in which the node policy grants something to tenants (`docs/design/sandbox.md#grants`).
 //!
 //! ```toml
 //! users = [1000, { uid = 0, tenants = ["ops"] }]

@@ -1,4 +1,4 @@
-//! Divides the secrets tmpfs among tenants (`docs/adr/0086`).
+//! Divides the secrets tmpfs among tenants (`docs/design/agent.md#shares-of-a-node`).
 //!
 //! Tasks cannot write to the tmpfs, so the space that an attempt needs is known before it starts. A tenant may
 //! use as much as it leaves free: half of the tmpfs if it is alone, and a second tenant half of the rest.

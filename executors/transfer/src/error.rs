@@ -168,7 +168,7 @@ impl Error {
 }
 
 /// Turns the result of a lookup into `None` if the path does not exist, or if this process may not or cannot follow it.
-/// Any other error, such as `EIO` or `EMFILE`, leaves that open (ADR 209).
+/// Any other error, such as `EIO` or `EMFILE`, leaves that open (`docs/design/agent.md#io-errors`).
 pub(crate) fn if_visible<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     let answers = [
         Errno::NOENT,

@@ -1,4 +1,4 @@
-//! An output lets no user read content that its source kept from them, or the transfer says so (ADR 244).
+//! An output lets no user read content that its source kept from them, or the transfer says so (`docs/design/transfers.md`).
 //!
 //! A copy of a file or directory gets the mode of its source. This module covers what has no such counterpart:
 //! temporary directories, files that are made from several others, and the destination directory itself.

@@ -2,7 +2,7 @@
 //!
 //! A request can succeed even if its response is lost, and an earlier attempt may already have started the
 //! job. So all attempts share a unique key, and the job is submitted only if the service does not know that
-//! key (ADR 71). This module makes those decisions for every kind of service; an `Api` only sends requests.
+//! key. This module makes those decisions for every kind of service; an `Api` only sends requests.
 //!
 //! Each attempt reports a [`RemoteJobState`], from which the servers derive the job's life cycle
 //! (`scheduler/state/src/runs/remote_job.rs`).

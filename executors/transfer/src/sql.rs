@@ -1,4 +1,4 @@
-//! Runs the statements of an `sql` task (ADR 97).
+//! Runs the statements of an `sql` task (`docs/design/row-transfers.md#sql-tasks`).
 //!
 //! An attempt can commit and then die before it reports success, so a retry must not simply run the
 //! statements again. The transaction therefore starts by inserting a *receipt*: a row whose key is the same

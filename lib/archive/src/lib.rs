@@ -1,4 +1,4 @@
-//! Reads untrusted tar archives and compressed streams, for images and for transfers (`docs/adr/0215`).
+//! Reads untrusted tar archives and compressed streams, for images and for transfers (`docs/design/sandbox.md`).
 
 pub mod compression;
 pub mod tar;

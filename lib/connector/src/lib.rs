@@ -1,4 +1,4 @@
-//! The connector protocol, which `docs/reference/connector-protocol.md` specifies (ADR 89).
+//! The connector protocol, which `docs/reference/connector-protocol.md` specifies (`docs/design/transfers.md#connectors`).
 //!
 //! `berth-transfer` starts a connector as a child process, and they exchange [`Frame`]s over its stdin and
 //! stdout. The connector only reads and writes one table. Transformations, conversions, rejected rows,

@@ -1,7 +1,7 @@
 //! Lookups that tell a missing file from one that cannot be examined.
 //!
 //! [`Path::exists`] and its relatives return false after any error, such as `EIO` or `EMFILE`, so that the caller acts on
-//! a guess. Clippy forbids them in favor of these functions (ADR 209).
+//! a guess. Clippy forbids them in favor of these functions (`docs/design/agent.md#io-errors`).
 
 use std::fs::{self, Metadata};
 use std::io;

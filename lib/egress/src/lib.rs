@@ -1,4 +1,4 @@
-//! Creates the HTTP clients with which Berth fetches and sends, so that all follow one rule for proxies (ADR 233).
+//! Creates the HTTP clients with which Berth fetches and sends, so that all follow one rule for proxies.
 //!
 //! [`Proxies`] reads the conventional variables, and decides which requests use a proxy. The decision is made for each
 //! connection, so it also holds for the target of a redirect. In this crate, the type `Agent` is a `ureq` client.

@@ -1,7 +1,7 @@
 //! Boolean expressions in a subset of the [Common Expression Language](https://github.com/google/cel-spec).
 //!
 //! The `cel` crate parses and evaluates them. It has no type checker and no cost limit, and tenants write the
-//! expressions, so this crate admits only the constructs whose type and cost it can determine (`docs/adr/0099`).
+//! expressions, so this crate admits only the constructs whose type and cost it can determine (`docs/design/jobs.md#conditions`).
 //!
 //! An expression, such as a task's `if`, is used in three steps:
 //!

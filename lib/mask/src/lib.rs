@@ -1,4 +1,4 @@
-//! Finds the values of secrets in a task's output, whether they are plain or escaped (ADR 218).
+//! Finds the values of secrets in a task's output, whether they are plain or escaped (`docs/design/observability.md`).
 //!
 //! `parts` lists the strings that reveal a secret. `decode` undoes the escapes in them and in the output, and
 //! `patterns` searches the output both as it is and decoded. A tenant controls the secrets and the output, so

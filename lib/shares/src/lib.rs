@@ -1,4 +1,4 @@
-//! Shares that a tenant has in common with the tenants that are named after it (`docs/adr/0194`).
+//! Shares that a tenant has in common with the tenants that are named after it (`docs/design/agent.md#groups-of-tenants`).
 //!
 //! An admin of `shop` can create only tenants such as `shop--acme`. The *group* `shop` consists of `shop` and all of
 //! those, and has one share of whatever is divided by name. Groups nest: `shop--acme--test` is also in `shop--acme`.

@@ -1,4 +1,4 @@
-//! Rewrites each `duckdb` task as a group of ordinary tasks, before the job is read (`docs/adr/0116`).
+//! Rewrites each `duckdb` task as a group of ordinary tasks, before the job is read (`docs/design/row-transfers.md`).
 //!
 //! ```text
 //!   NAME.INPUT (transfer to Parquet) ──> NAME.query (python) ──> NAME.load (transfer)

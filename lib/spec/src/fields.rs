@@ -105,18 +105,18 @@ object! {
         /// Datasets that a run reads, as URIs with a time placeholder like `${window:%Y/%m/%d/%H}`. The run
         /// waits until they exist. If another job writes one of them, the two jobs are linked in the lineage
         /// graph.
-        /// This field is unstable: any release may change or remove it.
+        /// This field is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional inputs: OneOrMore<InputShape>, aka "input", aka "reads", aka "inlets";
         /// Datasets that a run writes, in the same format as `inputs`.
-        /// This field is unstable: any release may change or remove it.
+        /// This field is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional outputs: OneOrMore<OutputShape>, aka "output", aka "writes", aka "outlets";
         /// Time partition that one run materializes: `minute`, `hour`, `day` or `month`. Inferred from the
         /// URIs in `outputs` by default.
-        /// This field is unstable: any release may change or remove it.
+        /// This field is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional window: WindowShape, aka "partition", aka "partitions";
         /// What to do when an input of an already materialized time window is rewritten. `mark` (default)
         /// marks the window stale until it is repaired. `rebuild` rebuilds it automatically.
-        /// This field is unstable: any release may change or remove it.
+        /// This field is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional on_stale: StaleWord, aka "stale", aka "rebuild";
         /// Named parameters that can be set when a run is started. Available as `${params.NAME}` in templates
         /// and as `BERTH_PARAM_NAME` in the task's environment. A run that `after` starts inherits the values that
@@ -126,7 +126,7 @@ object! {
         optional defaults: DefaultsFields, aka "default_args", aka "templatedefaults", aka "task_defaults";
         /// Up to 32 services that live as long as a run needs them, such as a scratch database. A task with
         /// `after: [NAME]` starts once the service is ready. The service stops when the `tasks` downstream of it have finished.
-        /// This field is unstable: any release may change or remove it.
+        /// This field is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional services: ServiceList, aka "sidecars";
         /// The tasks that make up a run.
         required tasks: TaskList, aka "steps", aka "task", aka "jobs", aka "taskgroups", aka "spec";

@@ -1,4 +1,4 @@
-//! Replaces `${spec.dir}` in the strings of a parsed document (ADR 201).
+//! Replaces `${spec.dir}` in the strings of a parsed document (`docs/design/jobs.md#the-specs-directory`).
 //!
 //! The path is data, so it may contain any punctuation. The exception is a string that an interpreter runs, such as
 //! the script of `sh -c`. A path is rejected there unless the interpreter would read all of it as literal text.

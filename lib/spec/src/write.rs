@@ -1,6 +1,6 @@
 //! Serializes a job as canonical YAML, which parses back to the same job.
 //!
-//! The job is converted to a tree, which `node` prints and `diff` compares (`docs/adr/0152`). The conversions destructure
+//! The job is converted to a tree, which `node` prints and `diff` compares (`docs/design/jobs.md`). The conversions destructure
 //! a job and a task without `..`, so that a new field does not compile until it is written.
 
 mod transfer;

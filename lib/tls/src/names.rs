@@ -1,4 +1,4 @@
-//! Chooses the certificate of the client port by Server Name Indication (RFC 6066, section 3; `docs/adr/0190`).
+//! Chooses the certificate of the client port by Server Name Indication (RFC 6066, section 3; `docs/design/security.md`).
 //!
 //! | requested name | certificate |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The servers' secret: a self-signed CA certificate and its key, generated in advance (`docs/adr/0227`).
+//! The servers' secret: a self-signed CA certificate and its key, generated in advance (`docs/design/security.md`).
 //!
 //! Servers that share no cluster yet prove it to each other in a TLS handshake. It also cross-signs the cluster's CA, so
 //! that a token can pin the cluster before that CA exists.

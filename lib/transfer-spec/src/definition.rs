@@ -1,4 +1,4 @@
-//! The definitions of the options that users can set (ADR 146).
+//! The definitions of the options that users can set (`docs/design/transfers.md#options`).
 //!
 //! The parser, JSON Schema, reference and writer of job specs, and the flags of `berth cp`, are derived from one
 //! table. Both a job spec and a command line compile to a [`Tree`], which

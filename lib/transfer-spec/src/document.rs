@@ -1,4 +1,4 @@
-//! The JSON document that tells `berth-transfer` what to do (ADR 187).
+//! The JSON document that tells `berth-transfer` what to do (`docs/design/transfers.md#options`).
 //!
 //! ```json
 //! {"transfer": {

@@ -104,7 +104,7 @@ pub struct Options {
     pub retry_timeout: Duration,
 }
 
-/// What is the same in all runs of a task that writes a backup (ADR 254).
+/// What is the same in all runs of a task that writes a backup (`docs/design/transfers.md#series`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BackupTask {

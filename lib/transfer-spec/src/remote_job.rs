@@ -1,4 +1,4 @@
-//! What `berth-transfer` tells the servers about a job that it runs in another system (ADR 71).
+//! What `berth-transfer` tells the servers about a job that it runs in another system (`docs/design/row-transfers.md`).
 
 /// The state in which an attempt has left its remote job. It determines whether the next attempt may submit one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

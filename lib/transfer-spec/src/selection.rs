@@ -1,4 +1,4 @@
-//! The paths that a transfer's `include` and `exclude` patterns select (ADR 242).
+//! The paths that a transfer's `include` and `exclude` patterns select (`docs/design/transfers.md#selection`).
 //!
 //! Slashes and directories mean what they mean in [gitignore(5)](https://git-scm.com/docs/gitignore):
 //!

@@ -1,4 +1,4 @@
-//! The options of a built-in task, as a tree with the keys of the job spec (ADR 187).
+//! The options of a built-in task, as a tree with the keys of the job spec (`docs/design/transfers.md#options`).
 //!
 //! The type parameter is that of the strings: templates in a job spec, and plain text once they are rendered.
 

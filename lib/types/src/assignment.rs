@@ -68,7 +68,7 @@ pub struct Launch {
     /// How long the attempt may keep running while disconnected from the servers. `None` means no limit.
     pub disconnect_timeout: Option<Millis>,
     /// If set, the attempt is frozen instead of stopped when its disconnect timeout expires. It is killed unless a
-    /// leader confirms it within this time (`docs/adr/0176`).
+    /// leader confirms it within this time (`docs/design/agent.md#freezing`).
     pub freeze_limit: Option<Millis>,
     pub labels: Labels,
     /// The number allocated to the run as its UID and GID. Only agents that run as root can switch to this
@@ -182,7 +182,7 @@ impl Labels {
     }
 }
 
-/// An attempt's part in service discovery (`docs/adr/0121`).
+/// An attempt's part in service discovery (`docs/design/services.md#names`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Discovery {
     /// Whether the run has names of its own, in addition to its tenant's.

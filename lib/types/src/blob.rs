@@ -1,4 +1,4 @@
-//! Blobs: immutable byte strings that the servers store outside the Raft log, named by their SHA-256 hash (ADR 110).
+//! Blobs: immutable byte strings that the servers store outside the Raft log, named by their SHA-256 hash.
 
 use std::str::FromStr;
 use std::{fmt, io};

@@ -91,7 +91,7 @@ handle!(
     SessionId(u64)
 );
 
-/// The identity of a tenant, which no other tenant of the cluster ever has (`docs/adr/0192`). Files and caches outside the
+/// The identity of a tenant, which no other tenant of the cluster ever has. Files and caches outside the
 /// state go by it, because a name can be released, and handles repeat if a backup is restored twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct TenantId(pub u64);

@@ -1,4 +1,4 @@
-//! The sessions and keys of a service, and the writes that change them (ADR 123).
+//! The sessions and keys of a service, and the writes that change them (`docs/design/services.md#sessions-and-locks`).
 //!
 //! The semantics follow Consul's sessions and KV store, except that a session belongs to the attempt that created
 //! it, and that no other attempt can take its locks away.

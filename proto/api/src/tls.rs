@@ -38,7 +38,7 @@ pub const HTTP_2: &[u8] = b"h2";
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The timeout for a TCP connection. The kernel accepts one even for a starved process, so a host that takes longer is
-/// down or cut off, and must not use up the longer deadlines that callers grant to a slow server (`docs/adr/0179`).
+/// down or cut off, and must not use up the longer deadlines that callers grant to a slow server (`docs/design/replication.md`).
 const TCP_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// How long an address may stay silent before the next one is tried as well (RFC 8305, section 5). It must be far

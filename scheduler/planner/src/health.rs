@@ -1,4 +1,4 @@
-//! Checks the health of all jobs in turn, a slice at a time (ADR 204).
+//! Checks the health of all jobs in turn, a slice at a time (`docs/design/notifications.md#stalls`).
 //!
 //! A pass over all jobs begins every few seconds. Tenants take turns within it, so one with many jobs or expensive
 //! checks delays only its own. A check that finds nothing new proposes nothing, so an idle cluster writes no entries.

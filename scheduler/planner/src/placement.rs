@@ -1,9 +1,9 @@
-//! Task placement: fair sharing between tenants and best fit among nodes (`docs/adr/0039`, `0170`, `0221` to `0223`).
+//! Task placement: fair sharing between tenants and best fit among nodes (`docs/design/placement.md`).
 //!
 //! ```text
 //!   State ──> Planner: demand (pending) ─┐                  ┌─> placement pass ──> Place    after every change
 //!                      hosts (capacity) ─┴─> ClusterModel ──┤
-//!                                                           └─> preemption pass ─> Reserve  every second
+//!                                                           └─> preemption pass ─> Reserve  twice a second
 //! ```
 //! The placement pass allocates free capacity, and backfills around the tasks that do not fit. The preemption pass
 //! records those tasks' reservations, and preempts attempts for tenants with a guarantee. Both simulate their decisions

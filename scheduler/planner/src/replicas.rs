@@ -1,4 +1,4 @@
-//! Decides the replica counts of autoscaled services, and when `recycle.cron` is due (`docs/adr/0119`).
+//! Decides the replica counts of autoscaled services, and when `recycle.cron` is due (`docs/design/services.md`).
 //!
 //! Load reports and the history of recommendations live only in the leader's memory. A new leader starts its timers
 //! from zero, so a failover can only delay scaling down.

@@ -5,7 +5,7 @@
 //!
 //! A *pool* is a group of nodes. It grows by asking its *provider* for *instances*, which are machines that
 //! then register as nodes. The leader calls `decide` repeatedly. It adds hypothetical instances to a
-//! simulation of the cluster, requests those on which the planner places tasks (`docs/adr/0224`), and releases real ones
+//! simulation of the cluster, requests those on which the planner places tasks, and releases real ones
 //! that are idle or broken. `due_call` then says which call to the provider each instance needs.
 
 mod idleness;
@@ -206,7 +206,7 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// Adds instances beyond the `planned` ones for the tasks that are still pending (`docs/adr/0173`).
+/// Adds instances beyond the `planned` ones for the tasks that are still pending (`docs/design/placement.md#autoscaling`).
 ///
 /// Each round tries the pending tasks on every remaining pool, and grows the pool that would leave the least
 /// capacity unused. The next round does the same for the tasks that are left. `is_falling_back` means that

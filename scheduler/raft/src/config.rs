@@ -34,7 +34,7 @@ pub struct Settings {
     pub pending_bytes_max: usize,
     /// Maximum number of pending proposals.
     pub pending_max: usize,
-    /// Number of pending proposals at which the leader starts batching (`docs/adr/0051`).
+    /// Number of pending proposals at which the leader starts batching (`docs/design/replication.md#batching`).
     pub batching_threshold: usize,
     /// The leader rejects proposals while more than this many bytes are committed but not applied.
     pub apply_lag_bytes_max: u64,

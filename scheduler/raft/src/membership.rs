@@ -38,7 +38,7 @@ pub struct Member {
     pub address: String,
     pub suffrage: Suffrage,
     /// Whether the member belongs to the standby site. The leader changes `suffrage` until exactly the other members
-    /// vote (`docs/adr/0126`).
+    /// vote (`docs/design/recovery.md#standby-site`).
     pub standby: bool,
     /// The incarnation (data directory ID) that the member had when its suffrage last changed. With it, even
     /// peers that have never connected to the member can detect that its data directory was replaced. 0 for
@@ -99,7 +99,7 @@ impl Membership {
     }
 
     /// Creates the membership of a cluster that has only its founder, and serves once it has `size` members
-    /// (`docs/adr/0226`).
+    /// (`docs/design/replication.md#forming-a-cluster`).
     pub fn founded(id: MemberId, address: String, size: usize) -> Self {
         let awaited = u32::try_from(size).unwrap_or(u32::MAX);
         let mut membership = Self { awaited, ..Self::initial([(id, address)]) };

@@ -48,7 +48,7 @@ const QUEUE_MAX: usize = 4_096;
 /// Maximum number of bytes queued for one peer. Raft never has more unacknowledged data than this, so the
 /// queue of a healthy peer does not reach the limit.
 const QUEUE_BYTES_MAX: usize = 256 << 20;
-/// The limit of the timeouts that double whenever they expire (`docs/adr/0179`).
+/// The limit of the timeouts that double whenever they expire (`docs/design/replication.md#deadlines`).
 const TIMEOUT_MAX: Duration = Duration::from_secs(24);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest time that a peer has to answer an HTTP/2 ping.

@@ -1,4 +1,4 @@
-//! The `History` service: the grid of a job's runs by its tasks, and resource usage over time (ADR 105).
+//! The `History` service: the grid of a job's runs by its tasks, and resource usage over time (`docs/design/observability.md`).
 
 mod grid;
 mod sampler;

@@ -1,4 +1,4 @@
-//! Tower middleware that confines each client request to its tenant's share of this server (`docs/adr/0078`).
+//! Tower middleware that confines each client request to its tenant's share of this server (`docs/design/placement.md#shares`).
 //!
 //! ```text
 //!   request ──> take slots ──> receive the message ──> handler ──> response frames ──> connection

@@ -1,4 +1,4 @@
-//! Revocation: checks a client certificate against the cluster's members and node identities (ADR 79).
+//! Revocation: checks a client certificate against the cluster's members and node identities (`docs/design/security.md`).
 
 use std::time::SystemTime;
 

@@ -1,4 +1,4 @@
-//! Distributes new versions of the keyring to all servers (ADR 80). Keys never enter the Raft log, so they
+//! Distributes new versions of the keyring to all servers (`docs/design/security.md`). Keys never enter the Raft log, so they
 //! travel over the peers' mTLS connections, and a version number orders them.
 
 use std::sync::Arc;

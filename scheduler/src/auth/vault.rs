@@ -6,7 +6,7 @@
 //! that holds a data store's settings and credential.
 //!
 //! `Mask` replaces the current and previous values of a run's secrets with asterisks. A node has already masked
-//! those of the task itself, but a task can also print another task's (ADR 218).
+//! those of the task itself, but a task can also print another task's (`docs/design/observability.md#secret-masking`).
 
 mod matchers;
 

@@ -10,7 +10,7 @@
 //! node's timer therefore does not run while its agent may believe that a window is in effect.
 //!
 //! During an *outage*, no node is connected and no pool can add one. The leader measures that time too,
-//! because it does not count toward the default disconnect timeout (`docs/adr/0212`).
+//! because it does not count toward the default disconnect timeout (`docs/design/agent.md#outages`).
 
 use std::collections::BTreeMap;
 

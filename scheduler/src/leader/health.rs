@@ -1,4 +1,4 @@
-//! Turns the agents' reports on services into commands and load samples (`docs/adr/0122`).
+//! Turns the agents' reports on services into commands and load samples (`docs/design/services.md#health`).
 //!
 //! Only statuses that differ from the state are proposed. A failed proposal needs no retry, because agents repeat
 //! their reports.

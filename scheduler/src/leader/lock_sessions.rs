@@ -1,4 +1,4 @@
-//! The deadlines of the sessions with which service instances hold locks (`docs/adr/0123`).
+//! The deadlines of the sessions with which service instances hold locks (`docs/design/services.md#sessions-and-locks`).
 
 use std::collections::BTreeMap;
 

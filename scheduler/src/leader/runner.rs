@@ -6,7 +6,7 @@
 //! A *stall* is a long gap between two inputs, as when the process was paused. Another leader may have been
 //! elected meanwhile, and acknowledging heartbeats would then let agents keep running work that is being
 //! rescheduled. After a stall, the `Leader` therefore gets no input until a quorum has confirmed its
-//! leadership (`docs/adr/0056`).
+//! leadership (`docs/design/replication.md#node-leases`).
 
 pub(crate) mod addresses;
 mod connections;

@@ -508,7 +508,7 @@ impl Session {
 }
 
 /// Rejects an agent that belongs to another cluster, or to a later epoch of this one. An agent's release is never a
-/// reason: its feature level only limits the tasks that it is given (ADR 31).
+/// reason: its feature level only limits the tasks that it is given (`docs/design/state-machine.md#feature-levels`).
 fn reject_if_wrong_cluster(hello: &agent::Hello, view: &View, cluster: ClusterId) -> Option<Action> {
     if !hello.cluster_id.is_empty() && hello.cluster_id != cluster.0.to_be_bytes()[..] {
         let message = "the agent's data directory belongs to a different cluster";

@@ -1,4 +1,4 @@
-//! Runs searches one at a time, and supervises the indexing process (`docs/adr/0035`).
+//! Runs searches one at a time, and supervises the indexing process (`docs/design/observability.md#search`).
 //!
 //! Task logs are stored in files called *segments*. An optional child process, `berth-search`, indexes them.
 //! A search asks that process first and then scans whatever the index does not cover, so searches also work

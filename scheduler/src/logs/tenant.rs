@@ -1,4 +1,4 @@
-//! Maps between the tenants of the cluster state and their keys in the log store (ADR 192).
+//! Maps between the tenants of the cluster state and their keys in the log store (`docs/design/placement.md#tenant-identity`).
 
 use berth_logstore::segment::{RetentionGroup, tenant_key};
 use berth_state::State;

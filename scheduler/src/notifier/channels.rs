@@ -1,5 +1,5 @@
 //! Channels: the destinations of notifications, and their secrets. A tenant's own channel is a secret with the keys of
-//! one section (`docs/adr/0107`). Those that all tenants share are in the servers' channels file:
+//! one section (`docs/design/notifications.md#channels`). Those that all tenants share are in the servers' channels file:
 //!
 //! ```text
 //! [ops-mail]

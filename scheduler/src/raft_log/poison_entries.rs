@@ -1,5 +1,5 @@
 //! The server's part in surviving a poison entry: it describes the entry for an operator, and confirms that it has
-//! skipped it (`docs/adr/0077`).
+//! skipped it (`docs/design/replication.md#poison-entries`).
 //!
 //! A *poison entry* is a committed log entry that crashes the servers that apply it, again after every
 //! restart. The description helps the operator find the cause, who then runs `berth operator skip-entry` on

@@ -1,4 +1,4 @@
-//! Scheduled backups of the cluster (`docs/adr/0128`). The leader writes a backup file to its data directory and
+//! Scheduled backups of the cluster (`docs/design/recovery.md`). The leader writes a backup file to its data directory and
 //! verifies it. `berth-transfer` then stores it as a generation, and deletes the expired ones.
 //!
 //! `berth-transfer` is Berth's program for copying data to other stores. A *generation* is one dated copy at

@@ -5,7 +5,7 @@
 //! the state is corrupt.
 //!
 //! The cost of an entry is bounded: no function recurses over a graph that users define, and work beyond the entry's
-//! budget continues in later entries (`docs/adr/0076`).
+//! budget continues in later entries (`docs/design/state-machine.md#work-budget`).
 
 mod advance;
 pub(crate) mod erasure;

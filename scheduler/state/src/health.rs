@@ -1,4 +1,4 @@
-//! A job's health: whether each of its due dates can proceed without a person (ADR 204).
+//! A job's health: whether each of its due dates can proceed without a person (`docs/design/notifications.md#stalls`).
 //!
 //! The leader calls [`check`] for every job in turn. It looks at the dates that are due and have not run, and follows
 //! what each waits for to the root (`trace.rs`). It also looks for what keeps the job from running at all

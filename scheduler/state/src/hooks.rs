@@ -1,4 +1,4 @@
-//! Every call from a subsystem to one above it, except for the read-only methods of `State` (ADR 151).
+//! Every call from a subsystem to one above it, except for the read-only methods of `State` (`docs/design/state-machine.md`).
 //!
 //! Hooks run synchronously, and their order is part of the state machine's behavior, because IDs come from counters and
 //! work is charged to a budget. An event to which several things react in a row is a function here, named for what has

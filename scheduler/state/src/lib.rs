@@ -9,7 +9,7 @@
 //!
 //! [`apply`] passes each command, timer and work item to a subsystem. A subsystem writes only the tables that its `tables.rs`
 //! declares, and its root file lists its interface. It calls those to its right directly, and those to its left only through
-//! `hooks.rs` (ADR 151). Anyone may read through the methods of [`State`]. [`invariants`] lists what must always hold.
+//! `hooks.rs`. Anyone may read through the methods of [`State`]. [`invariants`] lists what must always hold.
 //!
 //! The crate does no I/O, reads no clock, uses no randomness and never iterates in hash order, so every member computes
 //! the same state. `clippy.toml` enforces that. Placement and scaling decisions are in `berth-planner`.

@@ -6,7 +6,7 @@
 //!                                    └──────> staleness: time and cause
 //! ```
 //! Edges are not stored but derived: a window depends on the producer windows that overlap it
-//! (`docs/adr/0044`).
+//! (`docs/design/schedules.md#lineage`).
 
 mod address;
 mod blocker;

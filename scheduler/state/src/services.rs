@@ -1,4 +1,4 @@
-//! Services: jobs whose runs are long-lived instances (`docs/adr/0118`).
+//! Services: jobs whose runs are long-lived instances (`docs/design/services.md#replacement`).
 //!
 //! A service with three replicas has three indexes, also called slots. Each normally has one instance. To
 //! update or move an instance, a new run (its successor) is created with the same index, and the old one is

@@ -1,6 +1,6 @@
 """Which edits make a function a different task for `retry(current=True)`.
 
-A task's definition includes its function's own source and what it captures (ADR 237). Each case replaces one
+A task's definition includes its function's own source and what it captures. Each case replaces one
 text in the sample project, and lists the tasks whose definitions must change. The numbers in the project are
 markers: each occurs once, behind a different kind of reference.
 """

@@ -1,4 +1,4 @@
-"""Runs each job function of `differential/cases.txt` as plain Python and through Berth (ADR 236).
+"""Runs each job function of `differential/cases.txt` as plain Python and through Berth.
 
 The task `see` prints what it receives, and `shell` prints the text that a field receives. Both ways must
 print the same lines, unless exporting the job fails or warns, and names a line of the case.

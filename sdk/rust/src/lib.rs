@@ -39,9 +39,8 @@
 //!
 //! # Compatibility
 //!
-//! This crate follows Cargo's rules for 0.x versions: a patch release is compatible, and a minor release, such as
-//! 0.2 after 0.1, may break callers, for example by adding a field to a struct. A program that is already built keeps
-//! working with later servers, unless it uses what the `.proto` files mark as unstable.
+//! A program that follows the documentation keeps working with later versions, unless Berth's `CHANGELOG.md` has its
+//! upgrade step. `docs/reference/api.md` in the Berth repository has the details.
 
 mod client;
 mod error;

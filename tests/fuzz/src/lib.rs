@@ -1,4 +1,4 @@
-//! Mutation-based fuzzing in ordinary tests, on stable Rust (`docs/adr/0075`).
+//! Mutation-based fuzzing in ordinary tests, on stable Rust (`docs/design/jobs.md#bounded-input`).
 //!
 //! A target takes a [`Fuzzer`] for each case from [`cases`], changes a valid input with it, and checks that the code
 //! under test neither panics nor breaks an invariant. A failing case prints its seed, which `BERTH_TEST_SEED` replays.

@@ -1,4 +1,4 @@
-//! Checks that the tests and benchmarks use the same features of each crate as the shipped programs (ADR 129).
+//! Checks that the tests and benchmarks use the same features of each crate as the shipped programs (`docs/design/building.md`).
 //!
 //! Cargo compiles a crate, and everything that depends on it, once for each set of features. One dev-dependency that
 //! enables a further feature of `tokio` would make the tests recompile most of Berth.

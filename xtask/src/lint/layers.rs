@@ -14,7 +14,7 @@ use modules::Layers;
 
 /// Packages and their forbidden dependencies.
 const FORBIDDEN: [(&str, &[&str]); 9] = [
-    // The deterministic crates do no I/O, and nodes contain no scheduling logic (ADR 55).
+    // The deterministic crates do no I/O, and nodes contain no scheduling logic (`docs/design/state-machine.md#crates`).
     ("berth-types", &["berth-api", "tokio"]),
     ("berth-agent", &["berth-state", "berth-planner"]),
     ("berth-executors", &["berth-state", "berth-planner"]),
@@ -31,13 +31,13 @@ const FORBIDDEN: [(&str, &[&str]); 9] = [
     ("berth-raft", &["berth-types", "berth-daemon"]),
 ];
 
-/// The crates of Berth that the Rust SDK may contain (ADR 189).
+/// The crates of Berth that the Rust SDK may contain (`docs/design/interfaces.md#the-rust-sdk`).
 const PUBLISHED: [&str; 2] = ["berth-api", "berth-client"];
 
 /// Libraries of the servers, on which the Rust SDK must not depend.
 const SERVER_LIBRARIES: [&str; 3] = ["cel", "raft", "rcgen"];
 
-/// Crates that support only Linux, on which the client build must not depend (ADR 162).
+/// Crates that support only Linux, on which the client build must not depend (`docs/design/building.md#the-macos-client`).
 const LINUX_ONLY: &[&str] = &[
     "berth-agent",
     "berth-executors",

@@ -1,4 +1,4 @@
-//! Runs `scheduler/web/lint.js`, which checks the web UI's types, lints and vendored libraries (ADR 157).
+//! Runs `scheduler/web/lint.js`, which checks the web UI's types, lints and vendored libraries (`docs/design/interfaces.md`).
 
 use std::fs;
 

@@ -365,7 +365,7 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "faults",
-        about: "a sample of the sweep, and the failed calls that once had a wrong result",
+        about: "a sample of the sweep, and chosen calls whose failure risks a wrong result",
         steps: &[tests("faults", 4, &[ServiceTools, Uv], "cluster", &["faults::sweep::", "faults::cases::"])
             .exclusive()],
     },
@@ -571,7 +571,7 @@ pub(super) fn is_impossible_on_this_host(test: &str) -> bool {
     }
 
     match test {
-        // These servers are proprietary (ADR 95).
+        // These servers are proprietary (`docs/design/row-transfers.md#sql-server-and-oracle`).
         "connectors::conformance::sql_server" => env::var_os("BERTH_TEST_MSSQL").is_none(),
         "connectors::conformance::oracle" => env::var_os("BERTH_TEST_ORACLE").is_none(),
         _ => false,

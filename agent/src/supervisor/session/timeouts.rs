@@ -1,4 +1,4 @@
-//! Timeouts that grow for a server that has missed them (`docs/adr/0179`).
+//! Timeouts that grow for a server that has missed them (`docs/design/replication.md#deadlines`).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `berth node leave` (ADR 175)
+//! `berth node leave` (`docs/design/agent.md#drains-and-leaving`)
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! `berth proxy`: the service proxy, which an agent starts as a separate process (ADR 120).
+//! `berth proxy`: the service proxy, which an agent starts as a separate process (`docs/design/services.md#tunnels`).
 
 use berth_agent::locks::LockApi;
 use berth_daemon::{open_files, telemetry};

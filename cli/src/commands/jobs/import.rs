@@ -2,7 +2,7 @@
 //!
 //! Each importer turns its input into [`Draft`]s, which list whatever it did not convert. Only `outcome`
 //! writes specs. It puts every difference in behavior in the spec's `todo` list, and the parser rejects a
-//! spec that has one (ADR 63).
+//! spec that has one (`docs/design/jobs.md#importers`).
 
 mod draft;
 mod fields;

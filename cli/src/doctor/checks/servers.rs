@@ -127,10 +127,9 @@ fn check_and_remedy(kind: AlarmKind) -> (&'static str, &'static str) {
         AlarmKind::AwaitingResume => {
             ("awaiting_resume", "review the output of `berth operator resume --dry-run`, then resume")
         }
-        AlarmKind::Fenced => (
-            "fenced",
-            "restore the connection to the standby site, or follow docs/guides/disaster-recovery.md",
-        ),
+        AlarmKind::Fenced => {
+            ("fenced", "restore the connection to the standby site, or follow docs/guides/standby.md")
+        }
         AlarmKind::BackupFailing => ("backup_failing", "follow docs/alerts/BerthBackupTooOld.md"),
         AlarmKind::DiskLow => ("disk_low", "free up or add disk space, but do not delete any Raft log files"),
         AlarmKind::ClockSkew => {

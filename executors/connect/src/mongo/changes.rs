@@ -1,4 +1,4 @@
-//! Reads a collection incrementally: all its documents first, and then those that have changed (ADR 96).
+//! Reads a collection incrementally: all its documents first, and then those that have changed (`docs/design/row-transfers.md`).
 //!
 //! A position is a MongoDB cluster time. The transfer asks for the current `position`, and calls `batch`
 //! until it gets there. A batch takes only the `_id`s from the events of the [change stream], and then looks

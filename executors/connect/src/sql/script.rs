@@ -1,4 +1,4 @@
-//! The transaction of an `sql` task, and the table `berth_sql_receipts` that records it (ADR 97).
+//! The transaction of an `sql` task, and the table `berth_sql_receipts` that records it (`docs/design/row-transfers.md`).
 //!
 //! A receipt gets its outputs just before the commit. One without outputs was therefore committed by a statement.
 

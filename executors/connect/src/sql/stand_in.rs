@@ -1,4 +1,4 @@
-//! PostgreSQL as a dialect, so that tests can run the shared code against a real server (ADR 95). Releases lack it.
+//! PostgreSQL as a dialect, so that tests can run the shared code against a real server. Releases lack it.
 
 use std::cell::RefCell;
 

@@ -1,7 +1,7 @@
 //! The helper process of `berth exec`, which enters the task's namespaces and starts the command. See setns(2).
 //!
 //! From then on, it is the host's root among the tenant's files. It must call nothing that reads configuration or
-//! loads code, as the C library does to look up users, groups, hosts, locales and time zones (ADR 219).
+//! loads code, as the C library does to look up users, groups, hosts, locales and time zones (`docs/design/sandbox.md`).
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! Keeps a task's secrets out of its log and its outputs, on the node that has delivered them (ADR 218).
+//! Keeps a task's secrets out of its log and its outputs, on the node that has delivered them (`docs/design/observability.md`).
 //!
 //! The values are fixed when an attempt starts, except for the tokens of node identities, which the agent renews.
 

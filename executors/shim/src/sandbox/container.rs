@@ -1,5 +1,5 @@
 //! A sandbox that runs an image: a writable overlay as its root, and a user namespace in which the image's users
-//! exist (`docs/adr/0166`).
+//! exist (`docs/design/sandbox.md#containers-in-the-sandbox`).
 //!
 //! The user namespace is entered last and owns no other namespace, so root in the container has power over its
 //! files and processes, but not over its mounts or its network.

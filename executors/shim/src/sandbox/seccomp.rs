@@ -1,4 +1,4 @@
-//! Seccomp filter for tasks: a deny list, compiled to BPF by `seccompiler`. See seccomp(2) and `docs/adr/0021`.
+//! Seccomp filter for tasks: a deny list, compiled to BPF by `seccompiler`. See seccomp(2) and `docs/design/sandbox.md`.
 //!
 //! The list contains system calls that attackers need and ordinary programs do not: calls that reconfigure
 //! the host, inspect other processes, create namespaces or expose a large kernel attack surface. All others

@@ -1,4 +1,4 @@
-//! Detects the host's shutdown, which sends SIGTERM to every process (ADR 174).
+//! Detects the host's shutdown, which sends SIGTERM to every process (`docs/design/agent.md#shutdowns`).
 //!
 //! A task cannot tell that signal from any other, and may exit with code 0 halfway through its work. Nothing else sends
 //! SIGTERM to a shim, so the attempt of a shim that receives it is lost.

@@ -1,4 +1,4 @@
-//! A slot runs the tasks of one run, one after another (`docs/adr/0168`).
+//! A slot runs the tasks of one run, one after another (`docs/design/sandbox.md#slots`).
 //!
 //! ```text
 //! agent: cgroups and network ──> shim ──> init: namespaces, root file system, seccomp filter ──> task, task, ...

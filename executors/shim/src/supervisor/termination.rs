@@ -1,4 +1,4 @@
-//! Graceful termination of a task: its stop signal, then SIGKILL after the grace period. See `docs/adr/0062`.
+//! Graceful termination of a task: its stop signal, then SIGKILL after the grace period. See `docs/design/jobs.md#stopping`.
 //!
 //! This runs in the shim, the process that supervises the task. If the task has an init (PID 1 of its PID
 //! namespace), the shim only sends SIGTERM to that. The init passes on the task's stop signal, and exits

@@ -1,4 +1,4 @@
-//! Keeps the engine, which acts as root, out of directories that tasks can modify (`docs/adr/0088`).
+//! Keeps the engine, which acts as root, out of directories that tasks can modify (`docs/design/sandbox.md`).
 //!
 //! Before the init runs, the engine creates missing mount points and reads the user databases. It follows
 //! symlinks in the image and in whatever it has already mounted. So each of these paths is resolved in the

@@ -1,4 +1,4 @@
-//! Gets images into the engine for tenants that are not trusted with it (`docs/adr/0214`).
+//! Gets images into the engine for tenants that are not trusted with it (`docs/design/sandbox.md#access-to-the-engines-images`).
 //!
 //! The engine would make its own connections, and would skip any download whose digest it knows. So Berth's client
 //! downloads every layer with the tenant's credentials and address rules, and checks it against its diff ID. Only

@@ -1,5 +1,5 @@
 //! Offers a task's cloud connections to the vendors' SDKs, in the places where those look for credentials
-//! (`docs/adr/0142`).
+//! (`docs/design/sandbox.md#tokens-for-cloud-sdks`).
 //!
 //! Keys become environment variables. Tokens expire, so another process serves them on the loopback interface, in the
 //! protocols of AWS container credentials, Azure App Service managed identities and the Compute Engine metadata server.

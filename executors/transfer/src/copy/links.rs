@@ -1,4 +1,4 @@
-//! Recreates hard links, for a destination that keeps them (ADR 256).
+//! Recreates hard links, for a destination that keeps them (`docs/design/transfers.md#file-attributes`).
 //!
 //! Of the selected names of a file, the first is copied like any other file. The next pass finds that copy, the
 //! *original*, and links the other names to it. The target of a link is thus always a name from the destination's own

@@ -1,4 +1,4 @@
-//! Detects the delimiter of a CSV file, and whether it has a header, from its first records (ADR 186).
+//! Detects the delimiter of a CSV file, and whether it has a header, from its first records (`docs/design/row-transfers.md`).
 //!
 //! To detect a header, each cell is classified as missing, text or *typed* (a number, a time or a boolean),
 //! and the first record is compared with the columns below it. Numbers can be names too, so years and column

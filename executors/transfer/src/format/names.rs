@@ -1,4 +1,4 @@
-//! Names for the columns of a file whose own are missing, repeated, or not allowed at the destination (ADR 186).
+//! Names for the columns of a file whose own are missing, repeated, or not allowed at the destination.
 
 use std::collections::{HashMap, HashSet};
 

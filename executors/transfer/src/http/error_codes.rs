@@ -1,4 +1,4 @@
-//! What the error codes of Azure Storage, S3 and Google Cloud Storage mean for a transfer (ADR 185).
+//! What the error codes of Azure Storage, S3 and Google Cloud Storage mean for a transfer (`docs/design/transfers.md`).
 //!
 //! - <https://learn.microsoft.com/rest/api/storageservices/common-rest-api-error-codes>
 //! - <https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html>

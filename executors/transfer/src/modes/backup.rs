@@ -1,4 +1,4 @@
-//! Backups in generations. A generation is a manifest over shared, content-addressed objects (ADR 69).
+//! Backups in generations. A generation is a manifest over shared, content-addressed objects (`docs/design/transfers.md`).
 //!
 //! ```text
 //! LOCATION/generations/2026-01-31T03-00-00Z-5f0c2a91d3e7.*   a manifest, written last

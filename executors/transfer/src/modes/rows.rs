@@ -1,4 +1,4 @@
-//! Transfers of rows (ADR 67, 144).
+//! Transfers of rows (`docs/design/row-transfers.md`).
 //!
 //! ```text
 //! table ─┐                         ┌─> mapping ──> load ──> table, search index, Parquet

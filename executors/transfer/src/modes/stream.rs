@@ -1,5 +1,5 @@
 //! Copies a stream, such as a Kafka topic, from the position stored at the destination to where it ends when the
-//! transfer starts (ADR 96).
+//! transfer starts (`docs/design/row-transfers.md#streams`).
 //!
 //! ```text
 //! stored position ──> batch ──> an ordinary load, which commits the batch's end with its rows

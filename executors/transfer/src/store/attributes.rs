@@ -1,5 +1,5 @@
 //! What a local file system keeps about an entry besides its mode, owner and time: extended attributes, ACLs, hard
-//! links and holes (ADR 256).
+//! links and holes (`docs/design/transfers.md#file-attributes`).
 //!
 //! A backup records them, and a restore to a disk recreates them. Every other transfer reports their loss.
 

@@ -139,7 +139,7 @@ impl Entry {
     }
 
     /// Returns the entry as it is compared with an existing copy. A tier is set when content is written, and
-    /// from then on the lifecycle rules of each side own it (ADR 184).
+    /// from then on the lifecycle rules of each side own it (`docs/design/transfers.md#server-side-copies`).
     pub(crate) fn without_tier(mut self) -> Entry {
         self.properties.tier = None;
         self

@@ -1,4 +1,4 @@
-//! The checksum with which an incremental load notices rows that it has not read (ADR 246).
+//! The checksum with which an incremental load notices rows that it has not read (`docs/design/row-transfers.md`).
 //!
 //! It is the sum of one term per row, modulo 2^64, so it does not depend on the order of the rows, and the sums of
 //! two sets can be added. A term is the first 60 bits of the SHA-256 of the row's key and its `newer_by` value,

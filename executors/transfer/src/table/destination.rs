@@ -1,4 +1,4 @@
-//! The protocol by which rows are loaded into any store (ADR 144).
+//! The protocol by which rows are loaded into any store (`docs/design/row-transfers.md#the-loader`).
 //!
 //! ```text
 //! layout, checkpoints ──> prepare ──> import ──> expose, read back ──> commit or rollback

@@ -1,4 +1,4 @@
-//! The tables of a schema with their indexes and foreign keys, in a form that both databases share (ADR 92).
+//! The tables of a schema with their indexes and foreign keys, in a form that both databases share.
 
 use super::column::Column;
 use crate::error::Error;

@@ -1,4 +1,4 @@
-//! The two ends of a split load (ADR 91): a source that can be read in parts, and a database that stages them.
+//! The two ends of a split load: a source that can be read in parts, and a database that stages them.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

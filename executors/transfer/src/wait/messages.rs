@@ -1,4 +1,4 @@
-//! The queue poller, which turns the messages of a queue into a job's events (ADR 98).
+//! The queue poller, which turns the messages of a queue into a job's events (`docs/design/schedules.md#queue-triggers`).
 //!
 //! A run reports messages and a checkpoint. The servers accept both or neither, and pass the last checkpoint that
 //! they accepted to the next run. If a message of an Azure queue contains a secret, they accept the others, and append

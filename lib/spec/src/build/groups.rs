@@ -1,4 +1,4 @@
-//! Flattens nested groups of tasks into the job's task lists (`docs/adr/0136`).
+//! Flattens nested groups of tasks into the job's task lists (`docs/design/jobs.md#groups`).
 //!
 //! A group is an item of `tasks` that has `tasks` of its own, its members. Before the parser checks
 //! dependencies, each group is replaced with its members between two boundary tasks, an entry and an exit.

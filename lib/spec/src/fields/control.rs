@@ -48,8 +48,9 @@ object! {
     AwaitedRunFields, "wait_for_run" {
         /// Name of a job in the same tenant.
         required job: Name, aka "name", aka "external_dag_id";
-        /// A day or an RFC 3339 timestamp, such as `${run.date-1d}`. It stands for the job's last scheduled time until
-        /// then. For a job without scheduled times, it is the exact logical date. Defaults to this run's logical date.
+        /// A day or an RFC 3339 timestamp, such as `${run.date-1d}`. A day stands for all of the job's scheduled times
+        /// on it, or else its last earlier one. A timestamp stands for its last scheduled time until then. For a job
+        /// without scheduled times, it is the exact logical date. Defaults to this run's logical date.
         optional date: TemplateText, aka "logical_date", aka "as_of", aka "execution_date", aka "execution_delta";
     }
 }

@@ -105,7 +105,7 @@ object! {
     /// A document with `kind: Service` defines a long-running application. Each of its instances runs one task.
     ServiceFields, "the service" {
         /// Number of instances: up to 1,000, `per_node` for one on each eligible node, or a map for autoscaling.
-        /// Autoscaling is unstable: any release may change or remove it.
+        /// Autoscaling is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional replicas: ReplicasShape = "1", aka "instances", aka "scale", aka "autoscaling";
         /// How instances are replaced, whether for an update, a drain, a failed health check or recycling.
         optional update: UpdateFields = "{}", aka "strategy", aka "rollout";

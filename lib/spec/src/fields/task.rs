@@ -182,11 +182,11 @@ object! {
             aka "capabilities", aka "privileged", aka "user";
         /// Datasets that the task reads. They are added to the job's `inputs`. If no job produces an input,
         /// only this task waits for it to exist.
-        /// This field is unstable: any release may change or remove it.
+        /// This field is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional inputs: OneOrMore<InputShape>, aka "input", aka "reads", aka "inlets";
         /// Datasets that the task writes. They are added to the job's `outputs`. A transfer's inputs and
         /// outputs are inferred if `from` and `to` contain a `${window:...}` placeholder.
-        /// This field is unstable: any release may change or remove it.
+        /// This field is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional outputs: OneOrMore<OutputShape>, aka "writes", aka "outlets";
         /// Conditions that must hold before the task starts, in the same format as `wait`. A generated task,
         /// `NAME-ready`, waits for them.

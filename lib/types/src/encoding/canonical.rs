@@ -44,7 +44,7 @@ pub trait VariantName {
 ///
 /// `retired` follows the closing brace of a struct, an enum or a variant, and lists its removed numbers in
 /// ascending order. Any other gap is a compile error, and so is reusing a retired number. Decoders reject a
-/// retired number like an unknown one, so retire it only when no stored value can still have it (ADR 10).
+/// retired number like an unknown one, so retire it only when no stored value can still have it (`docs/design/state-machine.md`).
 macro_rules! canonical {
     ($($list:tt)+) => {
         $crate::encoding::canonical::digest!($($list)+);

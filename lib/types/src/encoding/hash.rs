@@ -1,4 +1,4 @@
-//! Hashes that are stable across hosts, processes and releases (`docs/adr/0131`).
+//! Hashes that are stable across hosts, processes and releases (`docs/design/state-machine.md#checksums-and-fingerprints`).
 //!
 //! A [`Checksum`] is cheap and detects accidents, such as a member that has diverged. Anyone can construct a value with a
 //! given checksum, so only a [`fingerprint`] may stand in for a value. See [`crate::encoding::canonical`] for how checksums

@@ -1,4 +1,4 @@
-//! Control tasks: approvals, child jobs, delays and waits for a run. The servers carry them out, so they need no node (`docs/adr/0102`).
+//! Control tasks: approvals, child jobs, delays and waits for a run. The servers carry them out, so they need no node.
 
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::Template;
@@ -95,8 +95,8 @@ impl ApprovalTimeout {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AwaitedRun {
     pub job: String,
-    /// A day or an RFC 3339 timestamp, which stands for the job's last scheduled time until then. `None` is the logical
-    /// date of the waiting run.
+    /// A day, which stands for the job's scheduled times on it, or an RFC 3339 timestamp, which stands for its last one
+    /// until then. `None` is the logical date of the waiting run.
     pub date: Option<Template>,
 }
 

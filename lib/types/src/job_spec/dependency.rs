@@ -50,7 +50,7 @@ canonical!(enum Trigger {
     11: AllDoneMinOneFailed,
 });
 
-/// The result of a task, as trigger rules and conditions see it (`docs/adr/0135`).
+/// The result of a task, as trigger rules and conditions see it (`docs/design/jobs.md#trigger-rules`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StepResult {
     Succeeded,

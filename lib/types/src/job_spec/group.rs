@@ -1,4 +1,4 @@
-//! Groups of tasks, and the scopes of task names (`docs/adr/0136`).
+//! Groups of tasks, and the scopes of task names (`docs/design/jobs.md#groups`).
 //!
 //! A group is two nodes of the graph, which both have its name. Its members are named `GROUP.NAME`.
 //!

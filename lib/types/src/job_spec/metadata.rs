@@ -24,7 +24,7 @@ canonical!(Metadata { 1: description, 2: owner, 3: labels });
 
 impl Metadata {
     /// The label with the name of the job that a trial or a plan is a copy of. The copy's backups belong to that
-    /// job's series (ADR 254).
+    /// job's series (`docs/design/transfers.md#series`).
     pub const COPY_OF: &str = "berth/copy-of";
 }
 

@@ -1,4 +1,4 @@
-//! The `python` task, which runs a script, a module or inline code with its dependencies (`docs/adr/0112`).
+//! The `python` task, which runs a script, a module or inline code with its dependencies (`docs/design/python.md`).
 //!
 //! This module defines and validates the task's settings. Paths refer to the *upload*, the directory that the
 //! client sends along with the job spec. The node installs the dependencies with uv.
@@ -26,7 +26,7 @@ pub struct Python {
     pub dependencies: Option<String>,
     /// `None` uses the node's default.
     pub index: Option<PackageIndex>,
-    /// Modules that are imported once, by a process from which the tasks of a run are forked (`docs/adr/0168`).
+    /// Modules that are imported once, by a process from which the tasks of a run are forked (`docs/design/sandbox.md#slots`).
     pub preload: Vec<String>,
 }
 

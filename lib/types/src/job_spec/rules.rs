@@ -1,4 +1,4 @@
-//! The rules that every job spec must satisfy, however it was written (`docs/adr/0075`).
+//! The rules that every job spec must satisfy, however it was written (`docs/design/jobs.md#bounded-input`).
 //!
 //! The server applies them to each spec that it receives, and the parser to each spec that it builds. The parser
 //! reports many of them earlier, with the line and a suggestion, but a rule that is missing here is not enforced.

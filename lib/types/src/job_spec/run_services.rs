@@ -1,4 +1,4 @@
-//! Which tasks of a job use which of its run-scoped services (`docs/adr/0117`).
+//! Which tasks of a job use which of its run-scoped services (`docs/design/services.md#run-scoped-services`).
 //!
 //! A run-scoped service is a helper process, such as a test database, that lives only within one run. The
 //! state machine stops it once no unfinished task uses it. Use is transitive: in the chain

@@ -1,4 +1,4 @@
-//! Services: tasks that run until they are stopped (`docs/adr/0117`).
+//! Services: tasks that run until they are stopped (`docs/design/services.md#services-are-tasks`).
 //!
 //! [`ServiceTask`] describes one process, and applies both to the instances of a `kind: Service` and to a job's
 //! run-scoped `services`. [`ServiceSpec`] describes the set of instances of a `kind: Service`.
@@ -213,7 +213,7 @@ impl ServiceSpec {
     }
 }
 
-/// The lock whose holder is the leader of a service (`docs/adr/0125`).
+/// The lock whose holder is the leader of a service (`docs/design/services.md#connections-to-a-leader`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Leader {
     /// A key in the service's key space.

@@ -1,4 +1,4 @@
-//! Job templates: one definition that runs in every child of its tenant (`docs/adr/0115`).
+//! Job templates: one definition that runs in every child of its tenant (`docs/design/jobs.md#job-templates`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -24,7 +24,7 @@ pub struct Header {
     pub stop_after_s: u32,
     /// The most recent maintenance window.
     pub maintenance: Option<MaintenanceWindow>,
-    /// Until when lost nodes get a longer grace period, because many became silent together (`docs/adr/0178`).
+    /// Until when lost nodes get a longer grace period, because many became silent together (`docs/design/services.md`).
     pub grace_extended_until: Timestamp,
     /// When a node last returned while no other was connected.
     pub first_node_returned: Timestamp,
@@ -76,7 +76,7 @@ canonical!(Header {
     20: auth_required,
 });
 
-/// The scheduled backups of a cluster and of the clusters that are restored from it (`docs/adr/0128`).
+/// The scheduled backups of a cluster and of the clusters that are restored from it (`docs/design/recovery.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackupSeries {
     /// Distinguishes clusters with the same ID, so that one that starts empty never deletes an earlier one's backups.
@@ -87,7 +87,7 @@ pub struct BackupSeries {
 
 canonical!(BackupSeries { 1: id, 2: newest });
 
-/// The discontinuities of cluster time (`docs/adr/0081`).
+/// The discontinuities of cluster time (`docs/design/replication.md#cluster-time`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClockHistory {
     /// The total by which resets have moved cluster time back. Log entries carry cluster time plus this value,
@@ -307,7 +307,7 @@ canonical!(Restore {
     7: promotion
 });
 
-/// The promotion of a standby. Unlike after other restores, the former servers may still be running (`docs/adr/0127`).
+/// The promotion of a standby. Unlike after other restores, the former servers may still be running (`docs/design/recovery.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Promotion {
     /// How long the former servers keep serving without a standby. `None` if they do so indefinitely.

@@ -1,4 +1,4 @@
-//! The images that containers run, and the runtimes that run them (ADR 164).
+//! The images that containers run, and the runtimes that run them (`docs/design/sandbox.md#pinned-digests`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

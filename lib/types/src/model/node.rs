@@ -280,7 +280,7 @@ pub struct Volume {
     pub used: bool,
     /// Whether a task is known to have started with the volume mounted. Its node then never creates it again.
     pub exists: bool,
-    /// The service that writes to the volume. It can be a deleted one, whose keys are kept with the volume (ADR 148).
+    /// The service that writes to the volume. It can be a deleted one, whose keys are kept with the volume.
     pub owner: Option<JobHandle>,
     /// For the volume of one instance of a deleted service, the position that the instance had in
     /// [`Service::index_order`](super::Service::index_order), the order in which instances are started.

@@ -1,4 +1,4 @@
-//! The values that a task passes to downstream tasks (`docs/adr/0006` and `0111`).
+//! The values that a task passes to downstream tasks (`docs/design/jobs.md#outputs`).
 //!
 //! A task writes `KEY=VALUE` and `KEY<PATH` lines. Its agent moves files and long lists to the blob store, and
 //! reports lines of these forms:

@@ -124,7 +124,7 @@ canonical!(Run {
     32: alerts,
 });
 
-/// The times of its upstream jobs that a run needs, as the leader has found them in the timetables (ADR 203).
+/// The times of its upstream jobs that a run needs, as the leader has found them in the timetables (`docs/design/schedules.md`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Interval {
     /// With `join: window`, the job's previous scheduled time, after which the run's period begins.
@@ -526,7 +526,7 @@ canonical!(RunRetries {
     10: kept
 });
 
-/// A step whose results are older than something that it may depend on (`docs/adr/0196`).
+/// A step whose results are older than something that it may depend on (`docs/design/jobs.md#outdated-results`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeptResult {
     /// The step's position in the spec.

@@ -1,4 +1,4 @@
-//! Service records: the desired state of a service, its instances, and the health of their attempts (ADR 118).
+//! Service records: the desired state of a service, its instances, and the health of their attempts (`docs/design/services.md`).
 
 use std::fmt;
 
@@ -231,7 +231,7 @@ impl HealthStatus {
     }
 }
 
-/// The exits of an attempt's processes, after each of which its node restarts it (ADR 177).
+/// The exits of an attempt's processes, after each of which its node restarts it (`docs/design/services.md#restarts`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crashes {
     pub total: u32,

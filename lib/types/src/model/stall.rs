@@ -1,4 +1,4 @@
-//! What the health check has found: the reasons why dates of a job cannot proceed without a person (ADR 204).
+//! What the health check has found: the reasons why dates of a job cannot proceed without a person.
 
 use std::sync::Arc;
 

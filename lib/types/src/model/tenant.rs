@@ -76,7 +76,7 @@ impl Tenant {
     }
 }
 
-/// The record of a tenant's erasure (`docs/adr/0193`).
+/// The record of a tenant's erasure (`docs/design/placement.md#erasure`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deletion {
     /// When the erasure was requested.

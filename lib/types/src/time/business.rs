@@ -1,4 +1,4 @@
-//! Business calendars, which tenants define, and the rules by which schedules use them (`docs/adr/0104`).
+//! Business calendars, which tenants define, and the rules by which schedules use them (`docs/design/schedules.md`).
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Windows: the minutes, hours, days or months by which a job partitions its data.
 //!
 //! A window is a range of absolute time, so a local day can contain 23 or 25 hours. Time zone offsets are
-//! replicated through the log, so all members compute the same ranges (`docs/adr/0044`).
+//! replicated through the log, so all members compute the same ranges (`docs/design/schedules.md#lineage`).
 //!
 //! A window is identified by its number in a `Grid`, which converts between numbers, times, names and paths.
 //! In a grid of months, window 0 is January 1970 and window 13 is February 1971.

@@ -1,4 +1,4 @@
-//! Tries a command on a copy of the state before `berth why` suggests it (`docs/adr/0224`).
+//! Tries a command on a copy of the state before `berth why` suggests it (`docs/design/placement.md#suggestions`).
 
 use berth_state::State;
 use berth_state::forecast::simulate;

@@ -1,4 +1,4 @@
-//! Backfilling, after EASY (Lifka, "The ANL/IBM SP Scheduling System", JSSPP 1995); see `docs/adr/0170`.
+//! Backfilling, after EASY (Lifka, "The ANL/IBM SP Scheduling System", JSSPP 1995); see `docs/design/placement.md#backfilling`.
 //!
 //! A large task would starve if small ones took every bit of capacity as it became free. A *step* (a set of
 //! identical tasks) that does not fit therefore reserves the capacity that will be free first. A later task

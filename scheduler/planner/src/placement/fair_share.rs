@@ -1,4 +1,4 @@
-//! Weighted fair sharing: the order in which each pool serves tenants and their pending tasks (`docs/adr/0223`).
+//! Weighted fair sharing: the order in which each pool serves tenants and their pending tasks (`docs/design/placement.md#order`).
 //!
 //! The placement and preemption passes both call `serve_all`. It repeatedly offers one task of a pool's first tenant,
 //! and then sorts that tenant back into the queue. Tenants form a tree, and only siblings are compared. Work within a

@@ -1,4 +1,4 @@
-//! Generated clusters, on the state machine and the planner, in simulated time (`docs/adr/0225`).
+//! Generated clusters, on the state machine and the planner, in simulated time (`docs/design/placement.md#checking-the-policy`).
 //!
 //! Each seed yields nodes, a tenant tree and work (`generate.rs`). `cluster.rs` plays the leader, the nodes, a provider
 //! and an operator. `checker.rs` judges single moments with its own arithmetic (`model.rs`), and `properties.rs` judges

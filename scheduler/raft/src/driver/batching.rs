@@ -1,5 +1,5 @@
 //! Proposal batching: a busy leader appends proposals together with its next placement pass
-//! (`docs/adr/0051`).
+//! (`docs/design/replication.md#batching`).
 //!
 //! ```text
 //!   Idle ── trigger under load ──> InFlight ── batch applied ──> Lingering ── trigger or deadline ──┐

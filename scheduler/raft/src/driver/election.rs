@@ -1,4 +1,4 @@
-//! Adaptive election timeout, the leader's quorum check, and leadership transfer (`docs/adr/0056`).
+//! Adaptive election timeout, the leader's quorum check, and leadership transfer (`docs/design/replication.md#election-timeout`).
 //!
 //! raft-rs has one fixed timeout. The driver therefore sets the randomized election timeout itself, and runs the
 //! leader's quorum check and the deadline of a leadership transfer in place of raft-rs.

@@ -1,4 +1,4 @@
-//! The lease that a leader needs from the other site if `fence_after` is set (`docs/adr/0127`).
+//! The lease that a leader needs from the other site if `fence_after` is set (`docs/design/recovery.md#promotion`).
 //!
 //! Every member requests its own lease, so an election neither ends nor extends one. A lease counts from the time
 //! at which its request was sent, so a delayed response cannot extend it (Gray and Cheriton, 1989).

@@ -1,4 +1,4 @@
-//! Detects and skips poison entries: entries that end the process whenever they are applied (`docs/adr/0077`).
+//! Detects and skips poison entries: entries that end the process whenever they are applied (`docs/design/replication.md`).
 //!
 //! A process that overflows its stack or is killed for lack of memory cannot report the cause. A marker file therefore
 //! holds the index of the entry that is being applied. It is never fsynced, because the page cache outlives the

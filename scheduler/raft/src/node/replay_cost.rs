@@ -1,4 +1,4 @@
-//! Decides when replaying the log after a restart would be slow enough to justify a snapshot (`docs/adr/0179`).
+//! Decides when replaying the log after a restart would be slow enough to justify a snapshot (`docs/design/replication.md`).
 
 use std::time::{Duration, Instant};
 

@@ -60,7 +60,7 @@ pub(super) fn start(name: &str, body: impl FnOnce() + Send + 'static) -> Result<
 /// shutdown, once all its tasks have finished.
 ///
 /// Peer connections have their own runtime because on the server's runtime, heartbeats would queue behind
-/// thousands of agent connections (`docs/adr/0047`).
+/// thousands of agent connections (`docs/design/replication.md#peer-connections`).
 pub(super) fn start_peers(
     config: &Config,
     listener: TcpListener,

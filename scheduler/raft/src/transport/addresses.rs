@@ -1,4 +1,4 @@
-//! Where to dial each peer (`docs/adr/0082`).
+//! Where to dial each peer (`docs/design/replication.md#addresses`).
 //!
 //! An address is only a candidate until a handshake at it succeeds, and candidates are tried only while the
 //! preferred address fails. A stale or wrong one can therefore never break a working connection.

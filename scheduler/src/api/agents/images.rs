@@ -1,4 +1,4 @@
-//! Checks a node's report of an image, and proposes it (`docs/adr/0164`).
+//! Checks a node's report of an image, and proposes it (`docs/design/sandbox.md#pinned-digests`).
 
 use berth_proto::agent::{PinImageReply, PinImageRequest};
 use berth_proto::v1::ErrorCode;

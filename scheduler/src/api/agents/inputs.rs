@@ -1,4 +1,4 @@
-//! Streams the outputs of upstream tasks to the agent that is about to start an attempt (`docs/adr/0111`).
+//! Streams the outputs of upstream tasks to the agent that is about to start an attempt (`docs/design/python.md#large-outputs`).
 //!
 //! An output is a list of values. A small list is stored inline in the replicated state. A large one is
 //! stored in *pages*, which are blobs (content-addressed files on the servers) with one value per line. A

@@ -215,7 +215,7 @@ impl<'a> Masks<'a> {
 }
 
 /// Removes the messages that contain a secret from a poller's report, and appends their IDs to its checkpoint, so that
-/// the next poll moves them to the poison queue. The poller cannot know a connection's earlier versions (ADR 98).
+/// the next poll moves them to the poison queue. The poller cannot know a connection's earlier versions.
 ///
 /// For example, if `hunter2` is a secret, the line `message=42 pw:hunter2` is removed, and the line
 /// `checkpoint=C` becomes `checkpoint=C 42`.

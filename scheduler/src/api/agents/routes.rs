@@ -1,4 +1,4 @@
-//! Streams the routes of services to agents (ADR 121).
+//! Streams the routes of services to agents (`docs/design/services.md#names`).
 //!
 //! One task derives a snapshot from each view. Each stream sends the difference between what its node may know of
 //! the latest snapshot and what it has sent, so a slow agent skips snapshots and nothing queues up.

@@ -1,4 +1,4 @@
-//! Parses spec text for clients in other languages, so that there is only one parser (`docs/adr/0037`).
+//! Parses spec text for clients in other languages, so that there is only one parser (`docs/design/jobs.md#parsing-for-sdks`).
 
 use std::sync::{Mutex, PoisonError};
 

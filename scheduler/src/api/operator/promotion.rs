@@ -1,4 +1,4 @@
-//! Decides whether this standby may take over from a lost site, and when it may resume (`docs/adr/0127`).
+//! Decides whether this standby may take over from a lost site, and when it may resume (`docs/design/recovery.md#promotion`).
 //!
 //! A *standby* is a server at a second site that replicates the log but does not vote. To *promote* it, an
 //! operator has it restart as the only member of the cluster, which then starts no work until the operator

@@ -1,4 +1,4 @@
-//! `Operator.Standbys` and `Operator.SwitchOver` (ADR 126).
+//! `Operator.Standbys` and `Operator.SwitchOver` (`docs/design/recovery.md#standby-site`).
 
 use std::collections::BTreeSet;
 

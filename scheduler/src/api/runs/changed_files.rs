@@ -1,4 +1,4 @@
-//! Names the files that differ between the upload that a run had and the one that its retry uses (`docs/adr/0237`).
+//! Names the files that differ between the upload that a run had and the one that its retry uses (`docs/design/jobs.md`).
 //!
 //! The state machine knows only the digests of the two manifests, so the server that answers the retry reads them.
 

@@ -1,4 +1,4 @@
-//! The tasks of a compacted run, as far as the log store knows them (`docs/adr/0182`).
+//! The tasks of a compacted run, as far as the log store knows them (`docs/design/observability.md#compacted-runs`).
 
 use std::collections::BTreeMap;
 

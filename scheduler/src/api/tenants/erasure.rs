@@ -1,4 +1,4 @@
-//! Deletes and erases tenants, reports the progress, and releases their names (ADR 193).
+//! Deletes and erases tenants, reports the progress, and releases their names (`docs/design/placement.md#erasure`).
 //!
 //! `delete` accepts only an empty tenant, whereas `erase` also destroys its contents. An erasure continues in
 //! the background: the state machine removes the tenant's records and then gives the erasure a number, after

@@ -1,4 +1,4 @@
-//! The usage report: one row per tenant and UTC day (`docs/adr/0195`).
+//! The usage report: one row per tenant and UTC day (`docs/design/placement.md#usage`).
 //!
 //! Usage is allocation multiplied by time: 2 CPUs for an hour are 7,200 CPU-seconds. Deleted tenants are
 //! included, and a name may have been reused, so rows are ordered by tenant name, then tenant ID, then day.

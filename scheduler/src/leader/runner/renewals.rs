@@ -1,4 +1,4 @@
-//! Renews the sessions of service instances at the leader (`docs/adr/0123`).
+//! Renews the sessions of service instances at the leader (`docs/design/services.md#sessions-and-locks`).
 //!
 //! A renewal is acknowledged only after a quorum has confirmed the leader, and that leader has recorded it. Any later
 //! leader was thus elected after the renewal was sent, and grants the session a full lifetime from then on.

@@ -1,4 +1,4 @@
-//! Erases a deleted tenant from all subsystems, over as many log entries as that takes (`docs/adr/0193`).
+//! Erases a deleted tenant from all subsystems, over as many log entries as that takes (`docs/design/placement.md#erasure`).
 //!
 //! ```text
 //!   DeleteTenant ──> stop its work ──> remove its records ──> number the erasure ──> hosts delete files and confirm

@@ -1,4 +1,4 @@
-//! The work queues, in which cascades continue across log entries (`docs/adr/0076`).
+//! The work queues, in which cascades continue across log entries (`docs/design/state-machine.md#work-budget`).
 //!
 //! Each tenant has its own queue. A command ends by serving the queues that it added to, so a small cascade finishes
 //! in the same entry and no command pays for another tenant's backlog. `Advance` serves all queues.

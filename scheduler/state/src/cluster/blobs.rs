@@ -1,4 +1,4 @@
-//! Reference counting for blobs, and their cost in disk space and memory (ADR 110).
+//! Reference counting for blobs, and their cost in disk space and memory (`docs/design/python.md#blobs`).
 //!
 //! A blob is an uploaded file or a large task output. Its content is on the servers' disks, and the
 //! replicated state has only a record, keyed by tenant and SHA-256 digest. A manifest is a blob that lists

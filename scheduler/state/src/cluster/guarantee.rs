@@ -1,4 +1,4 @@
-//! Decides whether work is within a guarantee, and whether it borrows (`docs/adr/0222`).
+//! Decides whether work is within a guarantee, and whether it borrows (`docs/design/placement.md#guarantees`).
 //!
 //! A guarantee matters only for the resources that are short. One of 8 CPUs covers a task that also requests plentiful
 //! memory, but it does not win GPUs on a node that has CPUs to spare. The order of placement, reservations, preemption

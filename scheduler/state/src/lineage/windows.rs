@@ -6,7 +6,7 @@
 //! built. A revision is one version of a dataset's resolved inputs and outputs.
 //!
 //! A change to a window only enqueues work items, so a change that affects a million windows does not block other
-//! commands (`docs/adr/0045`).
+//! commands (`docs/design/schedules.md#repairs`).
 //!
 //! A work item is a queued piece of work in the replicated state. Each Raft log entry has a budget, and an
 //! item that exhausts it enqueues itself again with the position at which to continue. The main items are:

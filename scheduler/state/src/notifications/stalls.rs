@@ -1,4 +1,4 @@
-//! Records what the health check has found, notifies of it, and lets users dismiss stalled dates (`docs/adr/0204`).
+//! Records what the health check has found, notifies of it, and lets users dismiss stalled dates.
 //!
 //! A channel hears of a cause once, from the first job that it holds up, and that job also sends the resolution.
 

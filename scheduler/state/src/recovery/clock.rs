@@ -1,4 +1,4 @@
-//! Cluster time: how each command advances it, and the `ResetClock` command (`docs/adr/0081`).
+//! Cluster time: how each command advances it, and the `ResetClock` command (`docs/design/replication.md#cluster-time`).
 
 mod rewind;
 #[cfg(test)]

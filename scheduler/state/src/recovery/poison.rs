@@ -1,4 +1,4 @@
-//! Poison entries: log entries that crash `apply`, and that an operator has the members skip (`docs/adr/0077`).
+//! Poison entries: log entries that crash `apply`, and that an operator has the members skip (`docs/design/replication.md`).
 //!
 //! Whoever sent the entry will send it again: a client retries, an agent resends its reports, and the leader repeats
 //! its decision. A skipped entry therefore leaves a record that rejects such repetitions for a while.

@@ -2,7 +2,7 @@
 //!
 //! Every run is created, or retried, in the waiting state. [`State::admission`] is evaluated against the current
 //! state at the moment the run would start, and `berth why` shows the same result. `runs/admission/admit.rs` acts on it
-//! (`docs/adr/0059`).
+//! (`docs/design/jobs.md#admission`).
 //!
 //! A reason to wait is a `Hold`. `holds` checks for each in a fixed order, and the first one found is
 //! reported. The checks rely on these terms:
@@ -11,7 +11,7 @@
 //!   for one date. An ad hoc run's date is merely the time of its request.
 //! - Upstream jobs are those in the spec's `after`. A run needs their success for the times of its period, such as
 //!   its day or the 24 hours since its job's previous time. Unless that is simply its own date, the leader lists
-//!   them in the run's "interval" (`docs/adr/0203`).
+//!   them in the run's "interval" (`docs/design/schedules.md#periods`).
 //! - A batch is a backfill or a repair, each of which requests runs for many past dates.
 
 pub(super) mod admit;

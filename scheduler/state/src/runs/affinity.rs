@@ -10,7 +10,7 @@
 //! tasks until the drain's deadline, and the drain waits for the run. A cordoned node makes no such
 //! exception.
 //!
-//! Likewise, the check of a task's postconditions goes to that task's node if it reads the host (`docs/adr/0207`).
+//! Likewise, the check of a task's postconditions goes to that task's node if it reads the host (`docs/design/jobs.md`).
 
 use berth_types::id::{JobHandle, NodeHandle, RunHandle, StepHandle, TaskHandle, TenantHandle};
 use berth_types::job_spec::{Condition, ProgramSpec, VolumeMount};

@@ -1,4 +1,4 @@
-//! Evaluates the `if` of tasks. Only the leader does so, and `apply` sees just the results (`docs/adr/0099`).
+//! Evaluates the `if` of tasks. Only the leader does so, and `apply` sees just the results (`docs/design/jobs.md#conditions`).
 //!
 //! A condition is a CEL expression over the run's parameters and the results and outputs of upstream tasks.
 //! Once those have finished, the state machine lists the condition as `Pending`. The leader calls `evaluate`

@@ -207,7 +207,7 @@ impl State {
     }
 }
 
-/// Explains why a step cannot start another child run yet, or returns `None` if it can (`docs/adr/0109`).
+/// Explains why a step cannot start another child run yet, or returns `None` if it can (`docs/design/jobs.md#child-runs`).
 ///
 /// This throttles an array of `job` tasks, whose child runs could otherwise fill the tenant's share of
 /// memory.

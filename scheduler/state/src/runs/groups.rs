@@ -1,4 +1,4 @@
-//! Task groups, and the limits on which items of a group or an array may start (`docs/adr/0136`).
+//! Task groups, and the limits on which items of a group or an array may start (`docs/design/jobs.md#groups`).
 //!
 //! A run has one step for each task of its spec. A group adds two synthetic steps, its "boundaries", which
 //! execute nothing. The members may start only once the entry has succeeded. The exit waits for all members,

@@ -1,4 +1,4 @@
-//! The `PinImage` command: the first report of an image's digest decides what the whole run uses (ADR 164).
+//! The `PinImage` command: the first report of an image's digest decides what the whole run uses (`docs/design/sandbox.md`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

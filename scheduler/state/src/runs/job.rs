@@ -52,7 +52,7 @@ const SUPERSEDED_MAX: usize = 64;
 const PAST_SCHEDULES_MAX: usize = 10;
 
 impl State {
-    /// Returns true if a job has triggers that start no runs, because it has never been applied (`docs/adr/0143`).
+    /// Returns true if a job has triggers that start no runs, because it has never been applied (`docs/design/jobs.md#drafts`).
     pub fn has_inactive_triggers(&self, job: JobHandle) -> bool {
         let job = self.job(job);
         job.draft && self.spec(job.spec).has_triggers()

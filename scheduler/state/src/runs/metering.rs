@@ -1,4 +1,4 @@
-//! Usage metering: the resource-time that was allocated to each tenant's attempts, by UTC day (`docs/adr/0195`).
+//! Usage metering: the resource-time that was allocated to each tenant's attempts, by UTC day (`docs/design/placement.md#usage`).
 //!
 //! An attempt is recorded once, when it ends. A [`UsageReport`] adds the attempts that are still live.
 //!

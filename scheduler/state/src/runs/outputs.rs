@@ -100,7 +100,7 @@ impl<'a> Segment<'a> {
     }
 }
 
-/// The sizes of the blocks in which values are counted, in tasks, largest first (ADR 156).
+/// The sizes of the blocks in which values are counted, in tasks, largest first (`docs/design/state-machine.md`).
 const BLOCK_SIZES: [u32; 2] = [4_096, 64];
 /// A search of a million tasks passes up to 244 large blocks, and at each end up to 64 small blocks and 64 tasks.
 const POSITION_READS_MAX: u32 = 500;

@@ -1,4 +1,4 @@
-//! The life cycle of a remote job, which a `remote` task runs in another system (ADR 250).
+//! The life cycle of a remote job, which a `remote` task runs in another system (`docs/design/row-transfers.md`).
 //!
 //! The job can outlive the attempt that submitted it, and only an attempt can reach the service. The servers store
 //! nothing about it. They derive its [`Phase`] from how the task's attempts have ended, and decide three things:

@@ -1,4 +1,4 @@
-//! The evaluator: decides from the results of its upstream tasks whether a step or an item starts (`docs/adr/0135`).
+//! The evaluator: decides from the results of its upstream tasks whether a step or an item starts (`docs/design/jobs.md`).
 //!
 //! First runs, retries and marks all use `decide` and `decide_item`.
 //!

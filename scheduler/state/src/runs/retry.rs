@@ -1,5 +1,5 @@
 //! The `RetryRun` command: discards some results of a run, and lets the evaluator continue from the rest
-//! (`docs/adr/0135`). A finished run goes through admission again.
+//! (`docs/design/jobs.md#retries-and-marks`). A finished run goes through admission again.
 //!
 //! A step is one entry of the job's `tasks` within a run, and an item is one index of an array. A retry
 //! changes the run in place. `Plan::new` first chooses an action for each step without modifying anything,

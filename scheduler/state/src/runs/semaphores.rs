@@ -1,4 +1,4 @@
-//! Who holds a tenant's semaphores, and who waits for them (`docs/adr/0101`).
+//! Who holds a tenant's semaphores, and who waits for them (`docs/design/jobs.md#semaphores`).
 //!
 //! Holdings are part of the index. They are derived from the live attempts and the runs in progress, so no way of
 //! ending either can leak a permit.

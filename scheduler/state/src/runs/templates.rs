@@ -1,4 +1,4 @@
-//! Job templates and their instances in child tenants (`docs/adr/0115`).
+//! Job templates and their instances in child tenants (`docs/design/jobs.md#job-templates`).
 //!
 //! A template is a job with `for_each_tenant`. It never runs itself, but each child of its tenant gets a
 //! copy, called an instance. The instance's `TemplateLink` records the version and the pause that it has last

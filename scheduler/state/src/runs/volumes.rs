@@ -1,5 +1,5 @@
 //! Node-local volumes. A volume is bound to the node on which the first task that uses it is placed.
-//! The first service that writes to a volume becomes its owner, and any other writer must say `shared` (ADR 148).
+//! The first service that writes to a volume becomes its owner, and any other writer must say `shared`.
 //!
 //! A volume is a tenant's named directory that outlives runs. Its record is created at placement, before the
 //! directory is, and two flags track what has happened since. `used` means that a task may have written to

@@ -1,10 +1,10 @@
-//! Service discovery: host names, their virtual IP addresses, and the live attempts behind them (ADR 121).
+//! Service discovery: host names, their virtual IP addresses, and the live attempts behind them (`docs/design/services.md`).
 //!
 //! This module allocates the addresses, rejects specs whose names or ports are taken, and derives the routes
 //! by which nodes forward traffic. An address is a 16-bit host number, and the range has two halves.
 //!
 //! The lower half belongs to a tenant's long-running services. It is allocated in blocks of 16, which need
-//! not be adjacent. A service `web` that owns the blocks 5 and 9 has these addresses (ADR 125):
+//! not be adjacent. A service `web` that owns the blocks 5 and 9 has these addresses (`docs/design/services.md`):
 //!
 //! ```text
 //!   name       web   web-leader   web-replicas   web-0 ... web-12   web-13
@@ -353,7 +353,7 @@ fn check_leader_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Re
 ///
 /// Within a tenant, any such service conflicts. A service of another tenant conflicts only if some node
 /// permits both tenants to publish the port. Otherwise a tenant could block ports that it cannot even use
-/// (ADR 132).
+/// (`docs/design/sandbox.md#grants`).
 fn check_published_ports(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
     let own = state.job_named(tenant, &spec.name);
     let mut wanted: BTreeSet<u16> = spec.published_ports().map(|(_, port)| port).collect();

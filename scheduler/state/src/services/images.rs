@@ -1,4 +1,4 @@
-//! The image digests that the instances of a service share (ADR 164).
+//! The image digests that the instances of a service share (`docs/design/sandbox.md#pinned-digests`).
 //!
 //! Pins belong to a release, which comprises all versions with the same task. Scaling and rolling back create new versions,
 //! and so find the pins of the release that they continue. Each instance copies a pin into its own run.

@@ -1,4 +1,4 @@
-//! Capacity that a service keeps from the end of one attempt until the next is placed (`docs/adr/0119`).
+//! Capacity that a service keeps from the end of one attempt until the next is placed (`docs/design/services.md`).
 
 use berth_types::id::{NodeHandle, StepHandle};
 

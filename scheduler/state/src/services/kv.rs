@@ -1,4 +1,4 @@
-//! A key-value store with sessions and locks for each service, modeled on Consul's (`docs/adr/0123`).
+//! A key-value store with sessions and locks for each service, modeled on Consul's (`docs/design/services.md`).
 //!
 //! The instances of a service use it to coordinate, for example to elect a leader. An instance creates a
 //! session and locks keys with it. When the session ends, its keys are unlocked or deleted. A service's

@@ -1,4 +1,4 @@
-//! Read-only queries about where the tasks of services may run (`docs/adr/0119`).
+//! Read-only queries about where the tasks of services may run (`docs/design/services.md#capacity-and-scaling`).
 //!
 //! Several of them concern kept capacity: room that is set aside on a node for a service's task that is about
 //! to start or restart there, so that queued tasks cannot take it first. The step (the entry of a run's

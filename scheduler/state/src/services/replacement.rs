@@ -11,13 +11,13 @@
 //! - stranded: nothing can be done about it until a node that is out of service returns.
 //! - draining: its run is being cancelled.
 //!
-//! The disruption budget, `max_parallel`, limits only the working instances that Berth replaces (ADR 147).
+//! The disruption budget, `max_parallel`, limits only the working instances that Berth replaces (`docs/design/services.md`).
 //! For example, take an update with `max_parallel: 1`, in which indexes 0 and 1 are ready and index 2 keeps
 //! crashing. With overlap, one plan starts successors for 2 and 0, and holds 1 until the replacement of 0 has
 //! finished.
 //!
-//! A working leader is replaced after the others, so that its lock passes to an instance that stays (ADR
-//! 125). The rule keeps no state, so a replacement whose cause disappears, because an update is reverted or a
+//! A working leader is replaced after the others, so that its lock passes to an instance that stays.
+//! The rule keeps no state, so a replacement whose cause disappears, because an update is reverted or a
 //! node returns, is simply withdrawn.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Counts the crashes of service tasks, and decides when to stop restarting them (`docs/adr/0177`).
+//! Counts the crashes of service tasks, and decides when to stop restarting them (`docs/design/services.md#restarts`).
 //!
 //! A service restarts at two levels. Its node restarts a crashed process in place, within the same attempt,
 //! and reports cumulative counts. The servers end an attempt that should move to another node or give up, and

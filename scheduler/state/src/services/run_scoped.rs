@@ -1,4 +1,4 @@
-//! Queries about run-scoped services, and guards against the deadlocks that they can cause (`docs/adr/0117`).
+//! Queries about run-scoped services, and guards against the deadlocks that they can cause (`docs/design/services.md`).
 //!
 //! A run-scoped service, such as a test database, runs for as long as the tasks of its run that use it. It
 //! holds resources while those users wait for placement. With a limit of 4 CPUs, two runs whose services take

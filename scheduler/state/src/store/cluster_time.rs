@@ -1,4 +1,4 @@
-//! Queries that must stay safe when cluster time has jumped (`docs/adr/0081`).
+//! Queries that must stay safe when cluster time has jumped (`docs/design/replication.md#cluster-time`).
 
 use berth_types::model::{TimeGap, Token};
 use berth_types::time::{Millis, Timestamp};

@@ -1,4 +1,4 @@
-//! The macro with which a subsystem declares its tables, their indexes and their charges (ADR 151).
+//! The macro with which a subsystem declares its tables, their indexes and their charges (`docs/design/state-machine.md`).
 
 use berth_types::encoding::stored::Writer;
 

@@ -1,4 +1,4 @@
-//! Keeps one tenant from filling the replicated state, which every server holds in memory (`docs/adr/0078`).
+//! Keeps one tenant from filling the replicated state, which every server holds in memory (`docs/design/placement.md#shares`).
 //!
 //! A ledger records how much of each shared resource every tenant holds. Usage adds up along the tenant tree,
 //! so a tenant gains nothing by spreading over child tenants. There are two kinds of resources:

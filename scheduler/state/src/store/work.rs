@@ -1,4 +1,4 @@
-//! The work queue of each tenant (`docs/adr/0076`). `apply/work.rs` passes its items to their subsystems.
+//! The work queue of each tenant (`docs/design/state-machine.md`). `apply/work.rs` passes its items to their subsystems.
 
 use berth_types::id::TenantHandle;
 use berth_types::model::{PostponedWork, Timer, WorkItem};

@@ -1,4 +1,4 @@
-//! Business calendars: `SetCalendar`, `DeleteCalendar`, and their effect on schedules (`docs/adr/0104`).
+//! Business calendars: `SetCalendar`, `DeleteCalendar`, and their effect on schedules (`docs/design/schedules.md`).
 
 use std::sync::Arc;
 

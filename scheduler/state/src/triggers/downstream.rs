@@ -15,7 +15,7 @@
 //!
 //! The command that finishes a run handles only the jobs directly after it. Whatever could cascade further (a
 //! new run, a retry or a skip) is queued as a work item. A result whose period only the timetables can tell becomes
-//! a `PendingJoin`, until the leader has looked it up (`docs/adr/0203`).
+//! a `PendingJoin`, until the leader has looked it up (`docs/design/schedules.md#periods`).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;

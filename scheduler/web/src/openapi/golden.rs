@@ -25,7 +25,7 @@ const INTRODUCTION: &str = "# gRPC methods and REST paths
 This page lists every method in the gRPC package `berth.v1` with its REST path. It is generated from the `.proto` files and the route table. See the [API reference](api.md) for how to call them.
 The types shown are protobuf types. The [REST API](../guides/web-ui.md#rest-api) maps them to JSON as defined in `json.proto`, and each server describes the result at `/v1/openapi.json`.
 A `JobSpec` is what `Jobs/Parse` makes of a [spec](spec.md), so its types link to their `.proto` files.
-`Timestamp`, `Duration` and `FieldMask` are the well-known types of `google.protobuf`. Any release may change or remove what is marked as unstable.
+`Timestamp`, `Duration` and `FieldMask` are the well-known types of `google.protobuf`. A later version may change or remove what is marked as unstable, with an upgrade step in the changelog.
 
 A field that is listed without a type is one of these:
 

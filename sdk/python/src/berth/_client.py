@@ -973,7 +973,7 @@ class AsyncClient:
                 "import what the data contains; use `exec` or `container`"
             )
 
-        # Resolving runs the packages' build code with this process's credentials (ADR 239).
+        # Resolving runs the packages' build code with this process's credentials (`docs/design/python.md`).
         extra_files = {} if isinstance(source, Spec) else {**source.extra_files}
         if source.upload or (isinstance(source, Job) and not self._is_confined):
             extra_files.update(await _pins.resolve(self._pool, spec, source.upload))

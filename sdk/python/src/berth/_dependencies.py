@@ -1,4 +1,4 @@
-"""Resolves a task's dependencies to pins, and installs pins, both with uv (ADR 141).
+"""Resolves a task's dependencies to pins, and installs pins, both with uv (`docs/design/python.md`).
 
 Pins are a requirements file with exact versions and hashes for all platforms. Its local packages are relative
 to the uploaded directory, the root. Comments at the top name the required version of Python and the file that
@@ -33,7 +33,7 @@ from urllib.parse import unquote
 PYPROJECT = "pyproject.toml"
 REQUIREMENTS = "requirements.txt"
 _SDK_NAMES = ("berth-scheduler", "berth")
-"""The SDK's distribution, and its import name, which is an unrelated project on PyPI (ADR 160)."""
+"""The SDK's distribution, and its import name, which is an unrelated project on PyPI."""
 _PYTHON_MINORS = range(9, 15)
 """The versions of Python 3 that pins cover if the project does not say, as far as its packages allow."""
 _EXPORT_COMMANDS = {

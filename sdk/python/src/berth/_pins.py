@@ -1,4 +1,4 @@
-"""Resolves the dependencies of a spec's `python` tasks, as the CLI's `spec_file/pins.rs` does (ADR 141)."""
+"""Resolves the dependencies of a spec's `python` tasks, as the CLI's `spec_file/pins.rs` does."""
 
 import asyncio
 import hashlib

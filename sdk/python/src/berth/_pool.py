@@ -46,7 +46,7 @@ _CONNECT_TIMEOUT_S = 2.0
 _RESPONSE_TIMEOUT_S = 5.0
 _RECONNECT_DELAY_S = 1.0
 _TENANT_HEADER = "berth-tenant"
-"""Makes the servers confine a request to a tenant and its descendants (ADR 240)."""
+"""Makes the servers confine a request to a tenant and its descendants (`docs/design/interfaces.md`)."""
 _EPOCH_HEADER = "berth-epoch"
 """A restored cluster sets this header. Clients echo it, which fences servers from before the restore."""
 

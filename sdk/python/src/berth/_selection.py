@@ -119,7 +119,7 @@ class Selection:
                 self.left_out.append(path)
 
     def _git(self, *arguments: str) -> str:
-        """Runs Git so that it starts no program which the repository's configuration names (ADR 239)."""
+        """Runs Git so that it starts no program which the repository's configuration names."""
         # A partial clone fetches missing objects on demand, through a program of its choice.
         environment = {**os.environ, "GIT_ALLOW_PROTOCOL": "", "GIT_NO_LAZY_FETCH": "1"}
         environment.pop("GIT_DIR", None)
@@ -134,7 +134,7 @@ class Selection:
 
 
 class DataSelection:
-    """Like `Selection`, for an untrusted directory. It interprets none of the files (ADR 239).
+    """Like `Selection`, for an untrusted directory. It interprets none of the files.
 
     It yields every regular file. Symlinks, pipes, sockets and devices are left out.
     """

@@ -1,4 +1,4 @@
-//! What differs if an address starts with `https://`, and may lead to a proxy that terminates TLS (ADR 234).
+//! What differs if an address starts with `https://`, and may lead to a proxy that terminates TLS (`docs/design/security.md`).
 
 use std::path::Path;
 use std::task::{Context, Poll};

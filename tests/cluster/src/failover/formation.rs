@@ -1,5 +1,5 @@
 //! Secure clusters whose servers all have the same configuration: a list of names, and secrets that were generated in
-//! advance (`docs/adr/0226`).
+//! advance (`docs/design/replication.md#forming-a-cluster`).
 //!
 //! Server N has the name `berth-N` and the data directory `sN`. It starts on host N, unless a test moves it.
 

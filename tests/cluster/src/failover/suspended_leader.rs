@@ -1,4 +1,4 @@
-//! A leader whose process is suspended for longer than a lease (`docs/adr/0056`).
+//! A leader whose process is suspended for longer than a lease (`docs/design/replication.md#node-leases`).
 //!
 //! A lease is how long a node counts as alive after a heartbeat. A leader that wakes up may have been
 //! replaced, so it must not renew a lease without a quorum. `with_cluster(n, ..)` starts `n` servers: of

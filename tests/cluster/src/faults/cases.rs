@@ -1,4 +1,4 @@
-//! Faults that once had a wrong result.
+//! Chosen faults that could easily lead to a wrong result.
 
 use std::fs;
 use std::time::{Duration, Instant};

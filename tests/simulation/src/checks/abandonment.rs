@@ -1,4 +1,4 @@
-//! Checks that the servers do not abandon work while nothing can replace it (`docs/adr/0212`).
+//! Checks that the servers do not abandon work while nothing can replace it (`docs/design/agent.md#outages`).
 //!
 //! The check measures, in true time, for how long other nodes have been connected since each node was lost.
 

@@ -1,4 +1,4 @@
-//! The leader's quorum check (ADR 56). At the start of its term and after a stall, a leader gets no input until a
+//! The leader's quorum check. At the start of its term and after a stall, a leader gets no input until a
 //! ReadIndex round has succeeded.
 
 use berth_raft::driver;

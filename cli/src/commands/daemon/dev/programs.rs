@@ -1,4 +1,4 @@
-//! Finds the programs that the user's shell can run, so that tasks can run them too (ADR 202).
+//! Finds the programs that the user's shell can run, so that tasks can run them too (`docs/design/sandbox.md#berth-dev`).
 //!
 //! A sandbox shows only the host's system directories. Programs from pyenv, conda, Homebrew or Nix are elsewhere, and
 //! need the libraries that were installed with them.

@@ -1,4 +1,4 @@
-//! Names a directory in a way that is the same in every checkout of its repository (ADR 114).
+//! Names a directory in a way that is the same in every checkout of its repository (`docs/design/jobs.md#deployment`).
 
 use std::path::{Path, PathBuf};
 
@@ -83,7 +83,7 @@ fn describe_commit(tree: &Path) -> Option<String> {
 }
 
 /// Returns true if no tracked file was modified. Unlike `git describe --dirty`, it runs no filter and no hook, and does
-/// not enter submodules, which have filters of their own (ADR 239).
+/// not enter submodules, which have filters of their own (`docs/design/python.md#untrusted-directories`).
 fn is_clean(tree: &Path) -> bool {
     let Ok(settings) = git(tree, &["config", "--list", "--name-only", "-z"]) else { return false };
 

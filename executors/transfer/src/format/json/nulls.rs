@@ -1,4 +1,4 @@
-//! NULL in the JSON columns of a JSON file (ADR 186).
+//! NULL in the JSON columns of a JSON file (`docs/design/row-transfers.md#parsing-files`).
 //!
 //! `null` is a value of such a column, so NULL is written by omitting the field. A field that every object omits would
 //! vanish from the file, and a load would store its column's default. It is written as `null` throughout instead, and a

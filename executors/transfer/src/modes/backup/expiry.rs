@@ -1,4 +1,4 @@
-//! Decides which generations retention keeps (ADR 255). It does no I/O and reads no clock.
+//! Decides which generations retention keeps (`docs/design/transfers.md#retention`). It does no I/O and reads no clock.
 //!
 //! A policy has a count for each of four *units*: runs, days, weeks and months. For a count of N, it keeps the
 //! newest run in each of the last N units that have a complete generation, as restic and Borg do.

@@ -1,4 +1,4 @@
-//! Leases that keep the deletion of unreferenced objects apart from running backups (ADR 69).
+//! Leases that keep the deletion of unreferenced objects apart from running backups (`docs/design/transfers.md#leases`).
 //!
 //! A running backup relies on objects that no manifest names yet, which a concurrent *sweep* would delete as
 //! garbage. So each of them announces itself with a file in the backup location. A process writes its own
@@ -13,7 +13,7 @@
 //!
 //! A lease may be broken if its holder is done, has exited, or has not renewed it for five minutes. Renewals go
 //! to other files, so a holder that was only paused cannot recreate a broken lease, and finds out that it has
-//! lost it. No file is ever overwritten, and a backup needs to delete none (ADR 255).
+//! lost it. No file is ever overwritten, and a backup needs to delete none (`docs/design/transfers.md#retention`).
 
 use std::collections::HashMap;
 use std::fs;

@@ -82,7 +82,7 @@ struct Loss {
 }
 
 impl Losses {
-    /// An existing destination directory is not changed, and may have attributes of its own (ADR 244).
+    /// An existing destination directory is not changed, and may have attributes of its own (`docs/design/transfers.md`).
     fn check_root(&mut self, location: &str, stored: &Attributes, found: &Attributes) {
         for class in stored.classes() {
             self.check(location, class.noun(), !stored.is_kept_in(found, class));

@@ -1,4 +1,4 @@
-//! Which backups belong together, and what each of them has selected (ADR 254).
+//! Which backups belong together, and what each of them has selected (`docs/design/transfers.md#series`).
 //!
 //! A *series* is a name that all generations of a location share, so that two unrelated backups never expire
 //! each other's generations. A generation's [`Scope`] describes the files that its backup selected. It may

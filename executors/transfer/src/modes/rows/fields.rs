@@ -1,4 +1,4 @@
-//! Remembers which fields a transfer's documents have had (ADR 145).
+//! Remembers which fields a transfer's documents have had (`docs/design/row-transfers.md#absent-fields`).
 //!
 //! When documents such as JSON objects are loaded into a table, the table may have a column that none of them
 //! has a field for. If earlier documents had that field, it has been removed, and the column must become

@@ -8,7 +8,7 @@
 //!
 //! A row that arrives with an even older value would be missed. The load detects that, and then merges all rows again.
 //!
-//! It stores a checksum of the key and the value of all rows with the watermark (ADR 246). The next load asks the
+//! It stores a checksum of the key and the value of all rows with the watermark. The next load asks the
 //! source for the checksum of the rows that it does not read, and adds that of the destination's versions of the rows
 //! that it does read. Inserts and updates within the range leave the total unchanged. Anything else changes it.
 //! After it has read all rows again, a load makes the next load's comparison itself. If even that fails, reading all

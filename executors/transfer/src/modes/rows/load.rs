@@ -1,4 +1,4 @@
-//! The one loader of rows, for every [`Destination`] (ADR 144).
+//! The one loader of rows, for every [`Destination`] (`docs/design/row-transfers.md#the-loader`).
 //!
 //! ```text
 //! read the checkpoint ──> open the source ──> map ──> import ──> count, read back ──> commit with the checkpoint

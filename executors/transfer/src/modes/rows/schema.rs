@@ -1,5 +1,5 @@
 //! Copies the tables of a schema with their indexes and foreign keys, from one snapshot and in one transaction
-//! (ADR 92).
+//! (`docs/design/row-transfers.md#schema-copies`).
 //!
 //! `copy` locks the destination's tables, begins a snapshot of the source and reads its definitions, and
 //! creates the missing tables and columns. It then reloads all tables and commits once. Each side uses a

@@ -1,5 +1,5 @@
 //! Loads a table in splits, which the tasks of an array read in parallel and a later attempt does not read again
-//! (ADR 91).
+//! (`docs/design/row-transfers.md#splits`).
 //!
 //! ```text
 //!         ┌─> split 0 ──> staging table, marker ─┐

@@ -1,4 +1,4 @@
-//! Azure Blob Storage and compatible stores (ADR 66).
+//! Azure Blob Storage and compatible stores (`docs/design/transfers.md#object-stores`).
 //!
 //! `Azure` is both a `Source` and a `Sink` for file transfers. Each blob that it writes records its *origin*
 //! in its metadata: a hash of the source file's version and properties. A listing includes that metadata and
@@ -220,7 +220,7 @@ impl Azure {
     }
 
     /// Checks that the service can replace `existing` with `source`, and returns the blob that the write must
-    /// expect. Only an unfinished blob is deleted to make room, because it is no copy of anything (ADR 243).
+    /// expect. Only an unfinished blob is deleted to make room, because it is no copy of anything (`docs/design/transfers.md`).
     fn make_room<'a>(&self, source: &Entry, existing: Option<&'a Entry>) -> Result<Option<&'a Entry>, Error> {
         let Some(old) = existing else { return Ok(None) };
         let path = self.blob(source);

@@ -1,4 +1,4 @@
-//! Google Cloud Storage, through its JSON API (<https://cloud.google.com/storage/docs/json_api>, ADR 74).
+//! Google Cloud Storage, through its JSON API (<https://cloud.google.com/storage/docs/json_api>, `docs/design/transfers.md`).
 //!
 //! The service gives each version of an object's content a number, its *generation*. Reads name the
 //! generation that was listed, writes are conditional on it, and both are checked with CRC32C.

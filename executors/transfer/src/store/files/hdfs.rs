@@ -2,7 +2,7 @@
 //!
 //! A file is written under a hidden name (a *partial* file), and renamed once it is complete. HDFS's own
 //! checksum depends on the block size, so it cannot show whether a copy is current. Instead, an extended
-//! attribute records the source's *fingerprint*, a hash of its size and version (ADR 94).
+//! attribute records the source's *fingerprint*, a hash of its size and version (`docs/design/transfers.md#hdfs`).
 
 mod client;
 mod list;

@@ -1,4 +1,4 @@
-//! Amazon S3 and S3-compatible stores, as the source or destination of a file transfer (ADR 66).
+//! Amazon S3 and S3-compatible stores, as the source or destination of a file transfer (`docs/design/transfers.md`).
 //!
 //! The version of an object is its ETag. Reads and writes are conditional on the listed ETag, so that a
 //! concurrent change is detected. Each copy also records its origin, a hash of its source's version and

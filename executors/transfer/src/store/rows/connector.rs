@@ -1,4 +1,4 @@
-//! A table that another process reads and writes (ADR 89). `berth_connector` defines the protocol.
+//! A table that another process reads and writes (`docs/design/transfers.md#connectors`). `berth_connector` defines the protocol.
 //!
 //! A connector is a child process that talks to one kind of store, such as MongoDB or Parquet files. This
 //! module translates the `Table` and `Destination` traits into requests to it:

@@ -1,4 +1,4 @@
-//! The code that the SQL Server and Oracle connectors share, run against PostgreSQL (ADR 95).
+//! The code that the SQL Server and Oracle connectors share, run against PostgreSQL (`docs/design/row-transfers.md`).
 //!
 //! `connector://sql` reaches the database through that code, and `pg://crm` reaches it directly.
 //! `fixture.copy(from, to, options)` runs a transfer with one `NAME VALUE` option per line.

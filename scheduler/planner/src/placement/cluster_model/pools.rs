@@ -1,4 +1,4 @@
-//! The pools within which tenants' shares are measured (`docs/adr/0223`).
+//! The pools within which tenants' shares are measured (`docs/design/placement.md#order`).
 //!
 //! A pool consists of the connected nodes that have the same configured pool and the same tenant binding. Most
 //! clusters have only one. The quota tree then has all usage, and nothing is counted here.

@@ -5,7 +5,7 @@
 //! that has less gains credit, and one that has more runs into debt. For example, if two equal tenants wait and one of
 //! them has the whole pool, the level is a half, and each hour moves half a pool-hour of credit to the other.
 //!
-//! Each preemption pass sets the rates, which then apply until the next. Credit is not replicated (`docs/adr/0223`).
+//! Each preemption pass sets the rates, which then apply until the next. Credit is not replicated (`docs/design/placement.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Victim selection: chooses the attempts to preempt for a pending task. See `docs/adr/0221` for the rules.
+//! Victim selection: chooses the attempts to preempt for a pending task. See `docs/design/placement.md#preemption` for the rules.
 //!
 //! An *attempt* is a running task, and a *victim* is an attempt chosen to be stopped. A *gang* is a set of
 //! tasks that start and stop together. Each tenant may have a *guarantee* of capacity. What it uses above

@@ -12,7 +12,7 @@
 //! ```
 //! Attempts stay live until they are abandoned: they keep their resources, count against their tenant's
 //! quota, and their results are accepted if the node reconnects. Without an explicit policy, nothing is
-//! abandoned during an *outage*, in which no other node could take over (`docs/adr/0212`).
+//! abandoned during an *outage*, in which no other node could take over (`docs/design/agent.md#outages`).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! The grace period of a lost node: how long the cluster waits for it before moving its work
-//! (`docs/adr/0178`).
+//! (`docs/design/services.md#lost-nodes`).
 //!
 //! Some work is safe to run twice, such as most service instances, and could move as soon as a node's
 //! heartbeats stop. But a silent node is usually still serving, and instances never move back. After a short

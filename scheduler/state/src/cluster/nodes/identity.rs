@@ -1,4 +1,4 @@
-//! `ChangeIdentity`: joins, renewals, revocations, bindings and departures of nodes (ADR 79, ADR 175).
+//! `ChangeIdentity`: joins, renewals, revocations, bindings and departures of nodes.
 //!
 //! An identity is the record of a node name. It says which client certificate may use the name, and holds the
 //! name's binding: the pool, attributes and permitted tenants that an operator has set, and that override

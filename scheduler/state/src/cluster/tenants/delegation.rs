@@ -1,4 +1,4 @@
-//! What an admin may do to the descendants of its own tenant (`docs/adr/0194`).
+//! What an admin may do to the descendants of its own tenant (`docs/design/agent.md#groups-of-tenants`).
 //!
 //! Limits and weights need no rule, because those of the admin's tenant apply to its whole subtree.
 

@@ -1,4 +1,4 @@
-//! Deleted tenants: their records, their reserved names, and the hosts that have erased their files (`docs/adr/0193`).
+//! Deleted tenants: their records, their reserved names, and the hosts that have erased their files (`docs/design/placement.md`).
 //! `apply/erasure.rs` removes what they own in the state.
 //!
 //! A deletion goes through these stages:

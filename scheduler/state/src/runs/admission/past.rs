@@ -1,4 +1,4 @@
-//! `depends_on_past`: a run waits for the previous logical date in its job's schedule and history (`docs/adr/0106`).
+//! `depends_on_past`: a run waits for the previous logical date in its job's schedule and history (`docs/design/schedules.md`).
 //!
 //! A logical date is the scheduled time that a run stands for. A job's history holds an outcome (a run or a
 //! skip) for each recent date, and those up to `evicted_until` may have been dropped. Admission calls

@@ -1,4 +1,4 @@
-//! Bounds the memory and time that building one launch spec takes (`docs/adr/0075`).
+//! Bounds the memory and time that building one launch spec takes (`docs/design/jobs.md#bounded-input`).
 //!
 //! A launch spec is what the leader sends to a node to start a task: its command, environment and files, with
 //! all templates rendered.

@@ -1,5 +1,5 @@
 //! Resolves the outputs that do not fit in an assignment. The agent requests them before it starts the attempt
-//! (`docs/adr/0111`).
+//! (`docs/design/python.md#large-outputs`).
 
 use std::collections::BTreeSet;
 

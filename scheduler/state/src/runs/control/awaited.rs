@@ -1,4 +1,4 @@
-//! `wait_for_run`: which logical dates a task waits for, when it ends, and why it still waits (`docs/adr/0203`).
+//! `wait_for_run`: which logical dates a task waits for, when it ends, and why it still waits (`docs/design/schedules.md`).
 //!
 //! The task gives a day or a time, by default its own run's date, and that need not be on the other job's schedule. The
 //! leader therefore calls `resolve` when it starts the task, and again after an edit of that schedule. For a job that

@@ -1,4 +1,4 @@
-//! The lifecycle of control tasks, which wait for a user, a run or a timer instead of a process (`docs/adr/0102`).
+//! The lifecycle of control tasks, which wait for a user, a run or a timer instead of a process (`docs/design/jobs.md`).
 //!
 //! A control task goes through the same states as any other task, so steps, arrays and retries do not tell them apart.
 //! `StartControlTasks` takes the place of `Place`, and a [`ControlAttempt`] that of an attempt.

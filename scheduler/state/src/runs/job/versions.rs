@@ -1,4 +1,4 @@
-//! Retains the versions that a job had before its current one (ADR 114).
+//! Retains the versions that a job had before its current one (`docs/design/jobs.md#deployment`).
 //!
 //! Users can inspect these versions and roll back to them. Each one uses its tenant's share of memory and
 //! keeps its uploaded files (blobs) from being deleted, so fewer are retained when the tenant runs short of

@@ -1,4 +1,4 @@
-//! Matches the runs of several jobs for one logical date, as a natural join on their parameters (`docs/adr/0180`).
+//! Matches the runs of several jobs for one logical date, as a natural join on their parameters (`docs/design/schedules.md`).
 //!
 //! A job with `after` runs once its upstream jobs have succeeded for the same logical date (the scheduled
 //! time that a run stands for). It inherits their values for the parameters that it also declares. An

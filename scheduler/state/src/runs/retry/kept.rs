@@ -1,5 +1,5 @@
 //! Finds the results that a retry keeps although something outside their task's definition has changed
-//! (`docs/adr/0196`). Only the user knows whether that matters, so the retry proceeds and names them.
+//! (`docs/design/jobs.md#outdated-results`). Only the user knows whether that matters, so the retry proceeds and names them.
 //!
 //! A retry can move a run to its job's current version while reusing the results of the tasks that succeeded.
 //! It is rejected if the definition of such a task has changed. But a task also depends on uploaded files,

@@ -1,5 +1,5 @@
 //! Plans a retry: chooses the results to discard, without modifying the state. What starts afterwards is not decided here,
-//! but by the evaluator of a first run (`docs/adr/0135`).
+//! but by the evaluator of a first run (`docs/design/jobs.md#retries-and-marks`).
 //!
 //! A step is one entry of the job's `tasks` within a run, identified by its position in the spec. An item is
 //! one index of a step that is an array. Each step comes after its upstream steps, so `step_actions` chooses

@@ -1,4 +1,4 @@
-//! Conditions, and arrays whose tasks become ready one by one (`docs/adr/0099`, `docs/adr/0136`).
+//! Conditions, and arrays whose tasks become ready one by one (`docs/design/jobs.md`).
 //!
 //! A step is one entry of a job's `tasks` within a run, and an item is one index of a step that is an array.
 //! Normally all items become ready when the step opens. They are decided separately if the step follows

@@ -1,4 +1,4 @@
-//! Stopping a run because it was cancelled or has timed out. See `docs/adr/0062`.
+//! Stopping a run because it was cancelled or has timed out. See `docs/design/jobs.md#stopping`.
 //!
 //! `stop_reason` is the only place that decides whether a step may continue. Opening a step, placing a
 //! task, retrying a task and sweeping a run all ask it. A step that outlasts a cancellation or the run's

@@ -1,5 +1,5 @@
 //! Handles attempts that may have failed because of their node: requeues the task a few times, then tries
-//! other nodes. A failed attempt never affects its node's health (`docs/adr/0085`).
+//! other nodes. A failed attempt never affects its node's health (`docs/design/agent.md#blame-for-failures`).
 //!
 //! Such failures should not use up the task's retries, but the task may be the real cause, so each kind has a
 //! limit of its own. `next_task_state` calls one function for each kind:

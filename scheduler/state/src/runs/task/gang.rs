@@ -1,4 +1,4 @@
-//! Gangs restart as a unit, and can time out while they wait for capacity (`docs/adr/0172`).
+//! Gangs restart as a unit, and can time out while they wait for capacity (`docs/design/placement.md#gangs`).
 //!
 //! A gang is a step (an array of tasks) whose tasks must all run at the same time. If one has to run again,
 //! `restart_gang` sets `restarting` and stops the others. Nothing is placed until all are ready, at which

@@ -1,4 +1,4 @@
-//! Reconciles the instances of job templates (`docs/adr/0115`).
+//! Reconciles the instances of job templates (`docs/design/jobs.md#job-templates`).
 //!
 //! A template is a job with `for_each_tenant`, and an instance is the copy of it that each child tenant runs.
 //! There can be thousands, so a queued work item updates one instance and then enqueues itself for the next.

@@ -1,4 +1,4 @@
-//! The ports of a service whose instances run different versions (ADR 147).
+//! The ports of a service whose instances run different versions (`docs/design/services.md#disruption-budget`).
 //!
 //! A port is open while any version that is running or wanted has it. Clients reach each instance on the port that
 //! corresponds to it in that instance's own version.

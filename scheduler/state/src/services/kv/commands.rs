@@ -1,4 +1,4 @@
-//! Writes to the sessions and keys of a service, and the end of sessions (`docs/adr/0123`).
+//! Writes to the sessions and keys of a service, and the end of sessions (`docs/design/services.md#sessions-and-locks`).
 //!
 //! A lock is lost in only three ways: its holder gives it up, its node reports that the holder has exited, or its
 //! session expires. An attempt that is abandoned on a lost node may still be running, so it keeps its sessions.
@@ -173,7 +173,7 @@ pub(crate) fn end_sessions_of(cx: &mut Change<'_>, attempt: AttemptHandle) {
 /// Ends a deleted service's sessions, deletes its keys, and gives up its ownership of volumes.
 ///
 /// If the service has both keys and volumes, it keeps both. A replicated database records in its keys which
-/// volume has the current data, so the keys must last as long as any of the volumes (ADR 148).
+/// volume has the current data, so the keys must last as long as any of the volumes (`docs/design/services.md#volumes`).
 pub(crate) fn release_service_data(cx: &mut Change<'_>, job: JobHandle) {
     end_sessions(cx, job, |_, _| true);
 

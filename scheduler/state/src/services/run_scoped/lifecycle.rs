@@ -1,4 +1,4 @@
-//! The lifecycle of run-scoped services (`docs/adr/0117`). `services/health.rs` restarts their tasks.
+//! The lifecycle of run-scoped services (`docs/design/services.md`). `services/health.rs` restarts their tasks.
 //!
 //! ```text
 //!   open ── all tasks ready ──> its users may start ── no user left ──> released ──> succeeded

@@ -1,4 +1,4 @@
-//! Says which upstream runs a run needs: those for the upstream times of its period (`docs/adr/0203`).
+//! Says which upstream runs a run needs: those for the upstream times of its period (`docs/design/schedules.md#periods`).
 //!
 //! [`upstream_times`] is that rule, for `after`, `wait_for_run`, backfills and the health check. The ways to follow a
 //! job differ only in their [`Period`]. Which run of an upstream time has the right parameters is decided in

@@ -1,5 +1,5 @@
 //! Maps days and times to a job's scheduled times, for manual runs, backfills, `join: window`, `wait_for_run` and
-//! `depends_on_past` (`docs/adr/0180`).
+//! `depends_on_past` (`docs/design/schedules.md#timetables`).
 //!
 //! Each time follows the schedule and the time zone that were in force then. A job's first schedule also covers the time
 //! before the job existed. `apply` never calls this module, because members may have different time zone data.

@@ -1,7 +1,7 @@
 //! The `Emit` command: queues external events and creates the runs that they trigger.
 //!
 //! An event is committed to the log before it is acknowledged, and the Raft log entry that creates a run also
-//! marks its events as consumed. Each event is therefore delivered to exactly one run (`docs/adr/0046`).
+//! marks its events as consumed. Each event is therefore delivered to exactly one run (`docs/design/schedules.md#file-triggers`).
 //!
 //! Events come from `Emit` or from a poller, a companion job that lists files or reads a message queue and
 //! reports its findings as outputs. Each subscribing job has a queue of consecutively numbered events:
@@ -119,7 +119,7 @@ pub(crate) fn enqueue_polled_events(cx: &mut Change<'_>, run: RunHandle) {
 }
 
 /// Accepts all of a poll's messages together with its checkpoint, or nothing. The next poll acknowledges
-/// what the checkpoint covers, so a message leaves its queue only after its event is in the log (ADR 98).
+/// what the checkpoint covers, so a message leaves its queue only after its event is in the log (`docs/design/schedules.md`).
 fn enqueue_messages(cx: &mut Change<'_>, job: JobHandle, queue: &str, outputs: &Outputs, capacity: u64) {
     let [checkpoint] = outputs.values("checkpoint") else { return };
     let messages = outputs.values("message").iter().filter_map(|line| line.split_once(' '));

@@ -1,4 +1,4 @@
-// Shows a value in the Python SDK's encoding (ADR 113) in a notation close to Python's.
+// Shows a value in the Python SDK's encoding (`docs/design/python.md#function-tasks`) in a notation close to Python's.
 
 const SCALAR = /"(?:[^"\\]|\\.)*"|[\w.+-]+/g;
 const WORDS = new Map(Object.entries({ null: "None", true: "True", false: "False" }));

@@ -1,4 +1,4 @@
-"""Records a task function that nodes cannot import, with the variables that it captures (ADR 236).
+"""Records a task function that nodes cannot import, with the variables that it captures.
 
 A function that is defined inside another one has no name in its module. The call file therefore gets
 `functions`, which says where its source is, and `cells`, the values of its closure. `_runtime.closures` puts

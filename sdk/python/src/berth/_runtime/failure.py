@@ -94,7 +94,7 @@ def _explain_variable(error: BaseException, root: str) -> str | None:
 
 
 def _set_note(text: str, kind: str = "") -> None:
-    """Sets the attempt's progress note, which lists and notifications show with its result (ADR 158)."""
+    """Sets the attempt's progress note, which lists and notifications show with its result."""
     if len(text) > _NOTE_CHARS_MAX:
         # Cut at a line break. The node masks secrets line by line, and would not recognize a truncated line.
         text = text[:_NOTE_CHARS_MAX].rpartition("\n")[0] + " ... (see the log)"

@@ -1,4 +1,4 @@
-"""Describes a result that is binary or stored as a file, so that nothing else has to open it (ADR 158).
+"""Describes a result that is binary or stored as a file, so that nothing else has to open it.
 
 A preview is JSON with `type` and, if the value has one, `shape`. A table adds its first `columns`, their
 `types` and its first `rows`. Any other value adds `text`.

@@ -106,7 +106,7 @@ class CheckingEncoder(Encoder):
 
 @functools.cache
 def _issued_tokens() -> list[str]:
-    """Returns the tokens that the task's SDKs have obtained (ADR 142). It must obtain no more."""
+    """Returns the tokens that the task's SDKs have obtained. It must obtain no more."""
     url = urlsplit(os.environ.get("BERTH_ISSUED_TOKENS_URL", ""))
     if not url.netloc:
         return []

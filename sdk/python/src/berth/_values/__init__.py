@@ -1,4 +1,4 @@
-"""The encoding of arguments and results (ADR 113).
+"""The encoding of arguments and results (`docs/design/python.md#function-tasks`).
 
 A value is JSON, in which `{"$TAG": ...}` stands for a type that JSON lacks. It is stored as one line of a
 task's output or, if it is large or has binary attachments, as a file (see `archive`).

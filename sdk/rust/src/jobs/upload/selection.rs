@@ -1,4 +1,4 @@
-//! Decides which files of a directory are uploaded (`docs/adr/0139`). The Python SDK's `_selection.py` has the same rules,
+//! Decides which files of a directory are uploaded. The Python SDK's `_selection.py` has the same rules,
 //! and both run the cases in `sdk/tests/vectors/selection.toml`.
 //!
 //! For each path, the first of these that matches decides:
@@ -131,7 +131,7 @@ fn search(dir: &Path, purpose: Purpose) -> Result<Selection, Error> {
     Ok(search.add_links())
 }
 
-/// Selects every regular file of an untrusted directory, and interprets none of them (ADR 239).
+/// Selects every regular file of an untrusted directory, and interprets none of them (`docs/design/python.md`).
 pub(super) fn select_data(root: &Path) -> Result<Selection, Error> {
     let mut found = Selection::default();
     let mut pending = vec![PathBuf::new()];
@@ -310,7 +310,7 @@ pub(super) fn is_env_file(path: &Path) -> bool {
 }
 
 /// Returns a Git command for the repository around `dir` that starts no program which the repository's configuration
-/// names (ADR 239). That holds for subcommands that neither read the contents of tracked files nor write the index.
+/// names. That holds for subcommands that neither read the contents of tracked files nor write the index.
 pub fn git_command(dir: &Path) -> Command {
     let mut command = Command::new("git");
     // With `current_dir`, a relative entry of PATH would find a `git` among the files.

@@ -8,7 +8,7 @@
 //! write, so that an interrupted upload is never taken for a complete copy.
 //!
 //! Creating such a blob empties the one that has its name. So before a complete blob is replaced, the new content
-//! is written to a *spare* blob next to it, which is deleted afterwards (ADR 243).
+//! is written to a *spare* blob next to it, which is deleted afterwards (`docs/design/transfers.md#replacing-a-copy`).
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Server-side copies (ADR 184).
+//! Server-side copies (`docs/design/transfers.md#server-side-copies`).
 //!
 //! The destination's service fetches the source blob from a URL (a `Reference`), so the data does not pass
 //! through this node. That is only an optimization: `Ok(None)` tells the caller to download and upload the

@@ -1,4 +1,4 @@
-//! Change detection on a local disk (ADR 65).
+//! Change detection on a local disk (`docs/design/transfers.md#change-detection`).
 //!
 //! The version of a file includes its inode number and change time, which no program can set back. A copy
 //! records the fingerprint of its source in an extended attribute. On a file system without extended

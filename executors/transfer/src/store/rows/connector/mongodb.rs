@@ -1,4 +1,4 @@
-//! Checks that a merge into a MongoDB collection finds the existing documents (ADR 247).
+//! Checks that a merge into a MongoDB collection finds the existing documents (`docs/design/row-transfers.md#other-writers`).
 
 use berth_connector::Hello;
 use serde_json::{Map, json};

@@ -1,4 +1,4 @@
-//! Search indexes as destinations: Elasticsearch and OpenSearch (ADR 70), and Solr (ADR 90).
+//! Search indexes as destinations: Elasticsearch, OpenSearch and Solr (`docs/design/row-transfers.md`).
 //!
 //! ```text
 //! rows ──> spool ──> mapping ──> check ──> write

@@ -1,4 +1,4 @@
-//! Matches daily schedules by calendar day, each in its own time zone (`docs/adr/0203`).
+//! Matches daily schedules by calendar day, each in its own time zone (`docs/design/schedules.md#periods`).
 //!
 //! A schedule is "daily" if it has at most one time a day, so weekly and monthly ones are too. The first daily source
 //! of a timetable is its "lead". A job that follows daily sources runs on the days that all of them have, and its

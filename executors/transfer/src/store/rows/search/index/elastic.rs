@@ -1,4 +1,4 @@
-//! Loads documents into Elasticsearch or OpenSearch (ADR 70).
+//! Loads documents into Elasticsearch or OpenSearch (`docs/design/row-transfers.md#search-indexes`).
 //!
 //! A replacement fills a new index, which the commit gives the destination's name. A merge or an append writes in
 //! place, under IDs that make it repeatable, and the commit only stores the checkpoints.

@@ -1,4 +1,4 @@
-//! Loads documents into a Solr collection (ADR 90).
+//! Loads documents into a Solr collection (`docs/design/row-transfers.md#solr`).
 //!
 //! ```text
 //! spool ──> schema ──> check ──> write ──> delete stale ──> commit
