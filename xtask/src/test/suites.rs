@@ -441,6 +441,20 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[tests("hosts", 2, &[Docker], "cluster", &["first_job::"])],
     },
     Suite {
+        name: "releases",
+        about: "what released builds have stored: data directories, backups, checkpoints, markers, uploads, specs and commands",
+        steps: &[
+            tests(
+                "releases: transfers",
+                2,
+                &[Postgres, MariaDb, Azurite, StoreTools],
+                "integration",
+                &["releases::"],
+            ),
+            tests("releases: cluster", 3, &[], "cluster", &["upgrade::releases::"]).exclusive(),
+        ],
+    },
+    Suite {
         name: "upgrade",
         about: "a rolling upgrade to a patched next release",
         steps: &[tests("upgrade", 7, &[], "cluster", &["upgrade::"]).exclusive()],
