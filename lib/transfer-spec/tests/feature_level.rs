@@ -6,7 +6,7 @@ use berth_transfer_spec::definition::{self, Kind};
 use berth_transfer_spec::document::Document;
 use serde_json::{Value, json};
 
-const RULE: &str = "an older node must still understand this; see \"Compatibility after the first release\" in \
+const RULE: &str = "an older node must still understand this; see \"Compatibility\" in \
                     docs/contributing/checklists.md";
 
 const OPTIONS: &str = "
