@@ -2,6 +2,7 @@
 """Records a server, an agent and a client of a release, for tests/cluster/src/upgrade/releases.rs.
 
 Run it as root, with `cc`, `zstd` and the variables that `cargo xtask setup python` prints. It takes about ten minutes.
+Then run it with `--manual`, in a Python that has pandas, Polars, pyarrow and Pydantic.
 """
 
 import argparse
@@ -22,7 +23,7 @@ from urllib.request import urlopen
 
 sys.dont_write_bytecode = True
 
-from cluster import basics, changes, dates, views  # noqa: E402
+from cluster import basics, changes, dates, guides, views  # noqa: E402
 from cluster.host import LOGS, ROOT, SOURCES, Host, wait_until, write  # noqa: E402
 
 BOOT_ID = "00000000-0000-4000-8000-000000000001\n"
@@ -96,6 +97,7 @@ def take_snapshot(host: Host) -> None:
 
 def record(host: Host, output: Path) -> None:
     live_four_days(host)
+    (ROOT / "backup").mkdir()
 
     # The leader looks for stalled jobs every five seconds.
     time.sleep(15)
@@ -111,10 +113,21 @@ def record(host: Host, output: Path) -> None:
     archive(output / "host.tar.zst", ".")
 
 
+def record_manual(host: Host, source: Path, output: Path) -> None:
+    host.found(f"{dates.MONDAY}T01:00")
+    host.kill("agent")
+    write(output / "guides.json", json.dumps(guides.record(host, source), indent=1) + "\n")
+
+    (output / "frames").mkdir(exist_ok=True)
+    script = [sys.executable, "-B", str(SOURCES / "project/frames.py"), str(output / "frames")]
+    subprocess.run(script, env={"PYTHONPATH": str(source / "sdk/python/src")}, check=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="the directory with the released programs")
     parser.add_argument("output", type=Path, help="tests/releases/COMMIT/cluster")
+    parser.add_argument("--manual", type=Path, metavar="SOURCE", help="record this checkout's manual instead")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
 
@@ -136,8 +149,10 @@ def main() -> None:
 
     host = Host()
     try:
-        (ROOT / "backup").mkdir()
-        record(host, output)
+        if arguments.manual:
+            record_manual(host, arguments.manual, output)
+        else:
+            record(host, output)
     finally:
         host.power_off()
         shutil.copytree(LOGS, scratch / "logs")

@@ -15,6 +15,8 @@ SPEC_HEAD = "apiVersion: berth/v1\nkind: Job\nname: example\n"
 PLACEHOLDERS = {"RUN": "1z", "IP": "10.0.0.1", "ID": "1"}
 SEPARATORS = ("$", ";", "|", "||", "&", "&&")
 ENDPOINTS = dict.fromkeys(("pg", "mysql", "mongodb", "cassandra", "mssql", "oracle"), "store.example.org:5432/data")
+# Python that needs a cluster or a package.
+NEEDS_MORE = r"[Cc]lient|pandas|requirements=|def test_|dbt"
 CONFIG_HEADS = ("[server", "[agent", "[policy]", "[log]")
 
 
@@ -69,7 +71,8 @@ def configurations(host: Host, source: Path) -> list[Json]:
     for page, text in [*blocks, *_files(source, "packaging/berth.toml")]:
         write(DIRECTORY / "berth.toml", text)
         shown = host.json("config", "show", "--config", str(DIRECTORY / "berth.toml"))
-        recorded.append({"page": page, "text": text, "shown": shown})
+        settings = [setting for setting in shown["settings"] if setting["origin"] != "default"]
+        recorded.append({"page": page, "text": text, "settings": settings})
     return recorded
 
 
@@ -86,7 +89,7 @@ def programs(host: Host, source: Path) -> list[Json]:
     """Returns each page's Python blocks that define jobs, as one program."""
     pages: dict[str, str] = {}
     for page, _, code in _blocks(source, "python"):
-        if re.search(r"@berth\.(job|task)", code) and "client" not in code.lower():
+        if re.search(r"@berth\.(job|task|group)", code) and not re.search(NEEDS_MORE, code):
             pages[page] = pages.get(page, "import berth\n") + "\n" + code
     return [program for page, text in pages.items() if (program := _spec(host, page, text, "flows.py"))]
 
@@ -141,6 +144,7 @@ def _create_reference(host: Host, spec: str, error: str) -> bool:
 
 
 def record(host: Host, source: Path) -> Json:
+    DIRECTORY.mkdir()
     return {
         "commands": commands(host, source),
         "configurations": configurations(host, source),
