@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Records a server, an agent and a client of a release, for tests/cluster/src/upgrade/releases.rs.
 
-Run it as root, with `cc`, `zstd` and the variables that `cargo xtask setup python` prints. It takes about ten minutes.
-Then run it with `--manual`, in a Python that has pandas, Polars, pyarrow and Pydantic.
+Run it as root, with `cc`, `zstd` and the variables that `cargo xtask setup python` prints. It takes about ten
+minutes. Then run it with `--manual`, in a Python that has pandas, Polars, pyarrow and Pydantic.
 """
 
 import argparse
@@ -70,11 +70,13 @@ def live_four_days(host: Host) -> None:
 def archive(target: Path, *members: str) -> None:
     excluded = [f"--exclude={pattern}" for pattern in EXCLUDED]
     options = ["--format=gnu", "--numeric-owner", "--sort=name", "--warning=no-file-ignored", *excluded]
-    subprocess.run(["tar", *options, "-I", "zstd -19 --long", "-cf", target, "-C", ROOT, *members], check=True)
+    subprocess.run(
+        ["tar", *options, "-I", "zstd -19 --long", "-cf", target, "-C", ROOT, *members], check=True
+    )
 
 
 def take_snapshot(host: Host) -> None:
-    """Lets the server replay its log and take a snapshot, and keeps the result beside its unchanged directory."""
+    """Lets the server take a snapshot, and keeps the result beside its unchanged directory."""
     server, original = ROOT / "server", Path("/run/server")
     subprocess.run(["cp", "-a", server, original], check=True)
     host.takes_snapshots = True
@@ -103,7 +105,10 @@ def record(host: Host, output: Path) -> None:
     time.sleep(15)
     host.berth("operator", "snapshot", "save", "backup/cluster.backup", "--logs", "backup/logs")
     shutil.copytree(ROOT / "server/keys", ROOT / "backup/keys")
-    write(ROOT / "backup/view.json", json.dumps(views.view(host, "operator snapshot inspect backup/cluster.backup")))
+    write(
+        ROOT / "backup/view.json",
+        json.dumps(views.view(host, "operator snapshot inspect backup/cluster.backup")),
+    )
 
     write(ROOT / "views.json", json.dumps(views.record(host)))
     basics.start_last_attempts(host)
@@ -132,7 +137,9 @@ def main() -> None:
     arguments = parser.parse_args()
 
     if not arguments.isolated:
-        os.execvp("unshare", ["unshare", "--mount", "--net", "--uts", sys.executable, *sys.argv, "--isolated"])
+        os.execvp(
+            "unshare", ["unshare", "--mount", "--net", "--uts", sys.executable, *sys.argv, "--isolated"]
+        )
 
     os.umask(0o022)
     output = arguments.output.resolve()

@@ -1,4 +1,4 @@
-"""The tenant `shop`, which has one of everything that a cluster stores, and the attempts that are in progress at the end."""
+"""The tenant `shop`, with one of everything that a cluster stores, and the attempts of the last minute."""
 
 import json
 import shutil
@@ -20,11 +20,13 @@ if not os.path.exists("/srv/data/crashed"):
     exit(1)
 
 def put(path, body):
-    return json.load(urllib.request.urlopen(urllib.request.Request(f"http://berth:8500/v1/{path}", body, method="PUT")))
+    request = urllib.request.Request(f"http://berth:8500/v1/{path}", body, method="PUT")
+    return json.load(urllib.request.urlopen(request))
 
 session = put("session/create", b'{"TTL": "600s"}')["ID"]
 put(f"kv/leader?acquire={session}", b"web-0")
-socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b"READY=1\\nSTATUS=serving", os.environ["NOTIFY_SOCKET"])
+notify = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+notify.sendto(b"READY=1\\nSTATUS=serving", os.environ["NOTIFY_SOCKET"])
 http.server.test(http.server.SimpleHTTPRequestHandler, port=int(os.environ["BERTH_PORT_HTTP"]))
 """
 GATED = """\
@@ -69,7 +71,11 @@ def _access(host: Host) -> None:
     host.berth("tenant", "erase", "erased", "--yes", "--wait")
 
     for name, role in (("viewer", "viewer"), ("submitter", "submitter"), ("revoked", "admin")):
-        write(ROOT / f"etc/tokens/{name}", host.berth("token", "create", f"{TENANT}/{name}", "--role", role), 0o600)
+        write(
+            ROOT / f"etc/tokens/{name}",
+            host.berth("token", "create", f"{TENANT}/{name}", "--role", role),
+            0o600,
+        )
     host.berth("token", "revoke", f"{TENANT}/revoked")
 
     # The secrets are under two keys.
@@ -87,7 +93,15 @@ def _access(host: Host) -> None:
     write(ROOT / "etc/ca.pem", host.berth("ca"))
     viewer = (ROOT / "etc/tokens/viewer").read_text()
     host.berth("login", "--server", "127.0.0.1:7070", "--name", "viewer", stdin=viewer)
-    host.berth("context", "add", "ingress", "--server", "https://berth.example.org:443", "--ca-file", "/srv/etc/ca.pem")
+    host.berth(
+        "context",
+        "add",
+        "ingress",
+        "--server",
+        "https://berth.example.org:443",
+        "--ca-file",
+        "/srv/etc/ca.pem",
+    )
     host.berth("context", "use", "corpus")
 
 
@@ -102,18 +116,30 @@ def _jobs(host: Host) -> None:
         cp "$UPLOAD/words.txt" report && echo "report<report" >> "$BERTH_OUTPUT"
     """
     retry = {"max_attempts": 2, "backoff": {"initial": "1s"}}
-    volume = {"volumes": ["data:/data"]}
-    close = {"cron": "0 6 * * *", "timezone": "Europe/Berlin", "business_days": {"calendar": "de", "of_month": [1]}}
+    volumes = ["data:/data"]
+    close = {
+        "cron": "0 6 * * *",
+        "timezone": "Europe/Berlin",
+        "business_days": {"calendar": "de", "of_month": [1]},
+    }
     host.apply(
         TENANT,
         job("use-secret", shell(secret, env={"KEY": "${secrets.api-key}"}, connections=["crm"])),
         job("k1-deleted-secret", shell('echo "it is $KEY"', env={"KEY": "${secrets.k1-deleted}"})),
-        job("write-volume", shell("echo kept > /data/word", **volume)),
-        job("read-volume", shell("grep kept /data/word", **volume)),
+        job("write-volume", shell("echo kept > /data/word", volumes=volumes)),
+        job("read-volume", shell("grep kept /data/word", volumes=volumes)),
         job("talk", shell(r"seq 3000; printf 'ERROR caf\303\251 \377\n' >&2; printf unfinished", count=2)),
         job("fail", shell('echo "attempt $BERTH_ATTEMPT" >&2; exit 3', retry=retry), notify="ops"),
-        job("progress", shell("/opt/berth/berth progress 3/4 copying --metric rows=7", semaphores=["database"])),
-        job("approval", shell('echo kept > "${run.dir}/word"', "first"), {**APPROVAL, "after": ["first"]}, shell('grep kept "${run.dir}/word"', after=["approve"])),
+        job(
+            "progress",
+            shell("/opt/berth/berth progress 3/4 copying --metric rows=7", semaphores=["database"]),
+        ),
+        job(
+            "approval",
+            shell('echo kept > "${run.dir}/word"', "first"),
+            {**APPROVAL, "after": ["first"]},
+            shell('grep kept "${run.dir}/word"', after=["approve"]),
+        ),
         job("close", schedule=close, labels={"team": "finance"}, owner="ann"),
         job("last-unreported", shell(GATED, files={"large": "x" * 5000}, on_disconnect={"stop_after": "1h"})),
         job("last-unreported-large", shell(GATED + 'seq 500 | sed s/^/n=/ >> "$BERTH_OUTPUT"')),
@@ -150,7 +176,13 @@ def start_last_attempts(host: Host) -> None:
 
     # However slowly a later agent starts, its node is then not lost.
     host.berth("operator", "maintenance", "1h")
-    for name in ("last-unreported", "last-unreported-large", "last-unseen", "last-unseen-success", "last-interrupted"):
+    for name in (
+        "last-unreported",
+        "last-unreported-large",
+        "last-unseen",
+        "last-unseen-success",
+        "last-interrupted",
+    ):
         command(host, "job", "run", name)
         wait_until(name, partial(_is_at_gate, host, name))
 
@@ -163,7 +195,11 @@ def _keep_volatile_records() -> None:
     """Copies the records that are only in memory, and so do not outlive a reboot."""
     directory = ROOT / "volatile"
     directory.mkdir()
-    places = {"contact": "dev/shm/berth-*", "fence": "run/berth-fences/*/fence.rec", "secrets": "srv/agent/secrets/*/values"}
+    places = {
+        "contact": "dev/shm/berth-*",
+        "fence": "run/berth-fences/*/fence.rec",
+        "secrets": "srv/agent/secrets/*/values",
+    }
     for name, pattern in places.items():
         shutil.copy(next(Path("/").glob(pattern)), directory / f"{name}.rec")
 

@@ -1,7 +1,7 @@
 """Jobs whose documented behavior a later release changes. Each name starts with its case.
 
-Those of the tenant `caveats` were documented limits, and those of `values` put a variable into a field that kept it as
-text or did not escape it. A job that needs another server is stored, but has never run.
+Those of the tenant `caveats` were documented limits, and those of `values` put a variable into a field that
+kept it as text or did not escape it. A job that needs another server is stored, but has never run.
 """
 
 import base64
@@ -35,7 +35,9 @@ def monday_night(host: Host) -> None:
     host.apply(
         "caveats",
         daily("a1-backup-series", 2, transfer(out("in"), out("a1"), backup=backup)),
-        daily("a2-backup-pipe", 2, {**dump, "env": {"DB": "${params.db}"}}, params={"db": {"default": "shop"}}),
+        daily(
+            "a2-backup-pipe", 2, {**dump, "env": {"DB": "${params.db}"}}, params={"db": {"default": "shop"}}
+        ),
         daily("b1-backup-keep-daily", 2, transfer(out("in"), out("b1"), backup={**backup, "keep_daily": 7})),
         daily("f1-overlap-default", 2, {**APPROVAL, "if": "params.hold"}, work(), params=_flag("hold")),
         daily("f1-overlap-skipped", 2, APPROVAL, work(after=["approve"])),
@@ -74,7 +76,9 @@ def _transfers(host: Host) -> None:
     write(DATA / "phones.csv", "phone\n+4479296\n555123\n")
     for kind, port in (("pg", 5432), ("mysql", 3306)):
         endpoint = ["--endpoint", f"{kind}.example.org:{port}/shop", "--account", "etl"]
-        host.berth("connection", "set", kind, "--kind", kind, *endpoint, "--tenant", "caveats", stdin="pw-of-db-1")
+        host.berth(
+            "connection", "set", kind, "--kind", kind, *endpoint, "--tenant", "caveats", stdin="pw-of-db-1"
+        )
 
     script = f"/opt/berth/berth cp {out('in')} {out('a3')} --generations 1 --series orders"
     split = transfer("pg://pg/public.accounts", "mysql://mysql/accounts", rows={"splits": 4})
@@ -100,7 +104,9 @@ def _transfers(host: Host) -> None:
 def _runs(host: Host) -> None:
     events = shell('echo "$BERTH_PARAM_EVENTS"')
     waiting = {"names": ["order"], "quiet": "24h", "max_wait": "24h"}
-    array = shell('test "$BERTH_TASK_INDEX" != 1 && echo "n=$BERTH_TASK_INDEX" > "$BERTH_OUTPUT"', "each", count=3)
+    array = shell(
+        'test "$BERTH_TASK_INDEX" != 1 && echo "n=$BERTH_TASK_INDEX" > "$BERTH_OUTPUT"', "each", count=3
+    )
     reader = shell("cat n/values", after=["each"], files={"n": {"outputs": "tasks.each.outputs.n"}})
     day = "${window:%Y-%m-%d}"
     host.apply(
@@ -112,7 +118,12 @@ def _runs(host: Host) -> None:
         job("g3-events-removed", events, events=waiting),
         job("g4-seen-files", events, events={"files": f"{DATA}/in/*.csv", "every": "1s"}),
         job("g5-lookback-up", shell("true"), outputs=f"{DATA}/raw/{day}"),
-        job("g5-lookback", shell("true"), inputs={"uri": f"{DATA}/raw/{day}", "lookback": 1}, outputs=f"{DATA}/sum/{day}"),
+        job(
+            "g5-lookback",
+            shell("true"),
+            inputs={"uri": f"{DATA}/raw/{day}", "lookback": 1},
+            outputs=f"{DATA}/sum/{day}",
+        ),
         job("g6-webhook-body", events, events={"names": ["upload"]}),
         job("i2-padded-integer", shell('echo "$BERTH_PARAM_MONTH"'), params={"month": {"type": "integer"}}),
     )
@@ -142,7 +153,9 @@ def _call_webhook(host: Host, body: bytes) -> None:
         "webhook-timestamp": now,
         "webhook-signature": f"v1,{base64.b64encode(signature).decode()}",
     }
-    urllib.request.urlopen(urllib.request.Request("http://127.0.0.1:7080/v1/hooks/caveats/upload", body, headers))
+    urllib.request.urlopen(
+        urllib.request.Request("http://127.0.0.1:7080/v1/hooks/caveats/upload", body, headers)
+    )
 
 
 def _python(host: Host) -> None:
@@ -184,11 +197,21 @@ def _values(host: Host) -> None:
 
     dated = "-${run.date}"
     query = "select * from orders where customer = '${params.v}'"
-    remote = {"kind": "livy", "url": "https://livy.example.org", "body": '{"file": "a.py", "args": ["${params.v}"]}'}
+    remote = {
+        "kind": "livy",
+        "url": "https://livy.example.org",
+        "body": '{"file": "a.py", "args": ["${params.v}"]}',
+    }
     container = {"image": "registry.example.org/tools:1"}
     runnable = [
-        case("a1-include", transfer(out("in"), out("values-a1"), include=[f"orders{dated}.csv"], allow_empty=True)),
-        case("a2-exclude", transfer(out("in"), out("values-a2"), exclude=[f"keep{dated}.log"], files={"mirror": 50})),
+        case(
+            "a1-include",
+            transfer(out("in"), out("values-a1"), include=[f"orders{dated}.csv"], allow_empty=True),
+        ),
+        case(
+            "a2-exclude",
+            transfer(out("in"), out("values-a2"), exclude=[f"keep{dated}.log"], files={"mirror": 50}),
+        ),
         case("a-plain-text", program("sh", "-c", "echo $${HOME}"), description="Uses ${params.v}"),
         case("b1-shell-quoted", program("sh", "-c", 'echo "got ${params.v}"'), "two words"),
         case("b1-shell-unquoted", program("sh", "-c", "printf '[%s]' ${params.v}"), "-a -b"),
@@ -197,9 +220,16 @@ def _values(host: Host) -> None:
         case("b1-wait-command", wait(command="test -n '${params.v}'")),
         case("b1-precondition", program("true", preconditions=[{"command": "test -n '${params.v}'"}])),
         case("b3-awk", program("awk", 'BEGIN { print "${params.v}" }')),
-        case("b3-json-file", program("cat", "c.json", files={"c.json": '{"dry_run": true, "name": "${params.v}"}'})),
+        case(
+            "b3-json-file",
+            program("cat", "c.json", files={"c.json": '{"dry_run": true, "name": "${params.v}"}'}),
+        ),
         case("b4-location", transfer(out("in"), f"{DATA}/values-b4/${{params.v}}/")),
-        job("c1-colliding-params", shell('echo "$BERTH_PARAM_DRY_RUN"'), params={"dry-run": {"default": "a"}, "dry_run": {"default": "b"}}),
+        job(
+            "c1-colliding-params",
+            shell('echo "$BERTH_PARAM_DRY_RUN"'),
+            params={"dry-run": {"default": "a"}, "dry_run": {"default": "b"}},
+        ),
     ]
     stored = [
         case("a3-entrypoint", {"container": {**container, "entrypoint": ["echo", "${params.v}"]}}),

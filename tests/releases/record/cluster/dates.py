@@ -1,8 +1,9 @@
 """Jobs that follow each other, caught at each event that changes which days they owe.
 
-The tenant `dates` runs from Monday to Thursday at 10:00. A job's name starts with its event: an edit of `after`, an
-edit of an upstream schedule (`retime`), a rollback, a pause or stop, a backfill or `--as-of`, or a dismissal. A name
-that ends in `-up` is the case's upstream job, `-next` follows it, and `-report` joins it by window at 06:00.
+The tenant `dates` runs from Monday to Thursday at 10:00. A job's name starts with its event: an edit of
+`after`, an edit of an upstream schedule (`retime`), a rollback, a pause or stop, a backfill or `--as-of`, or
+a dismissal. A name that ends in `-up` is the case's upstream job, `-next` follows it, and `-report` joins it
+by window at 06:00.
 """
 
 from .host import Host, Json, wait_until

@@ -1,4 +1,4 @@
-"""Extracts the specs, Python programs, configurations and command lines of a release's manual and examples."""
+"""Extracts the specs, Python programs, configurations and command lines of a release's manual."""
 
 import itertools
 import re
@@ -14,7 +14,9 @@ BLOCK = re.compile(r"^( *)```(\w*)\n(.*?)^\1```", re.M | re.S)
 SPEC_HEAD = "apiVersion: berth/v1\nkind: Job\nname: example\n"
 PLACEHOLDERS = {"RUN": "1z", "IP": "10.0.0.1", "ID": "1"}
 SEPARATORS = ("$", ";", "|", "||", "&", "&&")
-ENDPOINTS = dict.fromkeys(("pg", "mysql", "mongodb", "cassandra", "mssql", "oracle"), "store.example.org:5432/data")
+ENDPOINTS = dict.fromkeys(
+    ("pg", "mysql", "mongodb", "cassandra", "mssql", "oracle"), "store.example.org:5432/data"
+)
 # Python that needs a cluster or a package.
 NEEDS_MORE = r"[Cc]lient|pandas|requirements=|def test_|dbt"
 CONFIG_HEADS = ("[server", "[agent", "[policy]", "[log]")
@@ -66,7 +68,9 @@ def commands(host: Host, source: Path) -> list[Json]:
 
 
 def configurations(host: Host, source: Path) -> list[Json]:
-    blocks = [(page, code) for page, _, code in _blocks(source, "toml") if any(map(code.__contains__, CONFIG_HEADS))]
+    blocks = [
+        (page, code) for page, _, code in _blocks(source, "toml") if any(map(code.__contains__, CONFIG_HEADS))
+    ]
     recorded = []
     for page, text in [*blocks, *_files(source, "packaging/berth.toml")]:
         write(DIRECTORY / "berth.toml", text)
@@ -77,7 +81,9 @@ def configurations(host: Host, source: Path) -> list[Json]:
 
 
 def specs(host: Host, source: Path) -> list[Json]:
-    texts = [(page, text) for page, text in _files(source, "examples/**/*.yaml") if "apiVersion: berth" in text]
+    texts = [
+        (page, text) for page, text in _files(source, "examples/**/*.yaml") if "apiVersion: berth" in text
+    ]
     for page, _, code in _blocks(source, "yaml"):
         if "apiVersion: berth" in code or code.startswith("tasks:"):
             text = code if "apiVersion" in code else SPEC_HEAD + code
@@ -124,17 +130,29 @@ def _create_reference(host: Host, spec: str, error: str) -> bool:
     """Creates what an error calls missing. Returns false if it names nothing that can be created."""
     tenant = ["--tenant", (re.findall(r"(?m)^tenant: (\S+)", spec) or ["default"])[0]]
     pattern = r"(secret|connection|semaphore|calendar|channel|pool|tenant|job) `([^`]+)`"
-    missing = re.findall(rf"no {pattern}", error) or re.findall(rf"{pattern},? (?:not found|(?:which )?does not exist)", error)
+    missing = re.findall(rf"no {pattern}", error) or re.findall(
+        rf"{pattern},? (?:not found|(?:which )?does not exist)", error
+    )
     for kind, name in missing:
         schemes = re.findall(rf"(\w+)://{re.escape(name)}/", spec) or ["pg"]
         stub = f"apiVersion: berth/v1\nkind: Job\nname: {name}\ntasks: [{{ name: main, delay: 1s }}]"
-        account = ["--kind", schemes[0], "--account", "etl", "--endpoint", ENDPOINTS.get(schemes[0], "https://store.example.org")]
+        account = [
+            "--kind",
+            schemes[0],
+            "--account",
+            "etl",
+            "--endpoint",
+            ENDPOINTS.get(schemes[0], "https://store.example.org"),
+        ]
         arguments, stdin = {
             "secret": (["secret", "set", name, *tenant], "a secret value"),
             "connection": (["connection", "set", name, *account, *tenant], "cGFzc3dvcmQ="),
             "semaphore": (["semaphore", "set", name, "100", *tenant], ""),
             "calendar": (["calendar", "set", name, *tenant], ""),
-            "channel": (["channel", "set", name, "--kind", "slack", *tenant], "https://chat.example.org/hook"),
+            "channel": (
+                ["channel", "set", name, "--kind", "slack", *tenant],
+                "https://chat.example.org/hook",
+            ),
             "pool": (["pool", "apply", name], ""),
             "tenant": (["tenant", "apply", name], ""),
             "job": (["job", "apply", "-", *tenant], stub),

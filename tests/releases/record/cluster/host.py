@@ -155,7 +155,9 @@ class Host:
         done = self.run(*arguments, stdin=stdin, **variables)
         with (LOGS / "commands").open("a") as log:
             log.write(f"$ berth {' '.join(arguments)}\n{done.stdout}{done.stderr}")
-        assert done.returncode == code, f"{arguments}: exit code {done.returncode}\n{done.stdout}{done.stderr}"
+        assert done.returncode == code, (
+            f"{arguments}: exit code {done.returncode}\n{done.stdout}{done.stderr}"
+        )
         return done.stdout
 
     def json(self, *arguments: str) -> Any:

@@ -1,9 +1,13 @@
 """A job that returns each sample, passes the results on, and uses a secret and the run's date."""
 
+# This imports the SDK of the release that is recorded.
+# mypy: ignore-errors
+
 from datetime import date
 
-import berth
 from samples import SAMPLES
+
+import berth
 
 
 @berth.task

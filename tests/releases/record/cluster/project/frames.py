@@ -1,4 +1,7 @@
-"""One result of each type that needs a package. Run as a script, it stores them in a directory, as tasks do."""
+"""One result of each type that needs a package. As a script, it stores them in a directory."""
+
+# This imports the SDK of the release that is recorded.
+# mypy: ignore-errors
 
 import sys
 
@@ -38,6 +41,7 @@ FRAMES: dict[str, object] = {
 
 if __name__ == "__main__":
     import frames
+
     from berth._values import Encoder, archive, to_line
 
     for name, value in frames.FRAMES.items():

@@ -1,5 +1,8 @@
 """Jobs whose functions have read something that is frozen into their specs."""
 
+# This imports the SDK of the release that is recorded.
+# mypy: ignore-errors
+
 import decimal
 import os
 from datetime import date

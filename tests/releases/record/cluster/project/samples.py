@@ -1,5 +1,8 @@
 """One value of each type that a task can return without installing a package."""
 
+# This imports the SDK of the release that is recorded.
+# mypy: ignore-errors
+
 from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, timezone
