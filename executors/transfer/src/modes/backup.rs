@@ -77,6 +77,7 @@ pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<S
     let backup = Backup::new(spec)?;
     let selection = listing::select(spec, &*backup.source, counts)?;
     backup.repository.create()?;
+    backup.repository.guard_against_format_1()?;
     if !backup.repository.is_encrypted() {
         // This is not in the report, where it would fail an `exact` backup.
         task::progress::warn("this backup is not encrypted; see `berth transfer keygen --help`");

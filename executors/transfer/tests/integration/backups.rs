@@ -13,7 +13,7 @@ mod keys;
 mod policy;
 mod retention;
 mod sources;
-mod specification;
+pub(crate) mod specification;
 mod stores;
 
 use std::fs;
@@ -43,7 +43,7 @@ fn source(script: &str) -> Result<Workspace> {
 }
 
 /// Describes everything that a backup keeps of a tree.
-fn describe(workspace: &Workspace, dir: &str) -> Result<String> {
+pub(crate) fn describe(workspace: &Workspace, dir: &str) -> Result<String> {
     let attributes = "find . -mindepth 1 ! -type p -printf '%p %y %m %U:%G %T@ %l\\n'";
     let contents = "find . -type f -exec sha256sum {} +";
     workspace.sh(&format!("cd {dir}; ({attributes}; {contents}) | LC_ALL=C sort | cat -v"))

@@ -120,7 +120,6 @@ def check_objects(part: Part) -> None:
     expired = path(b"old\n")
     part.expect("the object of an expired generation is deleted", listing, check=f"test ! -e {expired}")
 
-    # A reader of format 2 accepts only a Zstandard frame, which starts with these bytes (RFC 8878).
     piece = path((ROOT / "data/tree/db/one-piece.bin").read_bytes())
-    about = "an object that both formats name is stored in format 2"
-    part.expect(about, listing, check=f"od -An -tx1 -N4 {piece}", found=" 28 b5 2f fd\n")
+    about = "an object that both formats name stays as it is"
+    part.expect(about, listing, check=f"cmp data/tree/db/one-piece.bin {piece}")

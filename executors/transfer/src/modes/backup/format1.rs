@@ -21,6 +21,20 @@ pub(super) const HEADER: &[u8] = b"{\"type\":\"header\",\"format\":\"berth-backu
 /// Length in bytes of every piece of a file except the last.
 const PIECE_SIZE: u32 = 8 << 20;
 
+/// The file name of the [`GUARD`] in `generations/`.
+pub(super) const GUARD_PATH: &str = "1970-01-01T00-00-00Z-000000000000.ndjson";
+/// Keeps the programs that write format 1 from sweeping. They overlook newer manifests, and would delete their objects.
+///
+/// They take this for a manifest. Its digest is wrong, so they skip the sweep. It is from another source, so they never
+/// expire it, and it is old and incomplete, so their restores prefer any other.
+pub(super) const GUARD: &str = concat!(
+    "Do not delete this file. It keeps older releases of Berth from deleting the objects of newer backups.\n",
+    r#"{"type":"trailer","time_ms":0,"started_ns":0,"finished_ms":0,"sequence":0,"run":"guard","source":"guard","#,
+    r#""files":0,"bytes":0,"complete":false,"#,
+    r#""sha256":"0000000000000000000000000000000000000000000000000000000000000000"}"#,
+    "\n",
+);
+
 /// What a generation is a backup of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Origin {

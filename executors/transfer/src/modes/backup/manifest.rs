@@ -39,7 +39,7 @@ const MAX_FIELDS_LEN: u64 = 1 << 20;
 /// The binary logarithm of the largest window that a manifest may ask the decompressor to allocate.
 const MAX_WINDOW_LOG: u32 = 23;
 
-/// The version of a stored manifest or object. Only the newest is written.
+/// The version of a stored manifest. Only the newest is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
     V1,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::format1;
 use super::keys::Keys;
-use super::manifest::{Content, Format, Manifest, buffer_of, temp_error};
+use super::manifest::{Content, Manifest, buffer_of, temp_error};
 use super::repository::{Directory, OBJECTS};
 use crate::error::{Error, Kind, Origin};
 use crate::store::{Entry, WriteOutcome};
@@ -242,8 +242,7 @@ impl Pieces {
         self.index_of(digest).map(|index| self.entry(index)).transpose()
     }
 
-    /// Stores an object unless it is there already. One of format 1 is replaced, because the generations of both
-    /// formats can then read it, and the new one needs no reader of format 1.
+    /// Stores an object unless it is there already.
     pub(super) fn store(&self, NewObject { content, mut frame }: NewObject) -> Result<Piece, Error> {
         let digest = self.keys.digest(&content);
         let size = saturate(content.len() as u64);
@@ -251,6 +250,13 @@ impl Pieces {
         let listed = slot.map(|slot| Piece { digest, size, stored_size: slot.stored_size });
         if let Some(listed) = listed
             && slot.is_some_and(|slot| slot.used > 0)
+        {
+            return Ok(listed);
+        }
+
+        // Generations of format 1 may depend on the object, and not every store can replace it, or do so atomically.
+        if let Some(listed) = listed
+            && self.is_intact_in_format_1(listed)?
         {
             return Ok(listed);
         }
@@ -264,12 +270,10 @@ impl Pieces {
         let stored_size = self.keys.sealed_len(frame.len());
         let piece = Piece { digest, size, stored_size: saturate(stored_size as u64) };
 
-        let is_readable = || matches!(self.fetch(digest), Ok((Format::V2, _)));
-
         // Another release of the compressor may have written an intact object of another length.
         if let Some(listed) = listed
             && listed != piece
-            && is_readable()
+            && self.read(digest).is_ok()
         {
             return Ok(listed);
         }
@@ -278,9 +282,8 @@ impl Pieces {
         let is_first = self.added.lock().unwrap_or_else(PoisonError::into_inner).insert(digest);
 
         // After a power loss, a file that was never synced can have its name and its length, but not its content.
-        // An object that is as long as its content may be of format 1.
-        let length_suffices = !self.directory.is_file_system() && piece.stored_size != size;
-        let is_intact = || listed == Some(piece) && (length_suffices || is_readable());
+        let is_intact =
+            || listed == Some(piece) && (!self.directory.is_file_system() || self.read(digest).is_ok());
         if is_first && !is_intact() {
             let mut stored = content;
             stored.clear();
@@ -289,26 +292,34 @@ impl Pieces {
                 .seal(&format!("{OBJECTS}{}", digest.path()), frame.as_slice(), &mut stored)
                 .map_err(failed)?;
             drop(frame);
-            self.upload(piece, &stored)?;
+            self.upload(digest, &stored)?;
         }
         Ok(piece)
     }
 
-    fn upload(&self, Piece { digest, size, .. }: Piece, bytes: &[u8]) -> Result<(), Error> {
+    /// Returns `true` if a listed object is as long as its content, as those of format 1 are, and is intact.
+    fn is_intact_in_format_1(&self, listed: Piece) -> Result<bool, Error> {
+        if self.keys.id().is_some() || listed.stored_size != listed.size {
+            return Ok(false);
+        }
+
+        match self.read(listed.digest) {
+            Ok(_) => Ok(true),
+            Err(error) if error.origin == Origin::IntegrityCheck => Ok(false),
+            // An object that the store refuses to read may be intact.
+            Err(error) => Err(error),
+        }
+    }
+
+    fn upload(&self, digest: Digest, bytes: &[u8]) -> Result<(), Error> {
         let path = digest.path();
         let faulty = self.listed(digest)?;
         let mut existing = faulty.clone();
         let mut failure =
             Error::new(Kind::Conflict, format!("cannot write objects/{path}: it keeps changing"));
         for _ in 0..MAX_ATTEMPTS {
-            let written = match &existing {
-                // Generations of format 1 may depend on this file.
-                Some(file) if file.size == u64::from(size) => self.directory.replace(file, bytes),
-                _ => self.directory.put(&path, bytes, existing.as_ref()),
-            };
-
             // A concurrent backup may be storing the same object.
-            match written {
+            match self.directory.put(&path, bytes, existing.as_ref()) {
                 Ok(WriteOutcome::Done { .. }) => return Ok(()),
                 Ok(WriteOutcome::Changed) => {}
                 Err(error @ Error { kind: Kind::NotFound | Kind::Disk, .. }) => failure = error,
@@ -329,11 +340,6 @@ impl Pieces {
     /// # Errors
     /// The origin is [`Origin::IntegrityCheck`] only if the object is missing or damaged.
     pub(super) fn read(&self, digest: Digest) -> Result<Vec<u8>, Error> {
-        self.fetch(digest).map(|(_, content)| content)
-    }
-
-    /// Like [`Pieces::read`], but also returns the format in which the object is stored.
-    fn fetch(&self, digest: Digest) -> Result<(Format, Vec<u8>), Error> {
         let path = digest.path();
         let fault = |cause| {
             Error::new(Kind::Rejected, format!("objects/{path} {cause} in the backup"))
@@ -356,25 +362,25 @@ impl Pieces {
 
             let mut stored = buffer_of(file.size);
             if self.directory.read(&file, 0, &mut stored)?.is_some()
-                && let Some(object) = self.decode(digest, stored)
+                && let Some(content) = self.decode(digest, stored)
             {
-                return Ok(object);
+                return Ok(content);
             }
         }
         Err(fault("is damaged"))
     }
 
     /// Returns `None` unless `stored` is the object with this name.
-    fn decode(&self, digest: Digest, stored: Vec<u8>) -> Option<(Format, Vec<u8>)> {
+    fn decode(&self, digest: Digest, stored: Vec<u8>) -> Option<Vec<u8>> {
         let mut frame = Vec::with_capacity(stored.len());
         self.keys.open(&format!("{OBJECTS}{}", digest.path()), stored.as_slice(), &mut frame).ok()?;
         drop(stored);
 
         // The content of an object of format 1 may itself be a frame, so only the digest tells the formats apart.
         if let Some(content) = self.decompress(digest, &frame) {
-            return Some((Format::V2, content));
+            return Some(content);
         }
-        (self.keys.id().is_none() && format1::is_object(digest, &frame)).then_some((Format::V1, frame))
+        (self.keys.id().is_none() && format1::is_object(digest, &frame)).then_some(frame)
     }
 
     fn decompress(&self, digest: Digest, frame: &[u8]) -> Option<Vec<u8>> {

@@ -8,7 +8,6 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use berth_transfer_spec::Store;
 use jiff::Timestamp;
 
 use super::capture::reason_of;
@@ -100,6 +99,22 @@ impl Repository {
         Ok(())
     }
 
+    /// Writes the [guard](format1::GUARD), if the location has a manifest of format 1.
+    pub(super) fn guard_against_format_1(&self) -> Result<(), Error> {
+        if !self.manifest_files()?.iter().any(|file| format_of(file) == Format::V1) {
+            return Ok(());
+        }
+
+        let existing = self.generations.find(format1::GUARD_PATH)?;
+        if existing.as_ref().is_some_and(|file| file.size == format1::GUARD.len() as u64) {
+            return Ok(());
+        }
+
+        // If the file has changed meanwhile, a concurrent backup has written it.
+        self.generations.put(format1::GUARD_PATH, format1::GUARD.as_bytes(), existing.as_ref())?;
+        self.generations.sync()
+    }
+
     pub(super) fn is_encrypted(&self) -> bool {
         self.keys.id().is_some()
     }
@@ -174,9 +189,11 @@ impl Repository {
         Ok(generations)
     }
 
-    /// Lists the files that are named after a generation, whatever their key or format.
+    /// Lists the files that are named after a generation, whatever their key or format, except the guard.
     fn manifest_files(&self) -> Result<Vec<Entry>, Error> {
-        let is_unrelated = |file: &Entry| generation::time_of(split_file_name(file).0).is_none();
+        let is_unrelated = |file: &Entry| {
+            file.path == format1::GUARD_PATH || generation::time_of(split_file_name(file).0).is_none()
+        };
         self.generations.entries().filter(|file| !file.as_ref().is_ok_and(is_unrelated)).collect()
     }
 
@@ -456,28 +473,10 @@ impl Directory {
         bytes: &[u8],
         existing: Option<&Entry>,
     ) -> Result<WriteOutcome, Error> {
-        self.ends.sink.put(&self.new_entry(path, bytes), bytes, existing)
-    }
-
-    /// Overwrites a file in such a way that a power loss leaves the old or the new content.
-    pub(super) fn replace(&self, existing: &Entry, bytes: &[u8]) -> Result<WriteOutcome, Error> {
-        if Store::of(&self.spec.to) != Some(Store::Disk) {
-            return self.put(&existing.path, bytes, Some(existing));
-        }
-
-        // A local file is synced before it is renamed only if it is written in parts.
-        let file = self.new_entry(&existing.path, bytes);
-        let parts = self.ends.sink.begin(&file, file.size, Some(existing))?;
-        let value = copy::digest::part(0, bytes);
-        parts.put(0, bytes, value)?;
-        parts.finish(&[value], &blake3::hash(bytes))
-    }
-
-    fn new_entry(&self, path: &str, bytes: &[u8]) -> Entry {
         let size = bytes.len() as u64;
         let version = self.writer.clone();
         let modified = Some(Timestamp::now());
-        Entry { size, version, modified, ..Entry::at(path.into()) }
+        self.ends.sink.put(&Entry { size, version, modified, ..Entry::at(path.into()) }, bytes, existing)
     }
 
     /// Writes a file without a time or a version, so that the store's own clock dates it.

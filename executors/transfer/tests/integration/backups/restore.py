@@ -43,8 +43,7 @@ def decrypt(data, path):
         yield cipher.decrypt(nonce, data[max(start, 40) : end], None)
 
 
-def read(path):
-    data = (manifest.parents[1] / path).read_bytes()
+def decode(data, path):
     frame = b"".join(decrypt(data, path)) if key else data
     decoder = zstandard.ZstdDecompressor(max_window_size=8 << 20).decompressobj()
     content = decoder.decompress(frame)
@@ -59,9 +58,11 @@ def id_of(content):
 @functools.lru_cache(maxsize=16)
 def read_object(name, size, stored):
     path = f"objects/{name[:2]}/{name}"
-    content = read(path)
-    sizes = (len(content), (manifest.parents[1] / path).stat().st_size)
-    require(id_of(content) == name and sizes == (size, stored), f"{path} is damaged")
+    data = (manifest.parents[1] / path).read_bytes()
+    is_format_1 = not key and id_of(data) == name
+    content = data if is_format_1 else decode(data, path)
+    require(id_of(content) == name and len(content) == size, f"{path} is damaged")
+    require(is_format_1 or len(data) == stored, f"{path} has the wrong length")
     return content
 
 
@@ -81,7 +82,7 @@ def write_file(path, entry):
 suffix = f"{derive('id', 8).hex()}.enc" if key else "ndjson.zst"
 require(manifest.name.partition(".")[2] == suffix, "the key is wrong or missing")
 
-*lines, trailer = read(f"generations/{manifest.name}").splitlines(keepends=True)
+*lines, trailer = decode(manifest.read_bytes(), f"generations/{manifest.name}").splitlines(keepends=True)
 digest = hashlib.sha256(b"".join(lines)).hexdigest()
 require(lines[:1] == [HEADER] and digest == json.loads(trailer)["sha256"], "the manifest is damaged")
 

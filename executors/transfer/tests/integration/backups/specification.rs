@@ -21,7 +21,7 @@ const TREE: &str = r#"
 "#;
 
 /// Checks that the program restores a manifest to the `expected` description. Paths are relative to the workspace.
-pub(super) fn ensure_restores(
+pub(crate) fn ensure_restores(
     workspace: &Workspace,
     manifest: &str,
     key_file: Option<&str>,
