@@ -25,6 +25,7 @@ class Budget:
 
 BUDGETS = {
     "rules": Budget(entries_per_test=250, entries_per_log=250, bytes_per_log=400_000),
+    "planner": Budget(entries_per_test=100, entries_per_log=100, bytes_per_log=200_000),
     "histories": Budget(entries_per_test=12_000, entries_per_log=3_000, bytes_per_log=2_000_000),
     "simulation": Budget(entries_per_test=12_000, entries_per_log=1_500, bytes_per_log=2_000_000),
     "server": Budget(entries_per_test=50_000, entries_per_log=50_000, bytes_per_log=50_000_000),

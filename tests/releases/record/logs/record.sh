@@ -55,15 +55,14 @@ record() {
     local name=$1 target=$2
     shift 2
     mkdir -p "$raw/$name"
-    BERTH_RECORD=$raw/$name cargo test --workspace $target -- "$@"
+    BERTH_RECORD=$raw/$name cargo test $target -- "$@"
 }
 
 export PROPTEST_RNG_SEED=1 PROPTEST_CASES=12 BERTH_RECORD_SERVER=$server
-# Only this package's unit tests are needed, and `--workspace --lib` would build those of all.
-mkdir "$raw/rules"
-BERTH_RECORD=$raw/rules cargo test --package berth-state --lib
-BERTH_TEST_SEEDS=4 BERTH_TEST_DAYS=60 record histories "--test histories" every_date_runs_or_is_reported
-record simulation "--test simulation" every_command_is_reached
-record server "--test simulation" real_server
+record rules "--package berth-state --lib"
+record planner "--package berth-planner --lib" scaling:: preempt
+BERTH_TEST_SEEDS=4 BERTH_TEST_DAYS=60 record histories "--workspace --test histories" every_date_runs_or_is_reported
+record simulation "--workspace --test simulation" every_command_is_reached
+record server "--workspace --test simulation" real_server
 
 python3 "$here/pack.py" "$raw" "$output"

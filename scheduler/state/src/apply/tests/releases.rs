@@ -92,6 +92,11 @@ fn logs_of_the_tests_of_rules_give_the_same_hashes() {
 }
 
 #[test]
+fn logs_of_autoscaling_and_preemption_give_the_same_hashes() {
+    assert_same_hashes("planner");
+}
+
+#[test]
 fn logs_of_generated_histories_give_the_same_hashes() {
     assert_same_hashes("histories");
 }
@@ -109,7 +114,7 @@ fn log_of_a_real_server_gives_the_same_hashes() {
 #[test]
 fn logs_have_every_released_command() {
     let mut missing = BTreeSet::from_iter(1..=RELEASED_COMMANDS);
-    for file in ["rules", "histories", "simulation", "server"].into_iter().flat_map(files) {
+    for file in ["rules", "planner", "histories", "simulation", "server"].into_iter().flat_map(files) {
         for entry in log::read(&file).iter().flat_map(|log| &log.entries) {
             missing.remove(&Envelope::decode(&entry.envelope).unwrap().command.variant_number());
         }
