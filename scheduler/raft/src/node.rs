@@ -329,8 +329,8 @@ pub enum StartError {
         "cannot start: replaying the log up to entry {index} gives a different state than this server had. Nothing \
          has been changed. If you have replaced the `berth` program, start the previous one on this data directory, \
          stop it with SIGTERM so that it writes a snapshot, and then upgrade. Otherwise this host's memory or disk is \
-         faulty: run `berth operator remove` on a healthy server and rejoin with an empty data directory, or restore \
-         a backup if this is the only server"
+         faulty: run `berth operator remove` on a healthy server, and rejoin with an empty data directory. If this is \
+         the only server, you can accept the replayed state by deleting `raft-applied` in its data directory"
     )]
     ReplayDiffers { index: u64 },
     /// raft-rs rejected the recovered state.

@@ -292,7 +292,7 @@ impl<V: View> SnapshotJob<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::test_machine::TestMachine;
+    use crate::sim::test_machine::{RAISE_LEVEL, TestMachine};
 
     #[test]
     fn slow_follower_cannot_defer_snapshots_forever() {
@@ -306,6 +306,20 @@ mod tests {
         assert!(applier.snapshot_due(true).is_none(), "4,000 bytes are below the limit");
         applier.apply(&(42..=52).map(entry).collect::<Vec<_>>()).unwrap();
         assert!(applier.snapshot_due(true).is_some(), "5,100 bytes exceed the limit");
+    }
+
+    #[test]
+    fn snapshot_is_due_once_the_feature_level_rises() {
+        let start = EntryId { term: 1, index: 1 };
+        let policy = SnapshotPolicy::default();
+        let mut applier =
+            Applier::new(TestMachine::default(), ClusterId(1), start, Membership::default(), policy);
+        let entry =
+            |index, data: &[u8]| Entry { term: 1, index, data: data.to_vec().into(), ..Entry::default() };
+        applier.apply(&[entry(2, b"line")]).unwrap();
+        assert!(applier.snapshot_due(false).is_none());
+        applier.apply(&[entry(3, RAISE_LEVEL)]).unwrap();
+        assert_eq!(applier.snapshot_due(false).unwrap().header.feature_level, 2);
     }
 
     #[test]

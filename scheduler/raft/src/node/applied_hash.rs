@@ -5,6 +5,9 @@
 //! file, and does not start if the replay disagrees. The file is never fsynced: whichever record survives a power loss is
 //! still true, because applied entries never change.
 
+#[cfg(test)]
+mod tests;
+
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -14,7 +17,7 @@ use crate::entry::EntryId;
 use crate::machine::StateMachine;
 use crate::storage::recovery::Opened;
 
-/// Holds the little-endian fields of a [`Record`], followed by their CRC32C.
+/// Holds the little-endian fields of a [`Record`], followed by their CRC32C. Another layout needs another name.
 pub(super) const FILE: &str = "raft-applied";
 
 /// What a replay depends on, besides the log.
@@ -87,15 +90,13 @@ impl AppliedHash {
             skipped_entries: opened.applier.skip_list_length(),
         };
 
-        let mut verified_index = 0;
-        if let Some(record) = bytes.as_deref().and_then(Record::decode)
-            && record.origin == origin
-        {
+        let record = bytes.as_deref().and_then(Record::decode).filter(|record| record.origin == origin);
+        if let Some(record) = record {
             check_replay(opened, record)?;
-            verified_index = record.entry.index;
         }
 
-        let file = File::options().write(true).create(true).truncate(false).open(path);
+        let verified_index = record.map_or(0, |record| record.entry.index);
+        let file = File::options().write(true).create(true).truncate(record.is_none()).open(path);
         let file = file.inspect_err(|error| tracing::warn!(%error, "cannot create `{FILE}`")).ok();
         Ok(AppliedHash { file, origin, verified_index })
     }

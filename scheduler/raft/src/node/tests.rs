@@ -227,6 +227,28 @@ async fn failover_preserves_writes() {
     stop_all(running).await;
 }
 
+/// No process applies enough entries for a regular snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clean_stop_leaves_nothing_to_replay_and_the_log_is_still_compacted() {
+    let (members, listeners) = Members::new(1).await;
+    drop(listeners);
+
+    for _ in 0..4 {
+        let running = vec![Some(members.start(1, members.rebind(1).await))];
+        let mut last = 0;
+        for _ in 0..40 {
+            last = propose(&running, "line").await;
+        }
+        stop_all(running).await;
+        let entry = super::offline::inspect(&members.path(1), TestMachine::default(), last).unwrap();
+        assert!(entry.is_in_snapshot);
+    }
+
+    let file = super::open_backend(&members.path(1).join(super::LOG), super::log_file::LogFile::new).unwrap();
+    let (_, recovered) = log::LogStore::open(file).unwrap();
+    assert!(recovered.entries.len() < 80, "{} entries", recovered.entries.len());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_forwards_to_leader() {
     let (_members, running) = start_three().await;

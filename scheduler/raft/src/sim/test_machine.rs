@@ -5,6 +5,9 @@ use std::sync::Arc;
 use crate::entry::EntryId;
 use crate::machine::{RestoreError, StateMachine, TooOldError, View};
 
+/// The feature level is 2 while this is the last entry.
+pub(crate) const RAISE_LEVEL: &[u8] = b"raise level";
+
 /// A state machine that records every entry. The outcome of an entry is the number of entries recorded so
 /// far.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -53,7 +56,7 @@ impl StateMachine for TestMachine {
     }
 
     fn feature_level(&self) -> u32 {
-        1
+        if self.lines.last().is_some_and(|line| line == RAISE_LEVEL) { 2 } else { 1 }
     }
 
     fn restore(chunks: &mut dyn Iterator<Item = Vec<u8>>) -> Result<Self, RestoreError> {
