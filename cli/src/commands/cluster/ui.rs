@@ -13,7 +13,7 @@ use tempfile::NamedTempFile;
 use tokio::process::Command;
 
 use crate::commands::runs::run::find;
-use crate::commands::shutdown::wait_for_shutdown;
+use crate::commands::shutdown::{SHUTDOWN_TIMEOUT, wait_for_shutdown};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::session::Session;
@@ -78,7 +78,7 @@ impl Ui {
             session.output.info("The session has ended. Use this link to log in again:");
             print_link(&ui.link(&path))?;
         }
-        wait_for_shutdown(&tasks).await
+        wait_for_shutdown(&tasks, SHUTDOWN_TIMEOUT).await
     }
 }
 

@@ -10,7 +10,7 @@ use berth_shim::fault;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::commands::shutdown::wait_for_shutdown;
+use crate::commands::shutdown::{SHUTDOWN_TIMEOUT, wait_for_shutdown};
 use crate::daemons::{self, TaskLifetime};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -83,10 +83,10 @@ impl Agent {
         let started = tokio::select! {
             biased;
             started = Box::pin(starting) => started.map_err(|failure| daemons::first_cause(&tasks, failure))?,
-            () = stopping.cancelled() => return wait_for_shutdown(&tasks).await,
+            () = stopping.cancelled() => return wait_for_shutdown(&tasks, SHUTDOWN_TIMEOUT).await,
             _ = host_shutdown.recv() => {
                 tasks.begin_shutdown();
-                return wait_for_shutdown(&tasks).await;
+                return wait_for_shutdown(&tasks, SHUTDOWN_TIMEOUT).await;
             }
         };
 
@@ -107,7 +107,7 @@ impl Agent {
             started.handle.shut_down().await;
         }
 
-        let result = wait_for_shutdown(&tasks).await;
+        let result = wait_for_shutdown(&tasks, SHUTDOWN_TIMEOUT).await;
         tokio::task::block_in_place(|| started.firewall.shut_down());
         result
     }

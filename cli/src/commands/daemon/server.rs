@@ -12,7 +12,7 @@ use berth_scheduler::formation;
 use berth_scheduler::recovery::restore::Plan;
 use clap::Args;
 
-use crate::commands::shutdown::{SHUTDOWN_TIMEOUT, wait_for_shutdown};
+use crate::commands::shutdown::{SERVER_SHUTDOWN_TIMEOUT, wait_for_shutdown};
 use crate::daemons::web_ui::ServerUi;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -120,12 +120,14 @@ impl Server {
         let started = match daemons::start_server(&loaded.server, &tasks).await {
             Ok(started) => started,
             // A signal or a failed task has ended the start, which may have been waiting for the other servers.
-            Err(_) if tasks.token().is_cancelled() => return wait_for_shutdown(&tasks).await,
+            Err(_) if tasks.token().is_cancelled() => {
+                return wait_for_shutdown(&tasks, SERVER_SHUTDOWN_TIMEOUT).await;
+            }
             Err(failure) => return Err(failure),
         };
         if let Err(failure) = ui.start(&tasks).await {
             // A server that must stop closes its socket first, and reports why only once it has shut down.
-            if let Err(error) = tasks.shutdown(SHUTDOWN_TIMEOUT).await {
+            if let Err(error) = tasks.shutdown(SERVER_SHUTDOWN_TIMEOUT).await {
                 tracing::debug!(%error, "incomplete shutdown after a failed start");
             }
             return Err(daemons::first_cause(&tasks, failure));
@@ -135,10 +137,10 @@ impl Server {
         // The promotion token is cancelled when an operator promotes this standby.
         let is_promoted = started.promotion.run_until_cancelled(tasks.stopping()).await.is_none();
         if !is_promoted {
-            return wait_for_shutdown(&tasks).await;
+            return wait_for_shutdown(&tasks, SERVER_SHUTDOWN_TIMEOUT).await;
         }
 
-        if let Err(error) = tasks.shutdown(SHUTDOWN_TIMEOUT).await {
+        if let Err(error) = tasks.shutdown(SERVER_SHUTDOWN_TIMEOUT).await {
             tracing::warn!(%error, "continuing the promotion after an incomplete shutdown");
         }
         Err(restart(Some(FINISH_PROMOTION)))
