@@ -71,10 +71,14 @@ pub struct Hello {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HighestFence {
     /// The cluster that the agent belongs to; `None` until a leader first accepts the agent.
+    #[serde(rename = "cluster")]
     pub cluster: Option<ClusterId>,
+    #[serde(rename = "cluster_epoch")]
     pub cluster_epoch: u64,
+    #[serde(rename = "term")]
     pub term: u64,
     /// The epoch of the node's current registration; 0 until it first registers.
+    #[serde(rename = "epoch")]
     pub epoch: NodeEpoch,
 }
 

@@ -44,19 +44,31 @@ pub trait Registry: fmt::Debug + Send + Sync {
 /// Where a task is on the network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
+    #[serde(rename = "network")]
     pub network: TaskNetwork,
     /// The ports on which the host reaches the task, by name.
+    #[serde(rename = "ports")]
     pub ports: BTreeMap<String, u16>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskNetwork {
     /// The task is reached on the host's loopback interface, and cannot use the names of services.
+    #[serde(rename = "Host")]
     Host,
     /// A namespace from the agent's pool, with this address.
+    #[serde(rename = "Private")]
     Private(Ipv4Addr),
     /// The namespace of a container's init process. `hosts` is the engine's file behind its `/etc/hosts`.
-    Container { pid: i32, start_ticks: u64, hosts: PathBuf },
+    #[serde(rename = "Container")]
+    Container {
+        #[serde(rename = "pid")]
+        pid: i32,
+        #[serde(rename = "start_ticks")]
+        start_ticks: u64,
+        #[serde(rename = "hosts")]
+        hosts: PathBuf,
+    },
 }
 
 impl Launch {

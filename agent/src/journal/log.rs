@@ -12,20 +12,57 @@ use super::State;
 /// One line of the log. `name` is the name of an attempt.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Change {
-    Accepted { name: String, boot_id: String, assignment: Payload },
-    Progressed { name: String, state: State },
-    Ended { name: String, result: Payload },
-    Forgotten { name: String, at: Timestamp },
-    Removed { name: String },
-    Acknowledged { up_to: u64 },
+    #[serde(rename = "Accepted")]
+    Accepted {
+        #[serde(rename = "name")]
+        name: String,
+        #[serde(rename = "boot_id")]
+        boot_id: String,
+        #[serde(rename = "assignment")]
+        assignment: Payload,
+    },
+    #[serde(rename = "Progressed")]
+    Progressed {
+        #[serde(rename = "name")]
+        name: String,
+        #[serde(rename = "state")]
+        state: State,
+    },
+    #[serde(rename = "Ended")]
+    Ended {
+        #[serde(rename = "name")]
+        name: String,
+        #[serde(rename = "result")]
+        result: Payload,
+    },
+    #[serde(rename = "Forgotten")]
+    Forgotten {
+        #[serde(rename = "name")]
+        name: String,
+        #[serde(rename = "at")]
+        at: Timestamp,
+    },
+    #[serde(rename = "Removed")]
+    Removed {
+        #[serde(rename = "name")]
+        name: String,
+    },
+    #[serde(rename = "Acknowledged")]
+    Acknowledged {
+        #[serde(rename = "up_to")]
+        up_to: u64,
+    },
 }
 
 /// A protobuf message.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Payload {
+    #[serde(rename = "Base64")]
     Base64(String),
     /// A large message is a file in the attempt's directory, where it counts towards its tenant's disk quota.
+    #[serde(rename = "File")]
     File {
+        #[serde(rename = "crc")]
         crc: u32,
     },
 }

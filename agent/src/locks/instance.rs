@@ -41,8 +41,10 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Location {
     /// The attempt's directory.
+    #[serde(rename = "dir")]
     pub(crate) dir: PathBuf,
     /// The PID and start time of a container's init. For other tasks, the shim records them in `dir`.
+    #[serde(rename = "container")]
     pub(crate) container: Option<(i32, u64)>,
 }
 

@@ -27,8 +27,10 @@ pub(super) async fn run(instance: &Instance, since: BootTime) -> Option<Result<(
         HealthCheck::Command(words) => command(instance, words.clone(), limit).await,
         HealthCheck::Notify { watchdog } => {
             let now = Now::read().boot;
-            let notified = instance.with_files(|_, attempt| Notified::load(attempt.dir)).await?;
-            notify(notified, *watchdog, since, now)
+            match instance.with_files(|_, attempt| Notified::load(attempt.dir)).await? {
+                Ok(notified) => notify(notified, *watchdog, since, now),
+                Err(error) => Some(Err(Error::Unexpected(error.to_string()))),
+            }
         }
     }
 }

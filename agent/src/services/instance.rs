@@ -128,7 +128,14 @@ impl Instance {
 
     /// Returns the metrics that the task has reported through `BERTH_SOCK`. A value that is not a number is NaN.
     pub(super) async fn reported_metrics(&self) -> Vec<(String, f64)> {
-        let progress = self.with_files(|_, attempt| Progress::load(attempt.dir)).await.flatten();
+        let progress = match self.with_files(|_, attempt| Progress::load(attempt.dir)).await.transpose() {
+            Ok(progress) => progress.flatten(),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the metrics that an instance has reported");
+                None
+            }
+        };
+
         let metrics = progress.unwrap_or_default().metrics.into_iter();
         metrics.map(|(name, value)| (name, value.parse().unwrap_or(f64::NAN))).collect()
     }

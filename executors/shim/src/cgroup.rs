@@ -25,8 +25,10 @@ mod tests;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CgroupSet {
     /// The cgroup in the v2 hierarchy.
+    #[serde(rename = "unified")]
     pub unified: Option<PathBuf>,
     /// The cgroups in the v1 hierarchies, by controller.
+    #[serde(rename = "v1")]
     pub v1: BTreeMap<String, PathBuf>,
 }
 

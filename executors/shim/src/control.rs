@@ -166,6 +166,16 @@ fn parse_frame(frame: &[u8]) -> Result<(u8, &str), String> {
 mod tests {
     use super::*;
 
+    /// A shim of an earlier release may still be running.
+    #[test]
+    fn frames_keep_their_bytes() {
+        assert_eq!(Request::Status.encode(), b"\x02\0\0\0\x01\x01");
+        assert_eq!(Request::Stop { grace_ms: 250 }.encode(), b"\x05\0\0\0\x01\x03250");
+        assert_eq!(Reply::Done.encode(), b"\x02\0\0\0\x01\x80");
+        assert_eq!(Reply::Status("pid 7".into()).encode(), b"\x07\0\0\0\x01\x81pid 7");
+        assert_eq!(Reply::Rejected("no".into()).encode(), b"\x04\0\0\0\x01\x82no");
+    }
+
     #[test]
     fn requests_and_replies_round_trip() {
         for request in [Request::Status, Request::Stop { grace_ms: 2000 }] {

@@ -30,7 +30,9 @@ pub const BODY_MAX: usize = 1 << 20;
 /// The size of a terminal, in characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resize {
+    #[serde(rename = "rows")]
     pub rows: u16,
+    #[serde(rename = "columns")]
     pub columns: u16,
 }
 
@@ -38,10 +40,13 @@ pub struct Resize {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecSpec {
     /// The program and its arguments.
+    #[serde(rename = "command")]
     pub command: Vec<String>,
     /// Additional environment variables, which take precedence over the task's.
+    #[serde(rename = "environment")]
     pub environment: Vec<(String, String)>,
     /// The size of the pseudoterminal; `None` to run without one.
+    #[serde(rename = "terminal")]
     pub terminal: Option<Resize>,
 }
 

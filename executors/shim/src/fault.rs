@@ -43,12 +43,16 @@ const NODE_ERRORS: [Errno; 15] = [
 pub enum FailureSource {
     /// The task is invalid and would fail on any node.
     #[default]
+    #[serde(rename = "Task")]
     Task,
     /// The node may lack something that every task needs. The agent finds out with a self-test.
+    #[serde(rename = "Node")]
     Node,
     /// This node lacks something that the task needs, such as its binary. Another node may have it.
+    #[serde(rename = "MissingProgram")]
     MissingProgram,
     /// The agent exited before the task started.
+    #[serde(rename = "AgentRestart")]
     AgentRestart,
 }
 

@@ -45,17 +45,23 @@ const DISK_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deadline {
     /// The session that holds the lock.
+    #[serde(rename = "session")]
     pub session: u64,
     /// When the task is killed, in milliseconds since boot.
+    #[serde(rename = "at_ms")]
     pub at_ms: u64,
 }
 
 /// The fence of one task. Its state is in files, which successive proxies share.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Fence {
+    #[serde(rename = "tenant")]
     tenant: String,
+    #[serde(rename = "init")]
     init: Process,
+    #[serde(rename = "boot_id")]
     boot_id: String,
+    #[serde(rename = "attempt_dir")]
     attempt_dir: PathBuf,
 }
 
@@ -67,8 +73,10 @@ pub struct FenceGuard {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct FenceRecord {
+pub struct FenceRecord {
+    #[serde(rename = "fence")]
     fence: Fence,
+    #[serde(rename = "deadline")]
     deadline: Option<Deadline>,
 }
 

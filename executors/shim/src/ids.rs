@@ -39,7 +39,9 @@ const LOCK_DIR: &str = "/run/berth-id-ranges";
 /// A user and a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
+    #[serde(rename = "user")]
     pub user: u32,
+    #[serde(rename = "group")]
     pub group: u32,
 }
 

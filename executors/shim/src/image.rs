@@ -98,9 +98,12 @@ pub enum Source {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
     /// The digest of the index, or of the manifest if there is none, or the ID of a local image.
+    #[serde(rename = "digest")]
     pub digest: String,
+    #[serde(rename = "config")]
     pub config: ImageConfig,
     /// From the lowest to the highest.
+    #[serde(rename = "layers")]
     pub layers: Vec<Layer>,
 }
 
@@ -108,26 +111,37 @@ pub struct Image {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageConfig {
     /// `USER` or `USER:GROUP`, each a name or a number.
+    #[serde(rename = "user")]
     pub user: String,
     /// Entries of the form `NAME=VALUE`.
+    #[serde(rename = "env")]
     pub env: Vec<String>,
+    #[serde(rename = "entrypoint")]
     pub entrypoint: Vec<String>,
+    #[serde(rename = "command")]
     pub command: Vec<String>,
+    #[serde(rename = "work_dir")]
     pub work_dir: String,
     /// A name such as `SIGQUIT`, or a number.
+    #[serde(rename = "stop_signal")]
     pub stop_signal: String,
     /// The paths of `VOLUME` instructions, which need not exist in any layer.
+    #[serde(rename = "volumes")]
     pub volumes: Vec<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layer {
+    #[serde(rename = "digest")]
     pub digest: String,
     /// The digest that the image's configuration claims for the decompressed layer.
+    #[serde(rename = "diff_id")]
     pub diff_id: Option<String>,
     /// The size of the download.
+    #[serde(rename = "bytes")]
     pub bytes: u64,
     /// The layer's name in an archive from `docker save`.
+    #[serde(rename = "path")]
     pub path: Option<String>,
 }
 
@@ -149,17 +163,22 @@ pub struct UnpackedLayer {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayerInfo {
     /// The approximate size on disk.
+    #[serde(rename = "bytes")]
     pub bytes: u64,
     /// The number of files and directories.
+    #[serde(rename = "files")]
     pub files: u64,
     /// The large IDs that this layer and the layers below use.
+    #[serde(rename = "large_ids")]
     pub large_ids: LargeIds,
 }
 
 /// The text of an image's `/etc/passwd` and `/etc/group`. A missing file is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserDatabases {
+    #[serde(rename = "passwd")]
     pub passwd: String,
+    #[serde(rename = "group")]
     pub group: String,
 }
 

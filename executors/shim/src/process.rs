@@ -15,8 +15,10 @@ use crate::{fault, sys};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Process {
     /// The PID in the agent's PID namespace.
+    #[serde(rename = "pid")]
     pub pid: i32,
     /// Start time in clock ticks since boot.
+    #[serde(rename = "start_ticks")]
     pub start_ticks: u64,
 }
 

@@ -9,9 +9,9 @@
 //! result once a second. The agent reads it with `Progress::load`.
 
 use std::collections::VecDeque;
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use berth_mask::Matcher;
 use serde::{Deserialize, Serialize};
@@ -53,20 +53,28 @@ const SAMPLE_INTERVAL_MS: u64 = 2_000;
 /// The current progress of a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
+    #[serde(rename = "done")]
     pub done: u64,
     /// The total amount of work, or `None` if it is unknown.
+    #[serde(rename = "total")]
     pub total: Option<u64>,
     /// The unit of `done` and `total`, such as `rows`. If it is `bytes`, the values are displayed as sizes.
+    #[serde(rename = "unit")]
     pub unit: String,
     /// A description of the current activity.
+    #[serde(rename = "note")]
     pub note: String,
     /// The keyword for the state of a `remote` task's job, which the agent interprets.
+    #[serde(rename = "remote_job")]
     pub remote_job: Option<String>,
     /// The latest value of each custom metric.
+    #[serde(rename = "metrics")]
     pub metrics: Vec<(String, String)>,
     /// Recent rate in units per 1,000 seconds; `None` until it is known.
+    #[serde(rename = "per_1000_s")]
     pub per_1000_s: Option<u64>,
     /// Wall-clock time of the last update.
+    #[serde(rename = "changed_ms")]
     pub changed_ms: u64,
 }
 
@@ -76,8 +84,11 @@ impl Record for Progress {
 
 impl Progress {
     /// Reads the latest progress of the attempt in `dir`, or returns `None` if it has reported none.
-    pub fn load(dir: &Path) -> Option<Progress> {
-        Progress::read(&dir.join(PROGRESS_FILE)).ok().flatten()
+    ///
+    /// # Errors
+    /// See [`Record::find`].
+    pub fn load(dir: &Path) -> io::Result<Option<Progress>> {
+        Progress::find(&dir.join(PROGRESS_FILE))
     }
 
     fn count_dropped_value(&mut self) {
@@ -257,10 +268,11 @@ pub struct Tracker {
 }
 
 impl Tracker {
-    /// Creates a tracker that starts from the progress saved in `dir`, if any.
+    /// Creates a tracker that starts from the progress saved in `dir`. The task's next report replaces what cannot be
+    /// read.
     pub fn resume(dir: &Path) -> Tracker {
-        let current = Progress::load(dir).unwrap_or_default();
-        let notified = Notified::load(dir);
+        let current = Progress::load(dir).unwrap_or_default().unwrap_or_default();
+        let notified = Notified::load(dir).unwrap_or_default();
         Tracker { current, notified, notified_saved: notified, ..Tracker::default() }
     }
 
@@ -381,7 +393,7 @@ impl Tracker {
     }
 }
 
-fn replace(dir: &Path, name: &str, record: &impl Record) -> std::io::Result<()> {
+fn replace(dir: &Path, name: &str, record: &impl Record) -> io::Result<()> {
     let temp = dir.join("progress.tmp");
     fs::write(&temp, record.encode())?;
     fs::rename(temp, dir.join(name))

@@ -7,7 +7,7 @@ pub use crate::fault::FailureSource;
 pub use container_spec::{ContainerSpec, FileMount, PortForward};
 pub use disconnect::{Contact, ContainerTimeout};
 pub use exit::{ExitRecord, LogEnds, Outcome};
-pub use format::{Error, Record};
+pub use format::{Error, Record, is_unsupported};
 pub use launch_spec::{
     BuildSpec, DisconnectSpec, FileSource, FileSpec, LaunchSpec, LogSizes, Part, StopSpec,
 };

@@ -341,8 +341,10 @@ async fn readable(socket: Option<&UnixDatagram>) -> &UnixDatagram {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Position {
     /// The engine's timestamp of the message, in nanoseconds since the epoch; 0 before the first message.
+    #[serde(rename = "time")]
     time: i64,
     /// The offset of the first message with this timestamp.
+    #[serde(rename = "offset")]
     offset: u64,
 }
 

@@ -65,11 +65,15 @@ const CONNECTIONS_DIR: &str = "../connections";
 /// Records that an attempt holds a token of a node identity, with all that is needed to renew the token.
 #[derive(Debug, Serialize, Deserialize)]
 struct TokenGrant {
+    #[serde(rename = "tenant")]
     tenant: String,
+    #[serde(rename = "identity")]
     identity: String,
     /// The connection's kind.
+    #[serde(rename = "kind")]
     kind: String,
     /// The position of the token's file in the launch spec.
+    #[serde(rename = "file")]
     file: usize,
 }
 

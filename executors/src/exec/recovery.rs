@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 use berth_shim::control::Client;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{
-    ExitRecord, FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, RUN_FILE, Record, RunRecord,
+    self, ExitRecord, FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, RUN_FILE, Record, RunRecord,
 };
 use berth_shim::{clock, fault};
 use berth_types::time::Timestamp;
@@ -122,7 +122,7 @@ pub(super) fn recover(
             let recovery = if launch.boot_id == host.boot_id {
                 recover_one(host, watcher, &launch).unwrap_or(Recovery::Pending)
             } else {
-                fault::retry(|| recover_one(host, watcher, &launch))?
+                recover_from_earlier_boot(host, watcher, &launch)?
             };
             match recovery {
                 Recovery::Found(recovered) => found.push(recovered),
@@ -176,7 +176,14 @@ fn reclaim_resources(host: &Host, known: &[Launch]) -> io::Result<()> {
     // Give each remaining slot to one of the finished attempts that used it, so that it is cleaned up exactly once.
     let mut taken = host.slots.names();
     for launch in known.iter().filter(|launch| host.slots.held_by(&launch.name).is_none()) {
-        let spec = read_spec(launch)?;
+        // These attempts have no processes, so an unsupported spec need not keep the agent from starting.
+        let spec = match read_spec(launch) {
+            Err(error) if record::is_unsupported(&error) => {
+                tracing::warn!(attempt = launch.name, %error, "cannot tell which slot the attempt has used");
+                None
+            }
+            spec => spec?,
+        };
         let slot = spec.as_ref().map_or_else(|| HeldSlot::named(&launch.name), HeldSlot::of);
         if taken.insert(slot.name.clone()) {
             host.slots.hold(&launch.name, slot);
@@ -200,6 +207,20 @@ enum Recovery<T> {
     NoRecord,
     /// The attempt must be polled again.
     Pending,
+}
+
+/// Recovers an attempt that cannot have processes. If this release cannot read its records, it fails with that cause.
+fn recover_from_earlier_boot(
+    host: &Host,
+    watcher: &WatcherHandle,
+    launch: &Launch,
+) -> io::Result<Recovery<Recovered>> {
+    match fault::retry(|| recover_one(host, watcher, launch)) {
+        Err(error) if record::is_unsupported(&error) => {
+            Ok(Recovery::Found(finished(host, watcher, launch, exit::unreadable(&error, None))))
+        }
+        recovery => recovery,
+    }
 }
 
 fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> io::Result<Recovery<Recovered>> {

@@ -15,7 +15,6 @@ use std::time::Instant;
 
 use berth_shim::fence::was_fenced;
 use berth_shim::log::masking::REJECTED_OUTPUT;
-use berth_shim::progress::PROGRESS_FILE;
 use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
 use berth_shim::{clock, fault};
@@ -180,7 +179,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> io::Result<AttemptResult> {
 
 /// Reads the attempt's last reported progress.
 fn progress(dir: &Path) -> io::Result<Option<Progress>> {
-    let reported = berth_shim::progress::Progress::find(&dir.join(PROGRESS_FILE))?;
+    let reported = berth_shim::progress::Progress::load(dir)?;
     Ok(reported.map(|reported| Progress {
         done: reported.done,
         total: reported.total,

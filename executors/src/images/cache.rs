@@ -37,8 +37,10 @@ const USERS_FILE: &str = "users.json";
 /// An image whose layers may or may not be in the cache.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Description {
+    #[serde(rename = "image")]
     pub(super) image: Image,
     /// True if the operator has provided the image.
+    #[serde(rename = "is_local")]
     pub(super) is_local: bool,
 }
 

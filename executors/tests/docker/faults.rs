@@ -76,7 +76,9 @@ fn container_reports_progress_on_socket_it_cannot_replace() {
         task.send_to(b"{\"done\":7,\"total\":9}", launch.dir.join("said/sock")).is_ok()
     });
     wait_for("the progress update", || {
-        Progress::load(&launch.dir).is_some_and(|progress| (progress.done, progress.total) == (7, Some(9)))
+        Progress::load(&launch.dir)
+            .unwrap()
+            .is_some_and(|progress| (progress.done, progress.total) == (7, Some(9)))
     });
     kill(&fixture, &launch);
 }

@@ -243,7 +243,10 @@ impl InspectHandler {
             let used = inspector.usage(running()).await;
 
             // Blocking is acceptable here: the files are small, and are in memory or were written recently.
-            let mut reported = Progress::load(&location.dir).map(progress);
+            let mut reported = match Progress::load(&location.dir) {
+                Ok(reported) => reported.map(progress),
+                Err(error) => Some(progress(Progress { note: error.to_string(), ..Progress::default() })),
+            };
             if matches!(inspector.is_frozen(running()), Ok(true)) {
                 FROZEN_NOTE.clone_into(&mut reported.get_or_insert_default().note);
             }

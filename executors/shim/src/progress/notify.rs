@@ -1,6 +1,7 @@
 //! The readiness and watchdog messages of sd_notify(3). They are stored in a file, so that a restarted agent still
 //! knows of a `READY=1` that the task sent only once.
 
+use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -12,8 +13,10 @@ pub(super) const NOTIFY_FILE: &str = "notify.rec";
 /// What a task has said about its own health.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notified {
+    #[serde(rename = "ready")]
     pub ready: bool,
     /// The time of the last `READY=1` or `WATCHDOG=1`, on the boot clock.
+    #[serde(rename = "alive_boot_ms")]
     pub alive_boot_ms: u64,
 }
 
@@ -22,8 +25,11 @@ impl Notified {
     pub const LAG_MS: u64 = super::SAVE_INTERVAL_MS;
 
     /// Reads the state of the attempt in `dir`.
-    pub fn load(dir: &Path) -> Notified {
-        Notified::read(&dir.join(NOTIFY_FILE)).ok().flatten().unwrap_or_default()
+    ///
+    /// # Errors
+    /// See [`Record::find`].
+    pub fn load(dir: &Path) -> io::Result<Notified> {
+        Ok(Notified::find(&dir.join(NOTIFY_FILE))?.unwrap_or_default())
     }
 
     pub(super) fn apply(&mut self, datagram: &str, boot_ms: u64) {

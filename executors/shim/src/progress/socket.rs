@@ -114,7 +114,7 @@ mod tests {
 
         socket.receive();
         socket.save(true);
-        let progress = Progress::load(dir.path()).unwrap();
+        let progress = Progress::load(dir.path()).unwrap().unwrap();
         assert_eq!((progress.done, progress.total, progress.note.as_str()), (4, Some(9), "up"));
         assert!(Tracker::resume(dir.path()).notified.ready);
     }

@@ -68,7 +68,7 @@ fn record_round_trips_within_limits() {
     tracker.apply(update(&format!("1/2 {}", "\u{fc}".repeat(400))).with(Some("rows".into()), metrics));
     assert_eq!(tracker.due_in_ms(), Some(0));
     tracker.save(dir.path(), false);
-    let read = Progress::load(dir.path()).unwrap();
+    let read = Progress::load(dir.path()).unwrap().unwrap();
     assert_eq!(read, tracker.current);
     assert_eq!((read.note.len(), read.unit.as_str()), (NOTE_MAX, "rows"));
 
@@ -76,9 +76,9 @@ fn record_round_trips_within_limits() {
     assert_eq!(read.metrics[METRICS_MAX..], [(DROPPED_METRIC.to_owned(), "20".to_owned())]);
     tracker.apply(update("2/2"));
     tracker.save(dir.path(), false);
-    assert_eq!(Progress::load(dir.path()).unwrap().done, 1, "writes are limited to one per second");
+    assert_eq!(Progress::load(dir.path()).unwrap().unwrap().done, 1, "writes are limited to one per second");
     tracker.save(dir.path(), true);
-    assert_eq!(Progress::load(dir.path()).unwrap().done, 2);
+    assert_eq!(Progress::load(dir.path()).unwrap().unwrap().done, 2);
     assert_eq!(Tracker::resume(dir.path()).current.done, 2);
 }
 
@@ -99,5 +99,5 @@ fn state_of_a_remote_job_outlasts_later_notes() {
     tracker.receive(r#"{"remote_job": "submitted"}"#);
     tracker.receive(r#"{"note": "cannot look up the job"}"#);
     tracker.save(dir.path(), true);
-    assert_eq!(Progress::load(dir.path()).unwrap().remote_job.as_deref(), Some("submitted"));
+    assert_eq!(Progress::load(dir.path()).unwrap().unwrap().remote_job.as_deref(), Some("submitted"));
 }

@@ -10,40 +10,64 @@ use crate::fault::FailureSource;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// Exited with this code.
+    #[serde(rename = "Exited")]
     Exited(i32),
     /// Killed by this signal.
+    #[serde(rename = "Signaled")]
     Signaled(i32),
     /// Stopped because its disconnect timeout expired, or because its host or container engine went down.
+    #[serde(rename = "Disconnected")]
     Disconnected,
     /// Ended, but the node cannot tell how, or cannot make the task's files durable.
-    Failed { cause: String },
+    #[serde(rename = "Failed")]
+    Failed {
+        #[serde(rename = "cause")]
+        cause: String,
+    },
     /// Failed to start.
-    NotStarted { cause: String, source: FailureSource },
+    #[serde(rename = "NotStarted")]
+    NotStarted {
+        #[serde(rename = "cause")]
+        cause: String,
+        #[serde(rename = "source")]
+        source: FailureSource,
+    },
 }
 
 /// The authoritative result of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
+    #[serde(rename = "outcome")]
     pub outcome: Outcome,
     /// The OOM killer killed one of the task's processes.
+    #[serde(rename = "oom")]
     pub oom: bool,
     /// Start time in Unix milliseconds; `None` if the task never started.
+    #[serde(rename = "started_ms")]
     pub started_ms: Option<u64>,
     /// Finish time in Unix milliseconds.
+    #[serde(rename = "finished_ms")]
     pub finished_ms: u64,
     /// Run time in milliseconds, measured on the boot clock.
+    #[serde(rename = "ran_ms")]
     pub ran_ms: u64,
     /// Peak memory usage in bytes; 0 if unknown.
+    #[serde(rename = "memory_peak")]
     pub memory_peak: u64,
     /// CPU time in milliseconds; 0 if unknown.
+    #[serde(rename = "cpu_ms")]
     pub cpu_ms: u64,
     /// Bytes of output that could not be written to the log, or were rotated away before they were uploaded.
+    #[serde(rename = "log_lost")]
     pub log_lost: u64,
     /// Some of the task's processes survived SIGKILL and may still exist.
+    #[serde(rename = "has_survivors")]
     pub has_survivors: bool,
     /// The task exited after being asked to stop, so exit code 0 does not mean that its work is complete.
+    #[serde(rename = "stopped")]
     pub stopped: bool,
     /// The final lengths of the output streams, including lost bytes.
+    #[serde(rename = "log_ends")]
     pub log_ends: LogEnds,
 }
 
@@ -84,7 +108,9 @@ impl ExitRecord {
 /// Total bytes that a task wrote to each stream, including lost ones; `None` if not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnds {
+    #[serde(rename = "stdout")]
     pub stdout: Option<u64>,
+    #[serde(rename = "stderr")]
     pub stderr: Option<u64>,
 }
 

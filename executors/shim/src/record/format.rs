@@ -6,7 +6,8 @@
 //! ```
 //! The header line holds the format version, the record kind, and the length and CRC-32C of the body. A file
 //! torn by a crash fails the check and is treated as missing. Unknown fields are ignored, so that an older
-//! agent can read a newer shim's records.
+//! agent can read a newer shim's records. Shims outlive an upgrade, so `serde(rename)` pins every stored name, and a new
+//! field needs a default.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -84,17 +85,21 @@ pub trait Record: Serialize + DeserializeOwned {
         }
     }
 
-    /// Like [`Record::read`], but also returns `None` for a record that this release cannot use, which no later read
-    /// would change.
+    /// Like [`Record::read`], with an error that names the file.
     ///
     /// # Errors
-    /// Returns an error that names the file if it cannot be read.
+    /// Returns an error if the file cannot be read. It satisfies [`is_unsupported`] if the record is intact.
     fn find(path: &Path) -> io::Result<Option<Self>> {
-        match Self::read(path) {
-            Ok(record) => Ok(record),
-            Err(Error::Io(error)) => Err(with_context(format!("cannot read {}", path.display()), error)),
-            Err(Error::Torn | Error::Kind { .. } | Error::Invalid { .. }) => Ok(None),
-        }
+        Self::read(path).map_err(|error| {
+            let cause = match error {
+                Error::Io(error) => error,
+                Error::Torn | Error::Kind { .. } | Error::Invalid { .. } => {
+                    let message = format!("{error}; start the release that wrote it");
+                    io::Error::new(io::ErrorKind::InvalidData, message)
+                }
+            };
+            with_context(format!("cannot read {}", path.display()), cause)
+        })
     }
 
     /// Writes the file in place and fsyncs it. A crash during the write leaves a torn file.
@@ -117,6 +122,11 @@ pub trait Record: Serialize + DeserializeOwned {
         fs::rename(&temp, path)?;
         sync_parent(path)
     }
+}
+
+/// Returns true if an error is about an intact record that this release cannot use, which no later read would change.
+pub fn is_unsupported(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
 }
 
 /// Creates or truncates a file with mode 0600.

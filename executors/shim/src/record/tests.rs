@@ -151,6 +151,25 @@ fn rejects_other_record_kind() {
     assert!(matches!(ExitRecord::decode(&sample_spec().encode()), Err(Error::Kind { .. })));
 }
 
+#[test]
+fn only_a_missing_or_torn_record_is_absent() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(RUN_FILE);
+    assert_eq!(RunRecord::find(&path).unwrap(), None);
+
+    let intact = |version: u32, body: &str| {
+        format!("berth-record {version} run {} {:08x}\n{body}", body.len(), crc32c::crc32c(body.as_bytes()))
+    };
+    fs::write(&path, intact(2, "{}").trim_end_matches('}')).unwrap();
+    assert_eq!(RunRecord::find(&path).unwrap(), None);
+
+    for content in [intact(2, "{}").into_bytes(), intact(3, "{}").into_bytes(), sample_spec().encode()] {
+        fs::write(&path, content).unwrap();
+        let error = RunRecord::find(&path).unwrap_err();
+        assert!(is_unsupported(&error) && error.to_string().contains(RUN_FILE), "{error}");
+    }
+}
+
 /// A launch spec with arbitrary fields.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Untyped(serde_json::Value);

@@ -18,14 +18,19 @@ const FILE: &str = "container.rec";
 /// The record whose existence marks an attempt as started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ContainerRecord {
+    #[serde(rename = "container")]
     pub(crate) container: String,
     /// Host boot ID when the record was created, if known.
+    #[serde(rename = "boot_id")]
     pub(crate) boot_id: Option<String>,
     /// Time at which the container started running, if known.
+    #[serde(rename = "started")]
     pub(crate) started: Option<Timestamp>,
     /// True if the container has been asked to stop.
+    #[serde(rename = "stopped")]
     pub(crate) stopped: bool,
     /// Host ports published for the container.
+    #[serde(rename = "ports")]
     pub(crate) ports: Vec<PublishedPort>,
 }
 

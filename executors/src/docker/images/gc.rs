@@ -37,15 +37,21 @@ pub struct ImageConfig {
 /// The contents of an image's tracking file.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(in crate::docker) struct PulledImage {
+    #[serde(rename = "id")]
     pub(in crate::docker) id: String,
+    #[serde(rename = "digest")]
     pub(super) digest: String,
+    #[serde(rename = "bytes")]
     pub(super) bytes: u64,
     /// True if the image was pulled without credentials, from a registry that all tenants may use. An erasure
     /// may then leave it to an operator who uses it.
+    #[serde(rename = "is_public")]
     pub(in crate::docker) is_public: bool,
     /// The tenants that have pulled the image, each by its name and ID.
+    #[serde(rename = "tenants")]
     pub(in crate::docker) tenants: BTreeSet<String>,
     /// False if the name was on the node before the agent first pulled it.
+    #[serde(rename = "is_removable")]
     pub(in crate::docker) is_removable: bool,
 }
 

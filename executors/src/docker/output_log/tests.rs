@@ -85,7 +85,7 @@ fn replayed_progress_is_counted_once() {
     first.append(stdout_message(1, "::berth progress 1/2::\n"));
     first.append(stdout_message(2, "::berth progress 2/2 done::\n"));
     first.progress.save(home.path(), true);
-    let found = berth_shim::progress::Progress::load(home.path()).unwrap();
+    let found = berth_shim::progress::Progress::load(home.path()).unwrap().unwrap();
     assert_eq!((found.done, found.total, found.note.as_str()), (2, Some(2), "done"));
 }
 

@@ -164,7 +164,7 @@ fn forged_or_interrupted_layer_is_never_used() {
         let mut layers = fs::read_dir(launch.dir.join("pull")).into_iter().flatten().flatten();
         layers.any(|layer| layer.path().join("files/filler").exists())
     });
-    assert!(Progress::load(&launch.dir).is_some());
+    assert!(Progress::load(&launch.dir).unwrap().is_some());
     // This kills the helpers with SIGKILL.
     pull.abort();
 

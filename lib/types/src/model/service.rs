@@ -234,11 +234,15 @@ impl HealthStatus {
 /// The exits of an attempt's processes, after each of which its node restarts it (`docs/design/services.md#restarts`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crashes {
+    #[serde(rename = "total")]
     pub total: u32,
     /// Those since a process was last ready for [`Restart::RESET_AFTER`](crate::job_spec::Restart::RESET_AFTER).
+    #[serde(rename = "consecutive")]
     pub consecutive: u32,
+    #[serde(rename = "last")]
     pub last: ProcessExit,
     /// Whether the attempt has no process, and waits for its restart.
+    #[serde(rename = "in_backoff")]
     pub in_backoff: bool,
 }
 
@@ -263,8 +267,11 @@ impl Crashes {
 /// How a process has ended on its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProcessExit {
+    #[serde(rename = "Code")]
     Code(i32),
+    #[serde(rename = "Signal")]
     Signal(i32),
+    #[serde(rename = "OutOfMemory")]
     OutOfMemory,
 }
 

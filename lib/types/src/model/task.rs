@@ -331,7 +331,9 @@ impl Progress {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishedPort {
     /// The name of the port in the spec.
+    #[serde(rename = "name")]
     pub name: String,
+    #[serde(rename = "port")]
     pub port: u16,
 }
 
