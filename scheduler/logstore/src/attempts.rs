@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::Catalog;
-use crate::chunk::Source;
+use crate::chunk::{Error, Source};
 use crate::segment::RetentionGroup;
 use crate::segment::list::{self, Row, TaskTag};
 
@@ -23,8 +23,13 @@ pub struct AttemptFilter<'a> {
 impl AttemptFilter<'_> {
     /// Returns one source for each matching attempt that has stored output, in order of placement. Reads at most one
     /// chunk per stream, and returns `None` if there are more than `streams_max` streams.
-    pub fn find(&self, catalog: &Catalog, streams_max: usize) -> Option<Vec<Source>> {
+    ///
+    /// # Errors
+    /// Fails if a chunk or a segment that may have such output cannot be read.
+    pub fn find(&self, catalog: &Catalog, streams_max: usize) -> Result<Option<Vec<Source>>, Error> {
         let group = RetentionGroup::Output(self.tenant_key.to_owned());
+        catalog.check_listed(&group)?;
+
         let may_match = TaskTag::matcher(self.run, self.task, self.index);
         let segments = catalog
             .segments()
@@ -39,20 +44,20 @@ impl AttemptFilter<'_> {
                     chunks.insert((segment.name.id, start, end));
                 }
                 if streams.len() > streams_max {
-                    return None;
+                    return Ok(None);
                 }
             }
         }
 
         let mut attempts = BTreeMap::new();
         for (segment, start, end) in chunks {
-            for fragment in catalog.chunk(segment, start, end).unwrap_or_default().fragments {
+            for fragment in catalog.chunk(segment, start, end)?.unwrap_or_default().fragments {
                 if self.matches(&fragment.source) {
                     attempts.insert(fragment.source.attempt_handle, fragment.source);
                 }
             }
         }
-        Some(attempts.into_values().collect())
+        Ok(Some(attempts.into_values().collect()))
     }
 
     fn matches(&self, source: &Source) -> bool {
@@ -85,7 +90,8 @@ mod tests {
         let handles = |filter: AttemptFilter<'_>, streams_max: usize| -> Option<Vec<u64>> {
             Some(
                 filter
-                    .find(store.catalog(), streams_max)?
+                    .find(store.catalog(), streams_max)
+                    .unwrap()?
                     .iter()
                     .map(|source| source.attempt_handle)
                     .collect(),

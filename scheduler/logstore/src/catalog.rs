@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::chunk::{Chunk, Weight};
+use crate::chunk::{Chunk, Error, Weight};
 use crate::segment::{ChunkEntry, Reader, RetentionGroup, SegmentId, SegmentName, list};
 
 /// An immutable list of log segments that is cheap to clone. The segment files can be deleted at any time, in
@@ -101,9 +101,23 @@ impl Catalog {
     }
 
     /// Reads the chunk at `start..end` of a segment. Returns `None` if it is deleted or corrupt.
-    pub fn chunk(&self, segment: SegmentId, start: u32, end: u32) -> Option<Chunk> {
-        let segment = self.segment(segment).filter(|segment| end <= segment.last.end)?;
-        Reader::open(&self.dir, &segment.name).ok()?.chunk(start, end)
+    ///
+    /// # Errors
+    /// See [`Reader::chunk`].
+    pub fn chunk(&self, segment: SegmentId, start: u32, end: u32) -> Result<Option<Chunk>, Error> {
+        let Some(segment) = self.segment(segment).filter(|segment| end <= segment.last.end) else {
+            return Ok(None);
+        };
+        let Ok(reader) = Reader::open(&self.dir, &segment.name) else { return Ok(None) };
+        reader.chunk(start, end)
+    }
+
+    /// Fails if a segment of the group is stored but not listed, so that it may have whatever seems to be missing.
+    pub(crate) fn check_listed(&self, group: &RetentionGroup) -> Result<(), Error> {
+        match self.unreadable.values().find(|name| name.group == *group) {
+            Some(name) => Err(Error::UnreadableSegment(name.to_string())),
+            None => Ok(()),
+        }
     }
 
     /// Returns the compressed chunks that start within `bytes` bytes of offset `from`, for replication.

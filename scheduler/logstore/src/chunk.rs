@@ -20,6 +20,15 @@ const LINE_WEIGHT: usize = 32;
 /// to index.
 pub type Weight = u64;
 
+/// Output is stored, but cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot decode a stored chunk of the log ({0}); use the release that wrote it, or a later one")]
+    Unsupported(#[from] prost::DecodeError),
+    #[error("cannot read the log segment {0}; the server's own log has the cause")]
+    UnreadableSegment(String),
+}
+
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Chunk {
     #[prost(message, repeated, tag = "1")]
@@ -163,9 +172,10 @@ impl Chunk {
         compressor.compress(&self.encode_to_vec())
     }
 
-    /// Decompresses and decodes a chunk. Returns `None` if the data is corrupt.
-    pub(crate) fn decompress(compressed: &[u8]) -> Option<Chunk> {
-        let encoded = zstd::bulk::decompress(compressed, DECOMPRESSED_BYTES_MAX).ok()?;
-        Chunk::decode(encoded.as_slice()).ok()
+    /// Decompresses and decodes a chunk. Returns `None` if the data is corrupt, and an error if it is intact but not a
+    /// chunk that this release can read.
+    pub(crate) fn decompress(compressed: &[u8]) -> Result<Option<Chunk>, Error> {
+        let Ok(encoded) = zstd::bulk::decompress(compressed, DECOMPRESSED_BYTES_MAX) else { return Ok(None) };
+        Ok(Some(Chunk::decode(encoded.as_slice())?))
     }
 }

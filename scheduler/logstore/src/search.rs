@@ -75,7 +75,7 @@ pub fn complete(catalog: &Catalog, request: &IndexRequest, response: IndexRespon
                 break;
             }
 
-            let Some(chunk) = reader.chunk(entry.start, entry.end) else {
+            let Ok(Some(chunk)) = reader.chunk(entry.start, entry.end) else {
                 unreadable.push(&segment.name);
                 continue;
             };
@@ -125,7 +125,7 @@ impl<'a> Hits<'a> {
         let segment = self.catalog.segment(id.segment).filter(|segment| id.end <= segment.last.end)?;
 
         if self.cached.as_ref().is_none_or(|(position, _)| *position != (id.segment, id.start)) {
-            let Some(chunk) = self.catalog.chunk(id.segment, id.start, id.end) else {
+            let Ok(Some(chunk)) = self.catalog.chunk(id.segment, id.start, id.end) else {
                 self.has_unreadable |= !self.catalog.is_deleted(&segment.name);
                 return None;
             };

@@ -15,7 +15,7 @@ pub use list::ChunkEntry;
 pub(crate) use name::split_tenant_key;
 pub use name::{RetentionGroup, SegmentId, SegmentName, tenant_key};
 
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, Error};
 
 /// Reads the chunks of one segment. It keeps working after the file is deleted.
 #[derive(Debug)]
@@ -34,20 +34,23 @@ impl Reader {
     }
 
     /// Reads the chunk at `start..end`. Returns `None` and logs a warning if it is unreadable or corrupt.
-    pub fn chunk(&self, start: u32, end: u32) -> Option<Chunk> {
+    ///
+    /// # Errors
+    /// Fails if the chunk is intact, but this release cannot decode it.
+    pub fn chunk(&self, start: u32, end: u32) -> Result<Option<Chunk>, Error> {
         let raw = match self.raw(start, end) {
             Ok(raw) => raw,
             Err(error) => {
                 tracing::warn!(segment = %self.name, offset = start, %error, "cannot read a log chunk");
-                return None;
+                return Ok(None);
             }
         };
 
-        let chunk = Chunk::decompress(&raw);
+        let chunk = Chunk::decompress(&raw)?;
         if chunk.is_none() {
             tracing::warn!(segment = %self.name, offset = start, "corrupt log chunk");
         }
-        chunk
+        Ok(chunk)
     }
 
     pub(crate) fn raw(&self, start: u32, end: u32) -> io::Result<Vec<u8>> {

@@ -107,7 +107,7 @@ impl Store {
     /// ends at that offset.
     ///
     /// # Errors
-    /// Fails on I/O errors, or if the local replica was deleted externally.
+    /// Fails on I/O errors, if the local replica was deleted externally, or if an intact chunk cannot be decoded.
     pub fn extend(&mut self, name: SegmentName, from: u32, compressed: Vec<Vec<u8>>) -> io::Result<()> {
         // Drop an externally deleted segment from the catalog, so that it is replicated again from the start.
         let dir = &self.catalog.dir;
@@ -126,10 +126,11 @@ impl Store {
         // A corrupt chunk is stored anyway, and listed as empty, so that the offsets match those of the
         // original.
         let decoded = compressed.into_iter().map(|compressed| {
-            let chunk = Chunk::decompress(&compressed).unwrap_or_default();
-            (compressed, chunk)
+            let chunk = Chunk::decompress(&compressed).map_err(io::Error::other)?;
+            Ok((compressed, chunk.unwrap_or_default()))
         });
-        self.append(name, decoded)
+        let decoded: Vec<_> = decoded.collect::<io::Result<_>>()?;
+        self.append(name, decoded.into_iter())
     }
 
     /// Deletes the segments that exceed the limits. Logs use at most a quarter of the disk. When space is

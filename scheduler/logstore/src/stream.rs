@@ -11,7 +11,7 @@
 use std::ops::Range;
 
 use crate::catalog::Catalog;
-use crate::chunk::{Fragment, Source};
+use crate::chunk::{Error, Fragment, Source};
 use crate::segment::list::{self, Row};
 use crate::segment::{RetentionGroup, SegmentId};
 
@@ -19,6 +19,7 @@ use crate::segment::{RetentionGroup, SegmentId};
 #[derive(Debug, Clone)]
 pub struct Stream {
     catalog: Catalog,
+    group: RetentionGroup,
     source: Source,
     /// Sorted by stream offset.
     spans: Vec<Span>,
@@ -60,7 +61,7 @@ impl Stream {
         }
 
         spans.sort_by_key(|span| (span.offsets.start, span.offsets.end));
-        Stream { catalog: catalog.clone(), source: source.clone(), spans }
+        Stream { catalog: catalog.clone(), group, source: source.clone(), spans }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -127,10 +128,25 @@ impl Stream {
             .map_or(0, |fragment| fragment.end())
     }
 
-    /// Returns this stream's fragments in one chunk, or none if the chunk is deleted or unreadable.
+    /// Checks that the bytes at `offsets`, which a reader has not received, are really lost.
+    ///
+    /// # Errors
+    /// Fails if they may be stored in a chunk or a segment that cannot be read.
+    pub fn check_gap(&self, offsets: Range<u64>) -> Result<(), Error> {
+        for span in &self.spans {
+            if span.offsets.start < offsets.end && offsets.start < span.offsets.end {
+                self.catalog.chunk(span.segment, span.chunk.start, span.chunk.end)?;
+            }
+        }
+        self.catalog.check_listed(&self.group)
+    }
+
+    /// Returns this stream's fragments in one chunk. One that is deleted or unreadable leaves a gap, for
+    /// [`Stream::check_gap`].
     fn fragments(&self, span: &Span) -> Vec<Fragment> {
-        let mut chunk =
-            self.catalog.chunk(span.segment, span.chunk.start, span.chunk.end).unwrap_or_default();
+        let Ok(Some(mut chunk)) = self.catalog.chunk(span.segment, span.chunk.start, span.chunk.end) else {
+            return Vec::new();
+        };
 
         // Segments imported from another cluster may use the same handle for a different attempt.
         let is_same_stream =

@@ -147,7 +147,7 @@ impl Indexer {
             if entry.start != from {
                 break;
             }
-            let Some(chunk) = reader.chunk(entry.start, entry.end) else { break };
+            let Ok(Some(chunk)) = reader.chunk(entry.start, entry.end) else { break };
             from = entry.end;
 
             for (id, line) in LogLine::all(&segment.name, entry, &chunk) {

@@ -314,3 +314,8 @@ fn frame_to_chunk(frame: agent::LogFrame, locator: &v1::LogLocator) -> Result<v1
         }
     }
 }
+
+/// Reports output that is stored but cannot be read. Unlike `LogsUnavailable`, this does not make a client wait for it.
+pub(super) fn unreadable_log(error: &berth_logstore::chunk::Error) -> Status {
+    error_status(ErrorCode::Internal, error.to_string())
+}

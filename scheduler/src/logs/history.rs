@@ -97,6 +97,7 @@ fn drop_stored(retention_groups: &mut BTreeMap<RetentionGroup, Vec<Fragment>>, c
 
         let index = catalog
             .chunk(name.id, last.start, last.end)
+            .unwrap_or_default()
             .and_then(|chunk| Some(chunk.fragments.last()?.offset));
         pieces.retain(|piece| (piece.time_ms, Some(piece.offset)) > (last.newest_ms, index));
     }

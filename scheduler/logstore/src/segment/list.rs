@@ -159,7 +159,7 @@ pub(crate) fn add(
 
 /// Rebuilds the chunk list of a segment and returns it with its last entry. A corrupt region between chunks
 /// is listed as an empty chunk, so that all replicas keep the same offsets. A torn write at the end is left
-/// out.
+/// out. Fails if an intact chunk cannot be decoded, because nobody could find its lines through the list.
 pub(crate) fn rebuild(segment: &[u8]) -> io::Result<(Vec<u8>, ChunkEntry)> {
     let mut rows = Vec::new();
     let mut last = ChunkEntry::default();
@@ -167,7 +167,8 @@ pub(crate) fn rebuild(segment: &[u8]) -> io::Result<(Vec<u8>, ChunkEntry)> {
         // The magic number can also occur by chance, inside the previous chunk or in a corrupt region.
         let Some(corrupt_len) = start.checked_sub(last.end as usize) else { continue };
         let Ok(length) = zstd::zstd_safe::find_frame_compressed_size(&segment[start..]) else { continue };
-        let Some(chunk) = Chunk::decompress(&segment[start..start + length]) else { continue };
+        let chunk = Chunk::decompress(&segment[start..start + length]).map_err(io::Error::other)?;
+        let Some(chunk) = chunk else { continue };
 
         if corrupt_len > 0 {
             last = add(&mut rows, last, &Chunk::default(), corrupt_len)?;

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use tempfile::{TempDir, tempdir};
 
 use super::*;
-use crate::chunk::{Fragment, Source};
+use crate::chunk::{self, Fragment, Source};
 use crate::index::IndexRequest;
 use crate::query::Query;
 use crate::results::SearchResults;
@@ -55,6 +55,31 @@ fn stream(store: &Store) -> Stream {
 
 fn read(store: &Store) -> String {
     String::from_utf8(stream(store).after(0).flat_map(|fragment| fragment.text).collect()).unwrap()
+}
+
+#[test]
+fn intact_chunk_that_does_not_decode_is_reported_and_kept() {
+    let (dir, mut store, segment) = three_lines();
+    assert!(stream(&store).check_gap(0..99).is_ok());
+
+    // The chunk is listed as another release would list it, but its only field has an unknown wire type.
+    let unsupported = zstd::bulk::compress(&[0x0f], 0).unwrap();
+    let listed =
+        Chunk { fragments: vec![Fragment { offset: 14, text: "four\n".into(), ..Fragment::default() }] };
+    store.append(segment.name.clone(), [(unsupported.clone(), listed)].into_iter()).unwrap();
+    assert_eq!(read(&store), "one\ntwo\nthree\n");
+    assert!(matches!(stream(&store).check_gap(14..19), Err(chunk::Error::Unsupported(_))));
+
+    let (_replica_dir, mut replica) = new_store();
+    assert!(replica.extend(segment.name.clone(), 0, vec![unsupported]).is_err());
+
+    // Without a list, the chunk must not be truncated like a torn write.
+    let path = segment.name.path(dir.path());
+    let stored = fs::read(&path).unwrap();
+    fs::remove_file(segment.name.list_path(dir.path())).unwrap();
+    let store = Store::open(dir.path(), Limits::default()).unwrap();
+    assert!(matches!(stream(&store).check_gap(0..19), Err(chunk::Error::UnreadableSegment(_))));
+    assert_eq!(fs::read(&path).unwrap(), stored);
 }
 
 #[test]

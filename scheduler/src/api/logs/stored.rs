@@ -19,6 +19,7 @@ use futures_util::{StreamExt, stream};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
+use super::unreadable_log;
 use crate::api::runs::compacted::CompactedRun;
 use crate::api::{ReplyStream, error_status};
 use crate::logs::segments::SegmentSource;
@@ -158,6 +159,12 @@ impl StoredLog {
     ) -> Result<ReplyStream<v1::LogChunk>, Status> {
         let mut cursors =
             Vec::from([LogStream::Stdout, LogStream::Stderr].map(|wire| self.cursor(catalog, wire, request)));
+
+        // What follows the last listed byte may be in a segment that is not listed.
+        for StreamCursor { stream, .. } in cursors.iter().filter(|cursor| !cursor.stream.has_ended()) {
+            stream.check_gap(stream.end()..u64::MAX).map_err(|error| unreadable_log(&error))?;
+        }
+
         if cursors.iter().all(|cursor| cursor.stream.is_empty()) {
             let message = format!("{message}, and no output is stored on the servers");
             return Err(error_status(ErrorCode::LogsUnavailable, message));
@@ -214,14 +221,27 @@ impl StoredLog {
 impl StreamCursor {
     fn chunks(self) -> ReplyStream<v1::LogChunk> {
         let steps = stream::unfold(self, |mut cursor| async {
-            let (chunks, cursor) = spawn_blocking(move || (cursor.step(), cursor)).await.ok()?;
+            let (chunks, cursor) = spawn_blocking(move || (cursor.checked_step(), cursor)).await.ok()?;
             if chunks.is_empty() {
                 return None;
             }
 
-            Some((stream::iter(chunks).map(Ok), cursor))
+            Some((stream::iter(chunks), cursor))
         });
         steps.flatten().boxed()
+    }
+
+    /// Like [`StreamCursor::step`], with an error in place of a gap whose bytes are stored but cannot be read.
+    fn checked_step(&mut self) -> Vec<Result<v1::LogChunk, Status>> {
+        let chunks = self.step();
+        let check = |chunk: v1::LogChunk| {
+            if let Some(Piece::GapBytes(bytes)) = chunk.piece {
+                let offsets = chunk.offset..chunk.offset.saturating_add(bytes);
+                self.stream.check_gap(offsets).map_err(|error| unreadable_log(&error))?;
+            }
+            Ok(chunk)
+        };
+        chunks.into_iter().map(check).collect()
     }
 
     /// Returns the next data and gap chunks, or an empty vector at the end.

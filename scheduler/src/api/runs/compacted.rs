@@ -10,6 +10,7 @@ use berth_state::State;
 use berth_types::id::RunId;
 use tonic::Status;
 
+use crate::api::logs::unreadable_log;
 use crate::api::{error_status, pagination};
 use crate::logs::tenant;
 
@@ -88,7 +89,8 @@ impl CompactedRun {
             index,
         };
         let message = "cannot list the tasks of a compacted run: too many match; select a task and an index";
-        filter.find(catalog, STREAMS_MAX).ok_or_else(|| error_status(ErrorCode::Invalid, message))
+        let found = filter.find(catalog, STREAMS_MAX).map_err(|error| unreadable_log(&error))?;
+        found.ok_or_else(|| error_status(ErrorCode::Invalid, message))
     }
 }
 
