@@ -26,6 +26,7 @@ pub(crate) const DEFAULT_CONTEXT: &str = "default";
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Contexts {
     /// The context that commands use by default.
+    #[serde(rename = "current")]
     pub(crate) current: Option<String>,
     #[serde(rename = "context")]
     pub(crate) all: BTreeMap<String, Context>,
@@ -35,11 +36,15 @@ pub(crate) struct Contexts {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Context {
+    #[serde(rename = "servers")]
     pub(crate) servers: Vec<String>,
+    #[serde(rename = "token")]
     pub(crate) token: Option<String>,
     /// The tenant that the token is scoped to, if any.
+    #[serde(rename = "tenant")]
     pub(crate) tenant: Option<String>,
     /// The absolute path of the CAs to trust for an `https://` address, instead of the host's.
+    #[serde(rename = "ca_file")]
     pub(crate) ca_file: Option<PathBuf>,
 }
 

@@ -51,25 +51,34 @@ pub struct Backup {
 /// The cluster metadata in a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
+    #[serde(rename = "cluster")]
     pub cluster: u128,
     /// The member that the state was taken from.
+    #[serde(rename = "member")]
     pub member: MemberId,
     /// The term of the last log entry included in the state.
+    #[serde(rename = "term")]
     pub term: u64,
+    #[serde(rename = "index")]
     pub index: u64,
     /// The members' peer addresses.
+    #[serde(rename = "members")]
     pub members: BTreeMap<MemberId, String>,
+    #[serde(rename = "next_member")]
     pub next_member: MemberId,
     /// The CA's fingerprint, or `None` if the cluster does not use TLS.
+    #[serde(rename = "authority")]
     pub authority: Option<String>,
     /// The number of the key that encrypts the secrets, or 0 if the cluster does not use TLS.
-    #[serde(default)]
+    #[serde(rename = "secrets_key")]
     pub secrets_key: u64,
     /// The release that wrote the backup.
+    #[serde(rename = "release")]
     pub release: String,
     /// Whether the member was a standby, so that recovering from its log is a promotion.
-    #[serde(default)]
+    #[serde(rename = "standby")]
     pub standby: bool,
+    #[serde(rename = "fence_after")]
     pub fence_after: Option<Duration>,
 }
 
@@ -85,6 +94,9 @@ pub enum Error {
      use that release or a later one"
     )]
     NewerRelease(String),
+    /// The metadata has passed its checksum, so the file is not corrupt.
+    #[error("cannot read the backup's metadata ({0}); use the release that wrote it, or a later one")]
+    Metadata(serde_json::Error),
     #[error("cannot extract its blobs: {0}")]
     Extract(io::Error),
 }
@@ -177,7 +189,7 @@ impl Backup {
 
         let mut file = zstd::Decoder::new(file).map_err(corrupt)?;
         let metadata = read_frame(&mut file).map_err(corrupt)?.unwrap_or_default();
-        let metadata: Metadata = serde_json::from_slice(&metadata).map_err(corrupt)?;
+        let metadata: Metadata = serde_json::from_slice(&metadata).map_err(Error::Metadata)?;
 
         // `snapshot::decode` takes an iterator that cannot fail. On a read error, end the iterator and save
         // the error.
