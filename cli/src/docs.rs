@@ -3,6 +3,7 @@
 
 mod blocks;
 mod commands;
+mod releases;
 mod settings;
 
 use std::{env, fs};
