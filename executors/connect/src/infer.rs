@@ -32,7 +32,7 @@ pub(crate) fn widen(one: Type, other: Type) -> Option<Type> {
 pub(crate) struct FieldType {
     #[serde(flatten)]
     pub(crate) kind: Type,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "native_type", default, skip_serializing_if = "Option::is_none")]
     pub(crate) native_type: Option<Cow<'static, str>>,
 }
 

@@ -40,18 +40,20 @@ const EXPIRED_TOMBSTONES: &str = "the last transfer was longer ago than the topi
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Position {
+    #[serde(rename = "topic_id")]
     topic_id: String,
+    #[serde(rename = "offsets")]
     offsets: Vec<i64>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "fields", default, skip_serializing_if = "Vec::is_empty")]
     fields: KnownFields,
     /// Until a merge of several partitions has reached the end of its range, the offsets at which it started.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "merge_start", default, skip_serializing_if = "Option::is_none")]
     merge_start: Option<Vec<i64>>,
     /// The time at which these offsets were the end of the topic. Batches before the last one of a merge keep
     /// the time of the position that the merge started from.
     ///
     /// Only a merge of a compacted topic stores it, to warn if tombstones may have expired unread.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "as_of", default, skip_serializing_if = "Option::is_none")]
     as_of: Option<SystemTime>,
 }
 

@@ -38,10 +38,12 @@ const PRIMARY: SelectionCriteria = SelectionCriteria::ReadPreference(ReadPrefere
 #[derive(Debug, Serialize, Deserialize)]
 struct Position {
     /// The collection's UUID, which changes when it is dropped or replaced.
+    #[serde(rename = "collection")]
     collection: String,
     /// The cluster time up to which all changes were read: seconds in the upper half, and a counter in the lower.
+    #[serde(rename = "time")]
     time: u64,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "fields", default, skip_serializing_if = "Vec::is_empty")]
     fields: KnownFields,
 }
 
