@@ -28,14 +28,19 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
+    #[serde(rename = "Status")]
     Status,
     Counters,
+    #[serde(rename = "Table")]
     Table,
     SetTable(Table),
+    #[serde(rename = "SetTasks")]
     SetTasks(Vec<Task>),
     AddTask(Task),
+    #[serde(rename = "RemoveTask")]
     RemoveTask(AttemptId),
     Drain(AttemptId),
+    #[serde(rename = "Stop")]
     Stop,
     TakeOver,
 }
@@ -43,15 +48,20 @@ pub(crate) enum Request {
 /// Describes a running proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
+    #[serde(rename = "pid")]
     pub pid: u32,
     pub config: Config,
+    #[serde(rename = "redirect_address")]
     pub redirect_address: Option<SocketAddr>,
     pub peer_address: Option<SocketAddr>,
     /// The published ports that cannot be opened, with the reason. The proxy keeps trying.
+    #[serde(rename = "unavailable_ports")]
     pub unavailable_ports: BTreeMap<u16, String>,
     /// The published ports that have refused a connection in the last minute, because of a limit.
+    #[serde(rename = "saturated_ports")]
     pub saturated_ports: BTreeSet<u16>,
     /// The nodes whose proxies have not answered for several seconds.
+    #[serde(rename = "unreachable_peers")]
     pub unreachable_peers: BTreeSet<String>,
 }
 
@@ -59,18 +69,25 @@ pub struct Status {
 /// counts everything once. Totals start at zero in each process.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceCounters {
+    #[serde(rename = "tenant")]
     pub tenant: String,
     pub run: Option<u64>,
+    #[serde(rename = "name")]
     pub name: String,
     /// The TCP connections and HTTP requests in progress, including those that are waiting.
+    #[serde(rename = "active")]
     pub active: u64,
     /// Those that are waiting for an instance. A service that has scaled to zero must start one.
+    #[serde(rename = "waiting")]
     pub waiting: u64,
     pub connections_total: u64,
+    #[serde(rename = "requests_total")]
     pub requests_total: u64,
     /// Connections and requests that no instance took or answered.
+    #[serde(rename = "failures_total")]
     pub failures_total: u64,
     /// Connections that exceeded a limit.
+    #[serde(rename = "rejected_total")]
     pub rejected_total: u64,
 }
 
@@ -78,14 +95,17 @@ pub struct ServiceCounters {
 /// connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskCounters {
+    #[serde(rename = "connections")]
     pub connections: u64,
     pub connections_total: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
+    #[serde(rename = "services")]
     pub services: Vec<ServiceCounters>,
     /// Omits tasks without ports.
+    #[serde(rename = "tasks")]
     pub tasks: BTreeMap<AttemptId, TaskCounters>,
 }
 

@@ -39,16 +39,22 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("the tenant has no such task or port on the node")]
+    #[serde(rename = "Unknown")]
     Unknown,
     #[error("the task is draining")]
+    #[serde(rename = "Draining")]
     Draining,
     #[error("the task is not ready yet")]
+    #[serde(rename = "Starting")]
     Starting,
     #[error("the task is no longer the leader")]
+    #[serde(rename = "Deposed")]
     Deposed,
     #[error("the tenant has too many connections on the node")]
+    #[serde(rename = "Limit")]
     Limit,
     #[error("cannot connect to the task: {0}")]
+    #[serde(rename = "Connect")]
     Connect(String),
 }
 

@@ -38,21 +38,30 @@ const HELLO_BYTES_MAX: u32 = 4 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Hello {
+    #[serde(rename = "node")]
     node: String,
     purpose: Purpose,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Purpose {
-    Tunnel { target: Target, source: Source },
+    #[serde(rename = "Tunnel")]
+    Tunnel {
+        #[serde(rename = "target")]
+        target: Target,
+        #[serde(rename = "source")]
+        source: Source,
+    },
     Link,
 }
 
 /// The state of a node's tasks that have ports.
 #[derive(Debug, Serialize, Deserialize)]
 struct Heartbeat {
+    #[serde(rename = "serving")]
     serving: BTreeSet<AttemptId>,
     draining: BTreeSet<AttemptId>,
+    #[serde(rename = "unready")]
     unready: BTreeSet<AttemptId>,
 }
 

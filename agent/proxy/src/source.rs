@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The two ends of a connection, as its client sees them. They have the same address family.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Addresses {
+    #[serde(rename = "client")]
     pub client: SocketAddr,
     pub server: SocketAddr,
 }
@@ -26,10 +27,13 @@ impl Addresses {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Source {
     /// An instance, whose address is its virtual IP address.
+    #[serde(rename = "Instance")]
     Instance(Addresses),
     /// Another task, or a client outside the cluster.
+    #[serde(rename = "Client")]
     Client(Addresses),
     /// The HTTP clients that share a pooled connection.
+    #[serde(rename = "Pool")]
     Pool,
 }
 

@@ -18,6 +18,7 @@ const TABLE: &str = "table.json";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Saved {
+    #[serde(rename = "table")]
     pub(super) table: Table,
     pub(super) ports: Ports,
 }

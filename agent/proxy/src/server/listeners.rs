@@ -35,6 +35,7 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The bound addresses. They are kept across restarts, because the firewall and the peers know them.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Ports {
+    #[serde(rename = "redirect")]
     pub(super) redirect: Option<SocketAddr>,
     pub(super) peer: Option<SocketAddr>,
 }

@@ -36,8 +36,10 @@ use crate::table::{AttemptId, Task};
 /// What the predecessor sends first. The control socket and the TCP listeners follow.
 #[derive(Serialize, Deserialize)]
 struct State {
+    #[serde(rename = "saved")]
     saved: Saved,
     tasks: Vec<Task>,
+    #[serde(rename = "draining")]
     draining: BTreeSet<AttemptId>,
     listeners: usize,
 }
