@@ -351,7 +351,8 @@ impl Identities {
 
     /// Replaces the outdated tokens of one attempt.
     fn renew(&self, dir: &SecretDir) {
-        let grants = match fs::read(dir.0.join(GRANTS_FILE)) {
+        let read = fs::read(dir.0.join(GRANTS_FILE)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        let grants: Vec<TokenGrant> = match read {
             Ok(grants) => grants,
             // The attempt uses no node identity.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
@@ -361,7 +362,6 @@ impl Identities {
             }
         };
 
-        let grants: Vec<TokenGrant> = serde_json::from_slice(&grants).unwrap_or_default();
         for grant in &grants {
             // Without a new token, the transfer fails with its own error when the old one expires.
             let Ok(token) = self.token(grant) else { continue };

@@ -117,7 +117,12 @@ impl ImageConfig {
         let Some(dir) = &self.dir else { return Ok(None) };
         let path = dir.join(encoded(name));
         let record = fault::if_available(fault::retry_briefly(|| fs::read(&path)))?;
-        Ok(record.and_then(|record| serde_json::from_slice(&record).ok()))
+        match record.map(|record| serde_json::from_slice(&record)).transpose() {
+            Ok(pulled) => Ok(pulled),
+            // Only a torn record counts as missing.
+            Err(error) if !error.is_data() => Ok(None),
+            Err(error) => Err(io::Error::other(format!("cannot read {}: {error}", path.display()))),
+        }
     }
 
     /// Updates the time at which an image was last used, if the image is tracked.
