@@ -258,3 +258,20 @@ fn remote(fields: &RemoteFields) -> Option<Remote> {
     let settings = settings.into_iter().filter_map(|(name, value)| Some((name, value?)));
     Some(Remote { settings: settings.collect() })
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn remote_job_of_any_service_can_name_the_fields_with_its_state() {
+        for state in ["status", "[state.result_state, state.life_cycle_state]"] {
+            let text = format!(
+                "apiVersion: berth/v1\nkind: Job\nname: load\ntasks:\n  - name: load\n    remote:\n      \
+                 submit: https://example.org/runs\n      body: '{{ \"key\": \"{{key}}\" }}'\n      idempotent: true\n      \
+                 id: id\n      status: https://example.org/runs/{{id}}\n      state: {state}\n      \
+                 succeeded: done\n      failed: failed\n      cancel: POST https://example.org/runs/{{id}}/cancel\n"
+            );
+            crate::parse(text.as_bytes(), "load.yaml")
+                .unwrap_or_else(|report| panic!("{}", report.render(false)));
+        }
+    }
+}

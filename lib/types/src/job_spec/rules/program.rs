@@ -145,7 +145,7 @@ fn check_remote_setting(name: &str, value: &OptionValue) -> Checked {
     match name {
         "every" => number(field, value, limits::POLL),
         "idempotent" => ensure(field, matches!(value, OptionValue::Bool(_)), "must be a boolean"),
-        "headers" | "succeeded" | "failed" => {
+        "headers" | "state" | "succeeded" | "failed" => {
             let items = value.as_list().unwrap_or_default();
             let is_valid = !items.is_empty() && items.iter().all(is_text);
             ensure(field, is_valid, "must be a list of one or more non-empty strings")
