@@ -61,7 +61,7 @@ impl std::fmt::Debug for Context {
 pub(crate) static TOKEN_TENANT: OnceLock<String> = OnceLock::new();
 
 /// The tenant to use when none is specified: that of `BERTH_TOKEN` or of the current context's token, falling
-/// back to `default`. The context is ignored if `BERTH_SERVER` is set without `BERTH_CONTEXT`.
+/// back to `default`. The context is ignored if `BERTH_SERVER` is set and no context is named.
 pub(crate) fn default_tenant() -> &'static str {
     static TENANT: OnceLock<String> = OnceLock::new();
     if let Some(tenant) = TOKEN_TENANT.get() {
@@ -69,7 +69,8 @@ pub(crate) fn default_tenant() -> &'static str {
     }
 
     TENANT.get_or_init(|| {
-        let selected = std::env::var("BERTH_CONTEXT").ok();
+        let args = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned());
+        let selected = context_flag(args).or_else(|| std::env::var("BERTH_CONTEXT").ok());
         if selected.is_none() && std::env::var_os(SERVER_VARIABLE).is_some_and(|servers| !servers.is_empty())
         {
             return DEFAULT_TENANT.to_owned();
@@ -79,6 +80,20 @@ pub(crate) fn default_tenant() -> &'static str {
         let context = contexts.find(selected.as_deref()).ok().flatten();
         context.and_then(|context| context.tenant.clone()).unwrap_or_else(|| DEFAULT_TENANT.to_owned())
     })
+}
+
+/// Returns the value of `--context`. Clap cannot find it, because it needs the default tenant before it parses.
+fn context_flag(args: impl Iterator<Item = String>) -> Option<String> {
+    let mut options = args.take_while(|arg| arg != "--");
+    while let Some(option) = options.next() {
+        if option == "--context" {
+            return options.next();
+        }
+        if let Some(name) = option.strip_prefix("--context=") {
+            return Some(name.to_owned());
+        }
+    }
+    None
 }
 
 /// Splits `TENANT/NAME`. An unqualified `name` belongs to `tenant`.
@@ -186,5 +201,13 @@ mod tests {
         // A misspelled key is an error.
         fs::write(&path, "curent = 1").unwrap();
         assert!(Contexts::read(&path).is_err());
+    }
+
+    #[test]
+    fn context_flag_is_found_in_both_forms_but_not_in_a_tasks_command() {
+        let find = |line: &str| context_flag(line.split(' ').map(str::to_owned));
+        assert_eq!(find("berth --context prod job list").as_deref(), Some("prod"));
+        assert_eq!(find("berth job list --context=prod").as_deref(), Some("prod"));
+        assert_eq!(find("berth exec web -- kubectl --context prod"), None);
     }
 }
