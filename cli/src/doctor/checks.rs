@@ -276,8 +276,12 @@ fn releases(survey: &Survey, findings: &mut Vec<Finding>) {
     let of_servers = upgrade.members.iter().map(|member| &member.release);
     let of_nodes = upgrade.nodes.iter().map(|node| &node.release);
     let releases = of_servers.chain(of_nodes).flatten();
-    let versions: BTreeSet<&str> =
-        releases.map(|release| release.version.as_str()).filter(|version| !version.is_empty()).collect();
+
+    // Builds with one version number can support different levels.
+    let versions: BTreeSet<String> = releases
+        .filter(|release| !release.version.is_empty())
+        .map(|release| format!("{} (feature level {})", release.version, release.feature_level))
+        .collect();
 
     if versions.len() > 1 {
         let text = format!("the cluster is running mixed versions: {}", Vec::from_iter(versions).join(", "));

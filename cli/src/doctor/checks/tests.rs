@@ -303,6 +303,19 @@ fn warns_about_expiry_of_long_lived_tokens_only() {
 }
 
 #[test]
+fn builds_of_one_version_with_different_levels_are_mixed_releases() {
+    let node = |feature_level| NodeRelease {
+        name: String::new(),
+        release: Some(Release { feature_level, version: "0.1.0".into() }),
+    };
+    let found = checks(|survey| {
+        survey.upgrade =
+            Some(UpgradeStatusReply { nodes: vec![node(1), node(2)], ..UpgradeStatusReply::default() });
+    });
+    assert_eq!(found, "mixed_releases");
+}
+
+#[test]
 fn notes_come_after_problems() {
     let release = |version: &str| NodeRelease {
         name: String::new(),
