@@ -447,11 +447,12 @@ pub(super) const SUITES: &[Suite] = &[
             tests(
                 "releases: transfers",
                 2,
-                &[Postgres, MariaDb, Azurite, StoreTools],
+                &[Postgres, MariaDb, Azurite, StoreTools, BackupPython],
                 "integration",
                 &["releases::"],
             ),
-            tests("releases: cluster", 3, &[], "cluster", &["upgrade::releases::"]).exclusive(),
+            tests("releases: cluster", 3, &[SystemTools, Uv], "cluster", &["upgrade::releases::"])
+                .exclusive(),
         ],
     },
     Suite {
