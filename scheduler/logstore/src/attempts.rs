@@ -28,7 +28,7 @@ impl AttemptFilter<'_> {
     /// Fails if a chunk or a segment that may have such output cannot be read.
     pub fn find(&self, catalog: &Catalog, streams_max: usize) -> Result<Option<Vec<Source>>, Error> {
         let group = RetentionGroup::Output(self.tenant_key.to_owned());
-        catalog.check_listed(&group)?;
+        catalog.check_listed(&group, self.since_ms)?;
 
         let may_match = TaskTag::matcher(self.run, self.task, self.index);
         let segments = catalog

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use imbl::OrdMap;
 
@@ -112,12 +113,17 @@ impl Catalog {
         reader.chunk(start, end)
     }
 
-    /// Fails if a segment of the group is stored but not listed, so that it may have whatever seems to be missing.
-    pub(crate) fn check_listed(&self, group: &RetentionGroup) -> Result<(), Error> {
-        match self.unreadable.values().find(|name| name.group == *group) {
-            Some(name) => Err(Error::UnreadableSegment(name.to_string())),
-            None => Ok(()),
+    /// Fails if a segment of the group is stored but not listed, so that it may have whatever seems to be missing since
+    /// `since_ms`.
+    pub(crate) fn check_listed(&self, group: &RetentionGroup, since_ms: u64) -> Result<(), Error> {
+        let since = UNIX_EPOCH + Duration::from_millis(since_ms);
+        for name in self.unreadable.values().filter(|name| name.group == *group) {
+            let modified = name.path(&self.dir).metadata().and_then(|metadata| metadata.modified());
+            if !modified.is_ok_and(|modified| modified < since) {
+                return Err(Error::UnreadableSegment(name.to_string()));
+            }
         }
+        Ok(())
     }
 
     /// Returns the compressed chunks that start within `bytes` bytes of offset `from`, for replication.

@@ -20,6 +20,7 @@ use crate::segment::{RetentionGroup, SegmentId};
 pub struct Stream {
     catalog: Catalog,
     group: RetentionGroup,
+    since_ms: u64,
     source: Source,
     /// Sorted by stream offset.
     spans: Vec<Span>,
@@ -61,7 +62,7 @@ impl Stream {
         }
 
         spans.sort_by_key(|span| (span.offsets.start, span.offsets.end));
-        Stream { catalog: catalog.clone(), group, source: source.clone(), spans }
+        Stream { catalog: catalog.clone(), group, since_ms, source: source.clone(), spans }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -138,7 +139,7 @@ impl Stream {
                 self.catalog.chunk(span.segment, span.chunk.start, span.chunk.end)?;
             }
         }
-        self.catalog.check_listed(&self.group)
+        self.catalog.check_listed(&self.group, self.since_ms)
     }
 
     /// Returns this stream's fragments in one chunk. One that is deleted or unreadable leaves a gap, for

@@ -80,6 +80,10 @@ fn intact_chunk_that_does_not_decode_is_reported_and_kept() {
     let store = Store::open(dir.path(), Limits::default()).unwrap();
     assert!(matches!(stream(&store).check_gap(0..19), Err(chunk::Error::UnreadableSegment(_))));
     assert_eq!(fs::read(&path).unwrap(), stored);
+
+    // A run that began after the segment's last write cannot have output in it.
+    File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    assert!(Stream::find(store.catalog(), "acme", &Source::default(), 1).check_gap(0..19).is_ok());
 }
 
 #[test]

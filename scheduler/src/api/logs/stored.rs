@@ -161,13 +161,15 @@ impl StoredLog {
             Vec::from([LogStream::Stdout, LogStream::Stderr].map(|wire| self.cursor(catalog, wire, request)));
 
         // What follows the last listed byte may be in a segment that is not listed.
-        for StreamCursor { stream, .. } in cursors.iter().filter(|cursor| !cursor.stream.has_ended()) {
-            stream.check_gap(stream.end()..u64::MAX).map_err(|error| unreadable_log(&error))?;
-        }
+        let mut unended = cursors.iter().map(|cursor| &cursor.stream).filter(|stream| !stream.has_ended());
+        let unreadable = unended.find_map(|stream| stream.check_gap(stream.end()..u64::MAX).err());
 
         if cursors.iter().all(|cursor| cursor.stream.is_empty()) {
             let message = format!("{message}, and no output is stored on the servers");
-            return Err(error_status(ErrorCode::LogsUnavailable, message));
+            return Err(match &unreadable {
+                Some(error) if !may_grow => unreadable_log(error),
+                Some(_) | None => error_status(ErrorCode::LogsUnavailable, message),
+            });
         }
 
         cursors.retain(|cursor| [LogStream::Both, cursor.locator.stream()].contains(&request.stream()));
@@ -177,6 +179,8 @@ impl StoredLog {
         let expects_more = request.follow && may_grow && !truncated.is_empty();
         let last: Vec<Result<v1::LogChunk, Status>> = if expects_more {
             vec![Err(error_status(ErrorCode::LogsUnavailable, message))]
+        } else if let Some(error) = &unreadable {
+            vec![Err(unreadable_log(error))]
         } else {
             // A stream whose end was never stored may lack any amount of output, so it ends with a gap of
             // unknown size. An empty stream gets no such gap.
