@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use berth_shim::clock;
 use berth_shim::record::FailureSource;
+use berth_shim::record::is_unsupported;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 use bollard::models::ContainerSummaryStateEnum as State;
@@ -72,8 +73,16 @@ impl RecordedAttempt {
 
     /// `derived_name` stands for the container unless its record has one, which holds whatever the configuration is now.
     fn read_dir(launch: Launch, derived_name: String, boot_id: Option<&str>) -> io::Result<RecordedAttempt> {
-        let record = ContainerRecord::load(&launch.dir)?;
-        let state = match (exit::record(&launch.dir)?, &record) {
+        let exit = exit::record(&launch.dir)?;
+
+        // An unsupported record keeps the agent from starting only if its container may still be running.
+        let has_ended = exit.is_some() || boot_id.is_some_and(|boot_id| boot_id != launch.boot_id);
+        let (record, unsupported) = match ContainerRecord::load(&launch.dir) {
+            Err(error) if has_ended && is_unsupported(&error) => (None, Some(error)),
+            record => (record?, None),
+        };
+
+        let state = match (exit, &record) {
             // An output that stays unreadable fails only its own attempt.
             (Some(exit), _) => RecordedState::Finished(exit::wait_for_end(&launch.dir, &exit)),
             (None, Some(record)) if is_from_other_boot(record, boot_id) => {
@@ -83,11 +92,14 @@ impl RecordedAttempt {
                 })
             }
             (None, Some(record)) => RecordedState::Started { started: record.started },
-            (None, None) if ContainerRecord::exists(&launch.dir)? => {
-                tracing::warn!(dir = %launch.dir.display(), "the container record is incomplete");
-                RecordedState::Started { started: None }
-            }
-            (None, None) => RecordedState::Absent,
+            (None, None) => match unsupported {
+                Some(error) => RecordedState::Finished(exit::unreadable(&error, None)),
+                None if ContainerRecord::exists(&launch.dir)? => {
+                    tracing::warn!(dir = %launch.dir.display(), "the container record is incomplete");
+                    RecordedState::Started { started: None }
+                }
+                None => RecordedState::Absent,
+            },
         };
 
         let container = record.as_ref().map_or(derived_name, |record| record.container.clone());
