@@ -188,7 +188,8 @@ impl Backup {
         }
 
         let mut file = zstd::Decoder::new(file).map_err(corrupt)?;
-        let metadata = read_frame(&mut file).map_err(corrupt)?.unwrap_or_default();
+        let metadata =
+            read_frame(&mut file).map_err(corrupt)?.ok_or_else(|| corrupt("it has no metadata"))?;
         let metadata: Metadata = serde_json::from_slice(&metadata).map_err(Error::Metadata)?;
 
         // `snapshot::decode` takes an iterator that cannot fail. On a read error, end the iterator and save
@@ -375,7 +376,8 @@ mod tests {
         assert!(is_same(Backup::read(&bytes[..], None).unwrap()));
 
         for at in 0..bytes.len() {
-            assert!(Backup::read(&bytes[..at], None).is_err(), "truncated at {at}");
+            let error = Backup::read(&bytes[..at], None).err();
+            assert!(error.is_some_and(|error| !matches!(error, Error::Metadata(_))), "truncated at {at}");
             let mut changed = bytes.clone();
             changed[at] ^= 1;
             assert!(Backup::read(&changed[..], None).ok().is_none_or(is_same), "changed at {at}");
