@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 
 use self::tree::VERSION;
-use crate::command::{cargo, command, quiet, run as run_command};
+use crate::command::{command, quiet, run as run_command};
 use crate::host::{Host, Missing};
 use crate::setup::{Environment, Lifetime, Prerequisite, Venv};
 use crate::workspace;

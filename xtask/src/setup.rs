@@ -398,6 +398,9 @@ fn system_python(host: &Host) -> Result<&'static str> {
     if !Path::new(PATH).exists() {
         host.install("the system's Python", &["python3"])?;
     }
+    if !Path::new("/usr/share/zoneinfo/Europe/Berlin").exists() {
+        host.install("the time zones for the system's Python", &["tzdata"])?;
+    }
     Ok(PATH)
 }
 
