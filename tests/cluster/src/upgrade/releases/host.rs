@@ -52,7 +52,7 @@ pub(super) fn for_each_release(test: impl AsyncFn(&mut Host) -> Result<()> + Syn
         return;
     }
 
-    for corpus in corpora().unwrap() {
+    for corpus in corpora().expect("cannot list the recorded releases") {
         with_cluster(0, async |cluster| {
             let dir = cluster.path();
             let isolated = || {
