@@ -61,7 +61,7 @@ fn unfenced_report_loses_a_result() {
     assert_detected(Case {
         bug: Some(Bug::UncheckedFence),
         scenario: Scenario::AgentChurn,
-        seed: 8,
+        seed: 4,
         symptom: "is still live in the state",
     });
 }
@@ -72,7 +72,7 @@ fn fire_without_compare_and_set_runs_a_wrong_time() {
     assert_detected(Case {
         bug: Some(Bug::FireWithoutCompare),
         scenario: Scenario::ScheduleChurn,
-        seed: 2,
+        seed: 1,
         symptom: "was due",
     });
 }
