@@ -61,8 +61,12 @@ impl Crontab {
         let is_system_crontab =
             path == Path::new("/etc/crontab") || path.parent().is_some_and(|dir| dir.ends_with("cron.d"));
         let has_users = self.user_column || is_system_crontab || lines::has_root_user(text);
-        let file = (self.files.file != STDIN).then(|| file_name(&self.files.file));
 
+        // A file has the user column in every entry or in none, so one entry that seems to have it casts doubt on all.
+        let mut entries = lines::read(text, has_users).filter_map(|line| line.entry.ok());
+        let may_have_users = !has_users && entries.any(|entry| seems_to_start_with_user(&entry));
+
+        let file = (self.files.file != STDIN).then(|| file_name(&self.files.file));
         let mut names = BTreeSet::new();
         let draft = |Line { number, entry }| {
             let script = Script::scan(entry.as_ref().map_or("", |entry: &Entry<'_>| &entry.command));
@@ -72,7 +76,7 @@ impl Crontab {
             let mut unsupported = Vec::new();
             let fields = match entry {
                 Ok(entry) => {
-                    unsupported = differences(&entry, &script);
+                    unsupported = differences(&entry, &script, may_have_users);
                     Ok(fields(&entry, &name, &zone, &mut unsupported))
                 }
                 Err(reason) => Err(reason.to_owned()),
@@ -140,15 +144,16 @@ fn command(entry: &Entry<'_>) -> Vec<String> {
     with_setup(&setup, &[shell, "-c", entry.command.as_str()].map(str::to_owned))
 }
 
-/// Reports what the entry relies on that a task does not have.
-fn differences(entry: &Entry<'_>, script: &Script) -> Vec<Unsupported> {
+/// Reports what the entry relies on that a task does not have. With `may_have_users`, the file may have a user
+/// column that was not parsed as one.
+fn differences(entry: &Entry<'_>, script: &Script, may_have_users: bool) -> Vec<Unsupported> {
     let mut found = script.unset_variables(|name| name == "TZ" || entry.env.contains_key(name));
     let mut report = |what: &str, reason: &str| found.push(Unsupported::new(what, reason));
 
     let first = entry.command.split_whitespace().next().unwrap_or_default();
     match entry.user {
         Some(user) => report(&format!("user {user}"), USER),
-        None if may_start_with_user(entry) => report(first, USER_COLUMN),
+        None if may_have_users && can_start_with_user(entry) => report(first, USER_COLUMN),
         None => {}
     }
     let is_schedule_field = first.chars().all(|c| c.is_ascii_digit() || "*?/,-".contains(c));
@@ -191,12 +196,20 @@ fn differences(entry: &Entry<'_>, script: &Script) -> Vec<Unsupported> {
     found
 }
 
+/// Returns true if the command's first word can be the name of a user, and another word follows.
+fn can_start_with_user(entry: &Entry<'_>) -> bool {
+    let Some((first, _)) = entry.command.split_once(char::is_whitespace) else { return false };
+    let is_name = first.starts_with(|c: char| c.is_alphabetic() || c == '_')
+        && first.chars().all(|c| c.is_alphanumeric() || "_-.".contains(c));
+    is_name && !BUILTINS.contains(&first)
+}
+
 /// Guesses whether the command really starts with the user column of a system crontab, as in
 /// `backup /usr/bin/dump`.
 ///
 /// It is not enough that the first word is no program on this host, because the crontab may come from another
 /// one. Unless that word is a well-known account, the second word must also look like the start of a command.
-fn may_start_with_user(entry: &Entry<'_>) -> bool {
+fn seems_to_start_with_user(entry: &Entry<'_>) -> bool {
     let mut words = entry.command.split_whitespace();
     let (Some(first), Some(second)) = (words.next(), words.next()) else { return false };
     if ACCOUNTS.contains(&first) {
@@ -216,7 +229,8 @@ fn may_start_with_user(entry: &Entry<'_>) -> bool {
     }
 
     // A file such as `/usr/local/bin/report.lua` is more likely the script of an interpreter.
-    let is_binary = second.starts_with('/') && second.contains("bin/") && !file_name(second).contains('.');
+    let is_binary =
+        second.starts_with(['/', '$']) && second.contains("bin/") && !file_name(second).contains('.');
     is_binary
         || second.ends_with(".sh")
         || ["[", "bash", "cd", "if", "php", "python3", "sh"].contains(&second)
