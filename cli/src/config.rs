@@ -56,6 +56,17 @@ impl Settings {
 }
 
 impl Sections for Settings {
+    const AMOUNTS: &'static [&'static str] = &[
+        "agent.cpu",
+        "agent.memory",
+        "agent.reserved_cpu",
+        "agent.reserved_memory",
+        "agent.resources",
+        "agent.image_cache_size",
+        "agent.tenant_disk_quota",
+        "agent.disk_reserve",
+    ];
+
     const OPTIONAL: &'static [(&'static str, Kind)] = &[
         ("server.advertise", Kind::String),
         ("server.secret_file", Kind::String),

@@ -171,7 +171,7 @@ async fn agent_credentials(
 ) -> Result<Option<Arc<Credentials>>, Failure> {
     let has_credentials = Credentials::open(dir).map_err(join::credentials_error)?.is_some();
     let text = match &config.join_file {
-        Some(file) => match fs::read_to_string(file) {
+        Some(file) => match berth_text::read_file(file) {
             Ok(text) => Some(text),
             // An agent that has joined no longer needs its token.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_credentials => None,

@@ -15,7 +15,7 @@ mod python;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -36,9 +36,6 @@ use crate::session::contexts::{default_tenant, split_qualified};
 
 /// The file name that means stdin.
 pub(crate) const STDIN: &str = "-";
-/// Maximum number of bytes to read. One more than the spec size limit, so that oversized input can be
-/// detected.
-const READ_MAX: u64 = TEXT_BYTES_MAX as u64 + 1;
 /// Maximum number of files that a message names.
 const FILES_SHOWN: usize = 8;
 
@@ -116,7 +113,7 @@ impl Loader {
         if is_python(file) {
             self.python.defines_jobs(file)
         } else {
-            Ok(berth_spec::is_spec(&read_text(file)?))
+            Ok(berth_spec::is_spec(&read_start(file)?))
         }
     }
 
@@ -144,7 +141,7 @@ impl Loader {
     }
 
     fn load_text(&mut self, file: &str) -> Result<Spec, Failure> {
-        let text = read_text(file)?;
+        let text = read_start(file)?;
         let (name, dir) = if file == STDIN {
             ("<stdin>", std::env::current_dir()?)
         } else {
@@ -177,7 +174,7 @@ impl Loader {
         if spec.parsed.job.service.is_some() {
             self.leave_out_specs(&spec.parsed.job, &root, Arc::make_mut(&mut upload))?;
         }
-        let text = String::from_utf8_lossy(&text).replace(SPEC_DIR, &mounted.to_string_lossy());
+        let text = berth_text::decode_lossy(&text).replace(SPEC_DIR, &mounted.to_string_lossy());
         Ok(spec.with_upload(&root, upload, &text))
     }
 
@@ -198,7 +195,7 @@ impl Loader {
                 continue;
             }
 
-            let text = read_text(&root.join(path).to_string_lossy())?;
+            let text = read_start(&root.join(path).to_string_lossy())?;
             if berth_spec::is_spec(&text) {
                 specs.insert(path.to_owned());
             }
@@ -380,16 +377,14 @@ pub(crate) fn no_jobs(path: &str) -> Failure {
     )
 }
 
-/// Reads a file or stdin, up to [`READ_MAX`].
-fn read_text(file: &str) -> Result<Vec<u8>, Failure> {
-    let mut text = Vec::new();
+/// Reads a file or stdin, up to one byte more than a spec may have.
+fn read_start(file: &str) -> Result<Vec<u8>, Failure> {
     let read = if file == STDIN {
-        io::stdin().take(READ_MAX).read_to_end(&mut text)
+        berth_text::read_start(io::stdin(), TEXT_BYTES_MAX)
     } else {
-        File::open(file).and_then(|opened| opened.take(READ_MAX).read_to_end(&mut text))
+        File::open(file).and_then(|opened| berth_text::read_start(opened, TEXT_BYTES_MAX))
     };
-    read.map_err(|error| cannot_read(file, &error))?;
-    Ok(text)
+    read.map_err(|error| cannot_read(file, &error))
 }
 
 fn canonicalize(path: &Path) -> Result<PathBuf, Failure> {

@@ -128,6 +128,29 @@ fn agent_accepts_amounts_in_display_format() {
     assert!(agent("1.5").unwrap_err().to_string().contains("512Mi"));
 }
 
+fn agent_from_file(bytes: &[u8]) -> Agent {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), bytes).unwrap();
+    let loaded = config::load::<Settings>(Some(file.path()), std::iter::empty(), Vec::new());
+    loaded.unwrap().value.agent
+}
+
+#[test]
+fn amounts_without_a_unit_need_no_quotes() {
+    let agent = agent_from_file(b"[agent]\ncpu = 4\nresources = { license = 5, gpu = '/dev/a' }");
+    assert_eq!(agent.cpu_milli(), Ok(Some(4000)));
+    assert_eq!([&agent.resources["license"], &agent.resources["gpu"]], ["5", "/dev/a"]);
+
+    assert_eq!(agent_from_file(b"[agent]\nreserved_cpu = 0.5").reserved_cpu_milli(), Ok(Some(500)));
+}
+
+#[test]
+fn file_may_be_utf16_with_any_line_end() {
+    let text = "\u{feff}# the node\r[agent]\r\nname = 'a'\r";
+    let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(agent_from_file(&bytes).name.as_deref(), Some("a"));
+}
+
 #[test]
 fn rejects_invalid_lists_of_peers() {
     for invalid in ["a", "1=a:1", "a:0", "0.0.0.0:7071", "a:1,b:1,a:1"] {

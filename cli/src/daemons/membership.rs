@@ -1,6 +1,5 @@
 //! Finds a server's cluster at startup: from its data directory, a join token or the list of servers.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -131,7 +130,7 @@ fn formation_config(config: &config::Server) -> Result<formation::Config, Failur
 
 /// Returns the hash of the token in a file, or `None` if the file does not exist.
 fn read_token(file: &Path) -> Result<Option<TokenHash>, Failure> {
-    let text = berth_durable::if_exists(fs::read_to_string(file))
+    let text = berth_durable::if_exists(berth_text::read_file(file))
         .map_err(|error| Failure::other(format!("cannot read {}: {error}", file.display())))?;
     let Some(text) = text else { return Ok(None) };
 

@@ -8,6 +8,9 @@ use nix::sys::termios::{LocalFlags, SetArg, Termios, cfmakeraw, tcgetattr, tcset
 use crate::failure::Failure;
 use crate::output::{info, to_stderr};
 
+/// Linux discards the rest of a line that is typed into a terminal after this many bytes (termios(3)).
+const LINE_BYTES_MAX: usize = 4095;
+
 /// Restores the previous terminal mode when dropped.
 #[derive(Debug)]
 pub(crate) struct ModeGuard(Termios);
@@ -40,6 +43,11 @@ pub(crate) fn prompt_hidden(question: &str) -> Result<String, Failure> {
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
     info("");
+
+    if line.len() > LINE_BYTES_MAX {
+        return Err(Failure::usage("cannot read the value: the terminal may have truncated so long a line")
+            .help("pass it on stdin, from a file or a pipe"));
+    }
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 

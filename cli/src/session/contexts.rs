@@ -1,7 +1,7 @@
 //! Contexts: this user's saved cluster addresses and tokens, stored in a file that only the user can read.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -136,7 +136,7 @@ impl Contexts {
             Failure::new(Exit::InvalidSpec, None, format!("{}: {reason}", path.display()))
                 .help("fix or remove the file, or bypass it with --server or BERTH_SERVER")
         };
-        match fs::read_to_string(path) {
+        match berth_text::read_file(path) {
             Ok(text) => toml::from_str(&text).map_err(|error| invalid(error.message().to_owned())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Contexts::default()),
             Err(error) => Err(invalid(error.to_string())),
@@ -170,6 +170,7 @@ impl Contexts {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;

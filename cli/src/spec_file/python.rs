@@ -105,7 +105,7 @@ fn push_line_pointers(value: &Value, pointer: &str, pointers: &mut Vec<String>) 
 /// Reads a Python file for excerpts. If that fails, messages have only its name and the line number.
 fn read_program(file: &Path) -> Source {
     let name = file.strip_prefix(env::current_dir().unwrap_or_default()).unwrap_or(file);
-    Source::new(name.display().to_string(), fs::read_to_string(file).unwrap_or_default())
+    Source::new(name.display().to_string(), berth_text::read_file(file).unwrap_or_default())
 }
 
 /// Inspects and evaluates Python files.
@@ -119,7 +119,7 @@ impl Python {
     /// Returns true if importing a file may define a job. It does not execute the file.
     pub(super) fn defines_jobs(&mut self, file: &str) -> Result<bool, Failure> {
         let text = fs::read(file).map_err(|error| cannot_read(file, &error))?;
-        let text = String::from_utf8_lossy(&text);
+        let text = berth_text::decode_lossy(&text);
         if text.lines().any(|line| line.trim_end() == MARKER) {
             return Ok(true);
         }

@@ -93,6 +93,10 @@ pub trait Sections: Serialize + DeserializeOwned + Default {
     /// tables with arbitrary keys ([`Kind::Map`]).
     const OPTIONAL: &'static [(&'static str, Kind)] = &[];
 
+    /// The keys that hold amounts, or tables of them. An amount is a string such as `"500m"`, but needs no quotes
+    /// if it has no unit.
+    const AMOUNTS: &'static [&'static str] = &[];
+
     /// Alternative environment variables for keys, as `(variable, dotted key)`. A key's standard variable
     /// takes precedence.
     const ALIASES: &'static [(&'static str, &'static str)] = &[];

@@ -2,7 +2,7 @@
 //! `berth_types::job_spec`.
 
 /// Maximum document size, in bytes.
-pub const TEXT_BYTES_MAX: usize = 1024 * 1024;
+pub const TEXT_BYTES_MAX: usize = berth_text::BYTES_MAX;
 /// Maximum nesting depth of lists and maps.
 pub const DEPTH_MAX: usize = 64;
 /// Maximum number of values in a document, after alias expansion.

@@ -107,7 +107,7 @@ pub fn is_spec(text: &[u8]) -> bool {
 
     match source::decode(text, "").map(|source| yaml::read(&source)) {
         Ok(documents) if documents.problems.is_empty() => documents.roots.iter().any(declares_job),
-        _ => String::from_utf8_lossy(text).contains(job::API_VERSION),
+        _ => berth_text::decode_lossy(text).contains(job::API_VERSION),
     }
 }
 

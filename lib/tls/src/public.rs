@@ -108,9 +108,15 @@ impl Loaded {
             path: path.to_owned(),
             source: io::Error::other(error),
         };
-        let certificates = CertificateDer::pem_file_iter(chain).and_then(Iterator::collect);
+        let read = |path: &Path| {
+            berth_text::read_pem(path).map_err(|source| Error::File { path: path.to_owned(), source })
+        };
+
+        let certificates: Result<Vec<_>, _> =
+            CertificateDer::pem_slice_iter(read(chain)?.as_bytes()).collect();
         let certificates = certificates.map_err(|error| unreadable(chain, error))?;
-        let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
+        let secret =
+            PrivateKeyDer::from_pem_slice(read(key)?.as_bytes()).map_err(|error| unreadable(key, error))?;
         let certified_key = CertifiedKey::from_der(certificates, secret, &provider())
             .map_err(|error| Error::Key(format!("{} with {}: {error}", key.display(), chain.display())))?;
 

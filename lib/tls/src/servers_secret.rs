@@ -5,7 +5,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use berth_api::tls::{Dialer, Fingerprint, SERVER_NAME, Stream, provider};
 use rcgen::string::PrintableString;
@@ -62,8 +62,8 @@ impl ServersSecret {
     /// Fails if the file cannot be read, and as [`ServersSecret::parse`] does.
     pub fn read(path: &Path) -> Result<ServersSecret, Error> {
         let failed = |source| Error::File { path: path.to_owned(), source };
-        let text = fs::read(path).map_err(failed)?;
-        ServersSecret::parse(&text).map_err(|error| failed(io::Error::other(error)))
+        let text = berth_text::read_pem(path).map_err(failed)?;
+        ServersSecret::parse(text.as_bytes()).map_err(|error| failed(io::Error::other(error)))
     }
 
     /// Parses a certificate and its key in PEM, in either order.

@@ -28,6 +28,8 @@ pub const VALUES_FILE: &str = "values";
 pub const LAUNCH_BYTES_MAX: usize = 1 << 20;
 /// The maximum total size of the secret values in a [`Launch`], in bytes, counting every use.
 pub const SECRET_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of one secret's value.
+pub const SECRET_VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// The desired state of one attempt on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]

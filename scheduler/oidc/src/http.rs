@@ -23,9 +23,12 @@ impl HttpClient {
     /// Creates a client that trusts the CAs in `ca_file`, or else the host's.
     pub(crate) fn new(ca_file: Option<&Path>) -> Result<HttpClient, Error> {
         let roots = match ca_file {
-            Some(path) => CertificateDer::pem_file_iter(path)
-                .and_then(Iterator::collect)
-                .map_err(|error| Error::File { path: path.to_owned(), cause: io::Error::other(error) })?,
+            Some(path) => {
+                let failed = |cause: io::Error| Error::File { path: path.to_owned(), cause };
+                let text = berth_text::read_pem(path).map_err(failed)?;
+                let roots: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+                roots.map_err(|error| failed(io::Error::other(error)))?
+            }
             None => berth_egress::host_roots(),
         };
         if roots.is_empty() {

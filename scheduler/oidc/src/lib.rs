@@ -11,11 +11,11 @@ mod exchange;
 mod http;
 mod id_token;
 
+use std::io;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use berth_daemon::tasks::with_causes;
 use berth_scheduler::auth::sso::{Challenge, IdentityProvider, Proof, ProviderError, User};
@@ -117,7 +117,7 @@ impl Provider {
 
     fn client_secret(&self) -> Result<Option<ClientSecret>, Error> {
         let Some(path) = &self.config.client_secret_file else { return Ok(None) };
-        let text = fs::read_to_string(path).map_err(|cause| Error::File { path: path.clone(), cause })?;
+        let text = berth_text::read_file(path).map_err(|cause| Error::File { path: path.clone(), cause })?;
         Ok(Some(ClientSecret::new(text.trim().to_owned())))
     }
 

@@ -16,7 +16,7 @@ mod tests;
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -35,8 +35,6 @@ use super::signature::decode_secret;
 use super::webhook::template::Template;
 use crate::auth::vault::Vault;
 
-/// Maximum number of bytes read from the file.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of dots and opening brackets in a tenant's channel definition.
 ///
 /// This bounds the TOML's depth, so that a tenant cannot overflow the stack. The parser limits dotted keys
@@ -206,9 +204,7 @@ fn read(path: &Path) -> Result<String, Error> {
         return Err(Error::Permissive(path.to_owned()));
     }
 
-    let mut text = String::new();
-    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(read_error)?;
-    Ok(text)
+    berth_text::read(file).map_err(read_error)
 }
 
 fn parse_channel(section: &Value) -> Result<Channel, String> {

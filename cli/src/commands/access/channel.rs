@@ -1,6 +1,5 @@
 //! `berth channel set | list | delete`
 
-use std::fs;
 use std::path::PathBuf;
 
 use berth_client::api::SecretView;
@@ -58,7 +57,9 @@ impl Channel {
         match self {
             Channel::Set { name, kind, file, tenant } => {
                 let definition = match file {
-                    Some(file) => fs::read_to_string(file)?,
+                    Some(file) => berth_text::read_file(&file).map_err(|error| {
+                        Failure::other(format!("cannot read {}: {error}", file.display()))
+                    })?,
                     None => prompt_definition(&kind.unwrap_or_default())?,
                 };
                 client.set_secret(&tenant, &format!("{CHANNEL_PREFIX}{name}"), &definition).await?;

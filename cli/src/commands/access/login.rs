@@ -2,8 +2,6 @@
 
 mod sso;
 
-use std::io::{self, BufRead, IsTerminal};
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_client::api::WhoAmIReply;
@@ -14,9 +12,9 @@ use berth_spec::escape;
 use berth_tls::Fingerprint;
 use clap::Args;
 
+use super::secret::read_secret;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::output::terminal;
 use crate::session::Session;
 use crate::session::cache::is_same_server;
 use crate::session::contexts::{Context, Contexts, DEFAULT_CONTEXT, SERVER_VARIABLE};
@@ -126,16 +124,10 @@ fn describe_caller(caller: &WhoAmIReply) -> String {
     }
 }
 
-/// Reads the token from stdin, without echo if it is a terminal.
+/// Reads the token from the first line of stdin, without echo if it is a terminal.
 fn read_token() -> Result<String, Failure> {
-    let mut line = String::new();
-    if io::stdin().is_terminal() {
-        line = terminal::prompt_hidden("token: ")?;
-    } else {
-        io::stdin().lock().read_line(&mut line)?;
-    }
-
-    match line.trim() {
+    let text = read_secret("token: ")?;
+    match text.lines().next().unwrap_or_default().trim() {
         "" => Err(Failure::usage("no token provided".to_owned())
             .help("ask an operator to run `berth token create NAME --role submitter`")),
         token => Ok(token.to_owned()),

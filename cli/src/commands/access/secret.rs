@@ -1,12 +1,13 @@
 //! `berth secret set | list | delete`
 
-use std::fs;
+use std::fs::File;
 use std::io::{self, IsTerminal, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use berth_client::api::SecretView;
 use berth_client::time;
 use berth_spec::escape;
+use berth_types::assignment::SECRET_VALUE_BYTES_MAX;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
@@ -27,7 +28,7 @@ pub(crate) enum Secret {
     /// Create or update a secret; prompts for the value, or reads it from stdin
     Set {
         name: String,
-        /// Read the value from this file
+        /// Store the exact bytes of this file, including its line ends
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         /// Tenant that owns the secret
@@ -59,7 +60,7 @@ impl Secret {
         match self {
             Secret::Set { name, file, tenant } => {
                 let value = match file {
-                    Some(file) => fs::read_to_string(file)?,
+                    Some(file) => read_exact_value(&file)?,
                     None => read_secret("value: ")?,
                 };
                 client.set_secret(&tenant, &name, &value).await?;
@@ -89,17 +90,62 @@ fn value_warning(value: &str) -> Option<&'static str> {
         return Some("the value is empty");
     }
 
+    if value.starts_with('\u{feff}') || value.ends_with("\r\n") {
+        return Some(
+            "the value includes the file's byte order mark or CRLF; to remove them, pass the file on stdin",
+        );
+    }
+
     (!berth_mask::is_recognizable(value)).then_some("the value is too short to be masked in logs and outputs")
 }
 
-/// Prompts for a value without echo, or reads it from piped stdin and strips the trailing newline.
+/// Prompts for a value without echo, or reads it from piped stdin.
 pub(crate) fn read_secret(prompt: &str) -> Result<String, Failure> {
     if io::stdin().is_terminal() {
         return terminal::prompt_hidden(prompt);
     }
-    let mut value = String::new();
-    io::stdin().lock().read_to_string(&mut value)?;
-    Ok(value.strip_suffix('\n').unwrap_or(&value).to_owned())
+    read_piped_value(io::stdin())
+}
+
+/// Reads a value as text, without its final line end.
+fn read_piped_value(stdin: impl Read) -> Result<String, Failure> {
+    let text = berth_text::read(stdin).map_err(|error| {
+        if error.kind() == io::ErrorKind::FileTooLarge {
+            return too_large();
+        }
+        Failure::other(format!("cannot read stdin: {error}"))
+    })?;
+
+    let value = text.strip_suffix('\n').unwrap_or(&text);
+    if value.len() > SECRET_VALUE_BYTES_MAX {
+        return Err(too_large());
+    }
+    Ok(value.to_owned())
+}
+
+/// Reads a value without changing a byte.
+fn read_exact_value(file: &Path) -> Result<String, Failure> {
+    // The message omits the argument, which may be the secret itself by mistake.
+    let bytes = File::open(file)
+        .and_then(|opened| berth_text::read_start(opened, SECRET_VALUE_BYTES_MAX))
+        .map_err(|error| Failure::other(format!("cannot read the file that --file names: {error}")))?;
+    if bytes.len() > SECRET_VALUE_BYTES_MAX {
+        return Err(too_large());
+    }
+
+    String::from_utf8(bytes).map_err(|error| {
+        let help = if berth_text::decode(error.as_bytes()).is_ok() {
+            "it is UTF-16; to convert it, pass it on stdin instead of with --file"
+        } else {
+            "save it as UTF-8; encode binary data with `base64`, and decode it in the task"
+        };
+        Failure::other("cannot store the file's exact bytes: a secret must be valid UTF-8").help(help)
+    })
+}
+
+fn too_large() -> Failure {
+    let message = format!("cannot read the secret: it exceeds the limit of {SECRET_VALUE_BYTES_MAX} bytes");
+    Failure::new(Exit::InvalidSpec, None, message).help("check that this is the right file")
 }
 
 pub(super) fn table(heading: &'static str, secrets: &[SecretView]) -> String {
@@ -124,6 +170,56 @@ mod tests {
     fn warns_only_about_a_value_that_is_not_masked() {
         for (value, warns) in [("", true), ("123", true), ("123\n", true), ("1234", false)] {
             assert_eq!(value_warning(value).is_some(), warns, "{value:?}");
+        }
+    }
+
+    fn exact_value(bytes: &[u8]) -> Result<String, Failure> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), bytes).unwrap();
+        read_exact_value(file.path())
+    }
+
+    #[test]
+    fn piped_value_loses_only_what_editors_and_shells_add() {
+        for (bytes, expected) in [
+            (b"hunter22".as_slice(), "hunter22"),
+            (b"hunter22\n", "hunter22"),
+            (b"hunter22\r", "hunter22"),
+            (b"\xEF\xBB\xBFhunter22\r\n", "hunter22"),
+            (b"\xFF\xFEp\0w\0\r\0\n\0", "pw"),
+            (b" a \r\nb \r\n\r\n", " a \nb \n"),
+        ] {
+            assert_eq!(read_piped_value(bytes).unwrap(), expected, "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn file_is_stored_exactly_or_rejected_with_a_remedy() {
+        let value = "\u{feff}a\rb\r\n";
+        assert_eq!(exact_value(value.as_bytes()).unwrap(), value);
+        assert!(value_warning(value).is_some());
+
+        for (bytes, remedy) in [(b"\xFF\xFEp\0w\0".as_slice(), "on stdin"), (b"caf\xE9", "base64")] {
+            let text = exact_value(bytes).unwrap_err().render(false);
+            assert!(text.contains(remedy), "{text}");
+        }
+    }
+
+    #[test]
+    fn size_limit_applies_to_the_value() {
+        let longest = "x".repeat(SECRET_VALUE_BYTES_MAX);
+        assert_eq!(read_piped_value(format!("\u{feff}{longest}\r\n").as_bytes()).unwrap(), longest);
+        assert_eq!(exact_value(longest.as_bytes()).unwrap(), longest);
+
+        let too_long = longest + "x";
+        for result in [
+            read_piped_value(too_long.as_bytes()),
+            read_piped_value(io::repeat(b'x')),
+            exact_value(too_long.as_bytes()),
+            read_exact_value(Path::new("/dev/zero")),
+        ] {
+            let text = result.unwrap_err().render(false);
+            assert!(text.contains("65536 bytes"), "{text}");
         }
     }
 }

@@ -1,6 +1,5 @@
 //! `berth calendar set | list | show | delete`
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use berth_client::api::{CalendarView, Weekday};
@@ -143,10 +142,9 @@ pub(crate) async fn fetch(
 }
 
 fn read_holidays(file: &Path) -> Result<Vec<String>, Failure> {
-    let text = fs::read_to_string(file)
+    let text = berth_text::read_file(file)
         .map_err(|error| Failure::other(format!("cannot read {}: {error}", file.display())))?;
 
-    let text = text.trim_start_matches('\u{feff}');
     let dates = text.lines().filter_map(|line| line.split('#').next()).map(str::trim);
     Ok(dates.filter(|date| !date.is_empty()).map(str::to_owned).collect())
 }

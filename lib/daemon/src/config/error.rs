@@ -63,7 +63,7 @@ impl fmt::Display for Problem {
 /// An error loading the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot read the configuration file {}; check the path given with --config", path.display())]
+    #[error("cannot read the configuration file {}, given with --config", path.display())]
     Read {
         path: PathBuf,
         #[source]

@@ -1,6 +1,5 @@
 //! Reads the TOML configuration file, tracking the line of each key.
 
-use std::fs;
 use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
@@ -16,7 +15,7 @@ pub(super) fn read(
     keys: &Keys,
     problems: &mut Vec<Problem>,
 ) -> Result<Vec<(String, Setting)>, Error> {
-    let text = fs::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
+    let text = berth_text::read_file(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
     let mut reader = Reader { path, text: &text, keys, problems, found: Vec::new() };
 
     // The text is parsed twice: once for its values, and once for the positions of their keys.
@@ -79,6 +78,7 @@ impl Reader<'_> {
             (Kind::Float, Value::Integer(integer)) => {
                 i32::try_from(integer).map_or(Value::Integer(integer), |integer| Value::Float(integer.into()))
             }
+            (_, value) if self.keys.is_amount(&path) => quote_numbers(value),
             (_, value) => value,
         };
 
@@ -92,5 +92,17 @@ impl Reader<'_> {
 
         let example = self.keys.default(&path).map(|default| format!("the default is {default}"));
         self.problems.push(Problem::new(origin, format!("{path} must be {kind}, not {given}"), example));
+    }
+}
+
+/// Converts a number, or the numbers in a table, to strings.
+fn quote_numbers(value: Value) -> Value {
+    match value {
+        Value::Integer(number) => Value::String(number.to_string()),
+        Value::Float(number) => Value::String(number.to_string()),
+        Value::Table(table) => {
+            Value::Table(table.into_iter().map(|(name, value)| (name, quote_numbers(value))).collect())
+        }
+        other => other,
     }
 }

@@ -56,6 +56,7 @@ impl fmt::Display for Kind {
 pub(super) struct Keys {
     known: BTreeMap<String, Key>,
     by_variable: BTreeMap<String, String>,
+    amounts: &'static [&'static str],
 }
 
 #[derive(Debug)]
@@ -78,11 +79,15 @@ impl Keys {
             let other = by_variable.insert(variable(name), name.clone());
             assert!(other.is_none(), "{name} and {other:?} share a variable");
         }
-        Self { known, by_variable }
+        Self { known, by_variable, amounts: T::AMOUNTS }
     }
 
     pub(super) fn kind(&self, key: &str) -> Option<Kind> {
         self.known.get(key).map(|key| key.kind)
+    }
+
+    pub(super) fn is_amount(&self, key: &str) -> bool {
+        self.amounts.contains(&key)
     }
 
     pub(super) fn default(&self, key: &str) -> Option<&Value> {

@@ -176,29 +176,27 @@ pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<Source, Box<(Source, Di
         return Err(Box::new((Source::new(name, ""), too_long(Some(bytes.len() as u64)))));
     }
 
-    if let Some(kind) = detect_utf16(bytes) {
-        let diagnostic =
-            Diagnostic::new(Code::Encoding, Span::START, format!("the file appears to be UTF-16 ({kind})"))
-                .why("specs must be UTF-8")
-                .help(format!("save it as UTF-8, or convert it: iconv -f UTF-16 -t UTF-8 {name}"));
-        return Err(Box::new((Source::new(name, ""), diagnostic)));
-    }
-
-    // Some editors start a UTF-8 file with a byte order mark.
-    let bytes = bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes);
-    match std::str::from_utf8(bytes) {
+    match berth_text::decode(bytes) {
         Ok(text) => Ok(Source::new(name, text)),
-        Err(error) => {
-            let at = error.valid_up_to();
-            let source = Source::new(name, String::from_utf8_lossy(bytes));
-            let message = format!("invalid UTF-8: byte 0x{:02X} at offset {at}", bytes[at]);
-            let diagnostic =
-                Diagnostic::new(Code::Encoding, source.span_at(at), message).why("specs must be UTF-8").help(
-                    format!("save it as UTF-8, or convert it from Latin-1: iconv -f LATIN1 -t UTF-8 {name}"),
-                );
-            Err(Box::new((source, diagnostic)))
-        }
+        Err(error) => Err(Box::new(explain_encoding(bytes, name, error))),
     }
+}
+
+/// Returns the diagnostic for a document that cannot be decoded, and the source to show with it.
+fn explain_encoding(bytes: &[u8], name: &str, error: berth_text::Error) -> (Source, Diagnostic) {
+    let berth_text::Error::InvalidUtf8 { offset, .. } = error else {
+        let diagnostic =
+            Diagnostic::new(Code::Encoding, Span::START, format!("cannot read the file: {error}"));
+        return (Source::new(name, ""), diagnostic);
+    };
+
+    let source = Source::new(name, berth_text::decode_lossy(bytes));
+    let span = source.span_at(berth_text::decode_lossy(&bytes[..offset]).len());
+    let message = format!("invalid UTF-8: byte 0x{:02X} at offset {offset}", bytes[offset]);
+    let diagnostic = Diagnostic::new(Code::Encoding, span, message)
+        .why("a spec must be UTF-8, or UTF-16 with a byte order mark")
+        .help(format!("save it as UTF-8, or convert it from Latin-1: iconv -f LATIN1 -t UTF-8 {name}"));
+    (source, diagnostic)
 }
 
 /// Returns the diagnostic for an oversized document. `bytes` is its size, or `None` if it was only partly
@@ -215,18 +213,6 @@ pub(crate) fn too_long(bytes: Option<u64>) -> Diagnostic {
         .help("split the job, replace identical tasks with `count`, and move data to files")
 }
 
-/// Detects UTF-16 from a byte order mark or from zero bytes next to the first characters. Returns the reason
-/// to show in the diagnostic.
-fn detect_utf16(bytes: &[u8]) -> Option<&'static str> {
-    match bytes {
-        [0xFF, 0xFE, ..] => Some("it starts with the byte order mark FF FE"),
-        [0xFE, 0xFF, ..] => Some("it starts with the byte order mark FE FF"),
-        [a, 0, b, 0, ..] if *a != 0 && *b != 0 => Some("every other byte is 0"),
-        [0, a, 0, b, ..] if *a != 0 && *b != 0 => Some("every other byte is 0"),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -240,6 +226,27 @@ mod tests {
         assert_eq!(source.line(4), None);
         assert_eq!(source.slice(Span { line: 9, column: 7, length: 3 }), "");
         assert_eq!(source.slice(Span { line: 1, column: 1, length: 9 }), "a");
+    }
+
+    #[test]
+    fn a_spec_means_the_same_however_it_was_saved() {
+        let text = "apiVersion: berth/v1\nkind: Job\nname: a\ndescription: |\n  é\n  日\ntasks:\n  - name: a\n    \
+                    exec: { command: [x] }\n";
+        let expected = crate::parse(text.as_bytes(), "x").unwrap().job;
+        for line_end in ["\n", "\r\n", "\r"] {
+            let saved = format!("\u{feff}{}", text.replace('\n', line_end));
+            let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for bytes in [saved.into_bytes(), utf16] {
+                assert!(crate::is_spec(&bytes), "{bytes:?}");
+                assert_eq!(crate::parse(&bytes, "x").unwrap().job, expected, "{bytes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_invalid_byte_is_located_in_the_decoded_text() {
+        let (_, diagnostic) = *decode(b"\xEF\xBB\xBFa\r\nb\rcaf\xE9", "x").unwrap_err();
+        assert_eq!(diagnostic.span, Span { line: 3, column: 4, length: 1 });
     }
 
     #[test]

@@ -10,6 +10,7 @@ use berth_proto::v1::secrets_server::Secrets;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
 use berth_transfer_spec::{Store, connection};
+use berth_types::assignment::SECRET_VALUE_BYTES_MAX;
 use berth_types::command::Command;
 use berth_types::job_spec::{CHANNEL_PREFIX, CONNECTION_PREFIX};
 use berth_types::model::Secret;
@@ -25,8 +26,6 @@ use crate::notifier::check_tenant_channel;
 
 /// Maximum number of jobs listed as using a secret.
 const USERS_MAX: usize = 10;
-/// Maximum size of a secret's value.
-const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// Returns up to [`USERS_MAX`] of the tenant's jobs that use a secret.
 fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
@@ -46,7 +45,7 @@ async fn store_secret(
 ) -> Result<Response<v1::SetSecretReply>, Status> {
     admitted.require_encryption()?;
     let v1::SetSecretRequest { tenant, name, value, idempotency_key: request_key } = request;
-    if value.is_empty() || value.len() > VALUE_BYTES_MAX || value.contains('\0') {
+    if value.is_empty() || value.len() > SECRET_VALUE_BYTES_MAX || value.contains('\0') {
         return Err(invalid("value", "must be 1 to 65536 bytes, with no NUL bytes"));
     }
 

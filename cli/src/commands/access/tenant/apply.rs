@@ -224,7 +224,9 @@ fn set(setting: &str, amounts: &mut NamedResources, changes: &[Amount]) -> Resul
 
 fn read_tenants(file: &Path) -> Result<Vec<TenantInTree>, Failure> {
     let name = file.display().to_string();
-    let text = std::fs::read(file).map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
+    let text = std::fs::File::open(file)
+        .and_then(|opened| berth_text::read_bytes(opened, berth_text::BYTES_MAX))
+        .map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
     berth_spec::parse_tenants(&text, &name).map_err(Failure::spec)
 }
 

@@ -1,6 +1,5 @@
 //! The flags of `berth connection set`, derived from the table of connection settings.
 
-use std::fs;
 use std::path::Path;
 
 use base64::Engine as _;
@@ -54,7 +53,7 @@ impl SettingFlags {
         let mut given = Settings::new();
         for (setting, value) in self.0 {
             let is_file = setting.is_pem_file && !value.is_empty();
-            let value = if is_file { BASE64.encode(read_file(Path::new(&value))?) } else { value };
+            let value = if is_file { BASE64.encode(read_pem(Path::new(&value))?) } else { value };
             given.insert(setting.name.to_owned(), value);
         }
         settings.extend(given.clone());
@@ -70,7 +69,7 @@ impl SettingFlags {
 
 /// Returns the stored form of a connection, after reading its secret from the terminal or stdin.
 pub(super) fn connection_text(settings: &Settings, client_key: Option<&Path>) -> Result<String, Failure> {
-    let client_key = client_key.map(read_file).transpose()?.unwrap_or_default();
+    let client_key = client_key.map(read_pem).transpose()?.unwrap_or_default();
     let to_text = |secret: &str| connection::to_text(settings, secret, &client_key);
     let is_azure_key = azure::secret_may_name_account(settings);
     let awaits_account = is_azure_key && !settings.contains_key("account");
@@ -90,7 +89,7 @@ pub(super) fn connection_text(settings: &Settings, client_key: Option<&Path>) ->
     to_text(&secret).map_err(|error| Failure::usage(error.message))
 }
 
-fn read_file(path: &Path) -> Result<String, Failure> {
-    fs::read_to_string(path)
+fn read_pem(path: &Path) -> Result<String, Failure> {
+    berth_text::read_pem(path)
         .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))
 }

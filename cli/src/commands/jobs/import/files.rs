@@ -1,7 +1,7 @@
 //! Input and output files of an import.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use berth_spec::{Parsed, Severity};
@@ -13,8 +13,6 @@ use super::fields::remove_nulls;
 use crate::failure::Failure;
 use crate::session::contexts::default_tenant;
 use crate::spec_file::{STDIN, cannot_read};
-
-const MAX_INPUT_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct Files {
@@ -34,24 +32,18 @@ pub(crate) struct Files {
 impl Files {
     pub(super) fn read(&self) -> Result<String, Failure> {
         let file = &self.file;
-        let read_error = |error: io::Error| cannot_read(file, &error);
-        let source: Box<dyn Read> = if file == STDIN {
-            Box::new(io::stdin())
+        let text = if file == STDIN {
+            berth_text::read(io::stdin())
         } else {
-            Box::new(File::open(file).map_err(read_error)?)
+            berth_text::read_file(Path::new(file))
         };
 
-        // One byte more than the limit shows whether the input is too large.
-        let mut bytes = Vec::new();
-        source.take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(read_error)?;
-        if bytes.len() > MAX_INPUT_BYTES {
-            let message = format!("`{file}` is larger than {MAX_INPUT_BYTES} bytes");
-            return Err(Failure::other(message).help("split it into several files"));
-        }
-
-        String::from_utf8(bytes).map_err(|_| {
-            let message = format!("`{file}` is not valid UTF-8");
-            Failure::other(message).help("convert it with `iconv -f latin1 -t utf-8`")
+        text.map_err(|error| {
+            let failure = cannot_read(file, &error);
+            if error.kind() == io::ErrorKind::FileTooLarge {
+                return failure.help("split it into several files");
+            }
+            failure
         })
     }
 

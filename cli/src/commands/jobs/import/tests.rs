@@ -188,6 +188,45 @@ fn setting_blocks_every_crontab_entry_that_it_applies_to() {
 }
 
 #[test]
+fn user_column_is_decided_for_the_whole_file() {
+    let doubtful =
+        ["appuser $APP/bin/backup", "appuser report --all", "node worker.js", "_apt tidy", "j.doe ./x"];
+    for command in doubtful {
+        let specs = crontab(&format!("APP=/opt/app\n@daily {command}\n@daily deploy /usr/bin/id"));
+        let user = command.split(' ').next().unwrap();
+        assert_blocked(&specs, &format!("{user}: it may be a user name"));
+    }
+
+    assert_blocked(
+        &crontab("APP=/opt/app\n@daily appuser $APP/bin/backup"),
+        "appuser: it may be a user name",
+    );
+    assert!(!crontab("@daily report --all\n@daily node worker.js").contains("--user-column"));
+}
+
+#[test]
+fn crontab_gives_the_same_specs_however_it_was_saved() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("tab");
+    let arguments = format!("crontab {} --timezone UTC", path.display());
+
+    for text in ["# nightly\n0 2 * * * /bin/a\n@daily /bin/b\n", "0 2 * * * /bin/a\nB=1\n@daily /bin/b"] {
+        let expected = import_file(&arguments, text);
+        assert_eq!(expected.matches("\napiVersion").count(), 2, "{expected}");
+
+        for line_end in ["\n", "\r\n", "\r"] {
+            let saved = format!("\u{feff}{}", text.replace('\n', line_end));
+            let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for bytes in [saved.into_bytes(), utf16] {
+                std::fs::write(&path, &bytes).unwrap();
+                let read = command(&arguments).files().read().unwrap();
+                assert_eq!(import_file(&arguments, &read), expected, "{bytes:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn crontab_jobs_are_named_after_file_and_program() {
     let line = "@daily root if [ -x /usr/bin/tidy ]; then /usr/bin/tidy; fi";
     for file in ["mail", "web"] {

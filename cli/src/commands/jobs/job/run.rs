@@ -170,8 +170,9 @@ impl Run {
         }
 
         // The run may have failed because a file was not uploaded.
-        let uses_spec_dir =
-            || std::fs::read_to_string(&self.target.target).is_ok_and(|text| text.contains("${spec.dir}"));
+        let uses_spec_dir = || {
+            berth_text::read_file(self.target.target.as_ref()).is_ok_and(|text| text.contains("${spec.dir}"))
+        };
         if lacks_upload && uses_spec_dir() {
             session.output.info("if a task could not find its files in ${spec.dir}, rerun with --upload");
         }

@@ -51,6 +51,7 @@ impl Keys {
             .map_err(|error| Error::invalid(format!("cannot read the backup's key: {error}")))?;
 
         // Only the hexadecimal codec of this type is used. Its error would quote a part of the key.
+        let text = berth_text::decode_lossy(&text);
         let text = text.trim_ascii();
         let Ok(key) = blake3::Hash::from_hex(text) else {
             let cause = if text.is_empty() { "it is empty" } else { "it is not 64 hexadecimal digits" };
