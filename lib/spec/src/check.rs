@@ -1,29 +1,27 @@
-//! Cross-field validation: dependencies between tasks, and consistency within a task.
+//! The checks across fields that need the source: names and cycles, which must be resolved before a job can be built,
+//! and what the built job does not retain. All other rules are in `berth_types::job_spec::rules`.
 
-use berth_types::job_spec::JoinPolicy;
+use berth_types::job_spec::ParamKind;
 
 use crate::code::Code;
 use crate::fields::JobFields;
-use crate::reader::{Reader, Slot};
+use crate::reader::Reader;
 
 mod expansion;
 mod graph;
-mod outputs;
-mod params;
 mod schedule;
 mod task;
 
 pub(crate) use expansion::check_expansion;
 pub(crate) use graph::Graph;
 
-/// Reports all cross-field errors. Returns the task graph, or `None` if the tasks cannot be ordered.
+/// Reports the errors. Returns the task graph, or `None` if the tasks cannot be ordered.
 pub(crate) fn check(job: &JobFields, reader: &mut Reader<'_>) -> Option<Graph> {
     if let Some(schedule) = job.schedule.valid() {
         schedule::check(job, schedule, reader);
     }
     schedule::check_concurrency(job, reader);
-    check_gaps(job, reader);
-    params::check(job, reader);
+    check_list_defaults(job, reader);
 
     let list = job.tasks.value()?;
     for task in &list.tasks {
@@ -31,7 +29,6 @@ pub(crate) fn check(job: &JobFields, reader: &mut Reader<'_>) -> Option<Graph> {
     }
 
     let graph = Graph::check(list, reader)?;
-    outputs::check(list, &graph, reader);
     for (position, task) in list.tasks.iter().enumerate() {
         let upstream = graph.after(position).map(|before| &list.tasks[before].value);
         task::check_partial_success(&task.value, upstream, reader);
@@ -40,15 +37,15 @@ pub(crate) fn check(job: &JobFields, reader: &mut Reader<'_>) -> Option<Graph> {
     Some(graph)
 }
 
-/// Rejects `allow_gaps` under a join policy that has no gaps to allow.
-fn check_gaps(job: &JobFields, reader: &mut Reader<'_>) {
-    let Some(after) = job.after.valid() else { return };
-
-    let has_schedule = !matches!(job.schedule, Slot::Absent);
-    let join = after.value.join_policy(has_schedule);
-    if after.value.allow_gaps && join != JoinPolicy::Window {
-        let message = format!("`allow_gaps` cannot be used with `join: {}`", join.as_str());
-        let help = "remove it, or set `join: window` and give the job a `schedule`";
-        reader.report(after.diagnostic(Code::IllegalValue, message).help(help));
+/// Rejects a list as the default of a parameter of another type. The built job has only its JSON text.
+fn check_list_defaults(job: &JobFields, reader: &mut Reader<'_>) {
+    for (_, param) in job.params.value().into_iter().flat_map(|params| &params.0) {
+        let (Some(default), Some(kind)) = (param.value.default.valid(), param.value.kind.value()) else {
+            continue;
+        };
+        if default.value.is_list && !matches!(kind.0, ParamKind::List | ParamKind::Json) {
+            let message = format!("a list is not a valid value of type `{}`", kind.0.as_str());
+            reader.report(default.diagnostic(Code::IllegalValue, message).help("set `type: list`"));
+        }
     }
 }

@@ -7,9 +7,10 @@
 //!   Report <── diagnostics ── reader, check ── fields with spans ── build ──> JobSpec
 //! ```
 //!
-//! A single pass reports every error, each with its line and column. The `fields` module is the only definition of
-//! the spec's fields, types, defaults and documentation. The parser, "did you mean" suggestions, the JSON Schema and
-//! the reference page are all derived from it.
+//! Each error has its line and column. Those of single fields come first, and then those of the built job, which is
+//! checked with `berth_types::job_spec::rules`. The `fields` module is the only definition of the spec's fields, types,
+//! defaults and documentation. The parser, "did you mean" suggestions, the JSON Schema and the reference page are all
+//! derived from it.
 //!
 //! This crate does no I/O. Callers add the checks that need cluster state (the largest node, the list of tenants)
 //! with [`Parsed::diagnostic_at`].

@@ -5,12 +5,12 @@
 //! 1. The text is parsed as YAML, into a tree in which every value has its location.
 //! 2. The tree is rewritten to replace `${spec.dir}`, to expand `duckdb` tasks and to copy `defaults` into the tasks.
 //! 3. The tree is read into typed fields, and all services, groups and handlers become one list of tasks.
-//! 4. The fields are checked against each other, and the `JobSpec` is built.
+//! 4. Names are resolved, cycles are rejected, and the `JobSpec` is built.
 //! 5. The built job is checked with the same rules that the server applies.
 //!
 //! A `JobSpec` has no locations, so `Parsed` keeps the tree, in which later errors are located by field path.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -27,6 +27,7 @@ use crate::diagnostic::wording::{escape, quote};
 use crate::diagnostic::{Diagnostic, Report};
 use crate::fields::JobFields;
 use crate::reader::Reader;
+use crate::shape::template::variable_span;
 use crate::shape::{Shape, job};
 use crate::syntax::source::{self, Origin, Source, Span};
 use crate::syntax::tree::{Node, Value};
@@ -90,7 +91,7 @@ pub fn parse_generated(
     let (job, root) = job.expect("failing to build a spec must report an error");
     let parsed = Parsed { job, source: report.source, warnings: report.diagnostics, root }.with_lints();
 
-    let errors = parsed.check_job();
+    let errors = parsed.check_rules();
     if !errors.is_empty() {
         return Err(parsed.report(errors));
     }
@@ -200,6 +201,21 @@ fn find_task(parent: &Node, list: &str, task: &str) -> Option<String> {
     }
 }
 
+/// Returns the first string at or below `node` that contains `text`, with its path from `node`.
+fn find_text(node: &Node, text: &str) -> Option<(Span, String)> {
+    match &node.value {
+        Value::Scalar(scalar) => scalar.text.contains(text).then(|| (node.span, String::new())),
+        Value::List(items) => items.iter().enumerate().find_map(|(index, item)| {
+            let (span, path) = find_text(item, text)?;
+            Some((span, format!("[{index}]{path}")))
+        }),
+        Value::Map(entries) => entries.iter().find_map(|entry| {
+            let (span, path) = find_text(&entry.value, text)?;
+            Some((span, format!(".{}{path}", entry.key)))
+        }),
+    }
+}
+
 fn wrong_document(span: Span, what: &str) -> Diagnostic {
     Diagnostic::new(Code::WrongDocument, span, format!("{what}; expected a {} spec", job::API_VERSION))
         .help("start the spec with `apiVersion: berth/v1`, `kind: Job` and `name: ...`")
@@ -216,62 +232,63 @@ impl Parsed {
         Parsed { source, warnings, ..self }
     }
 
-    /// Returns the errors that show only in the built job.
-    fn check_job(&self) -> Vec<Diagnostic> {
+    /// Applies the rules that the server applies, so that a spec that parses breaks none of them.
+    fn check_rules(&self) -> Vec<Diagnostic> {
         let mut errors = Vec::new();
-        for task in &self.job.tasks {
-            errors.extend(self.check_secret_exposure(task));
-            errors.extend(self.check_sharding(task));
-        }
+        let mut seen = BTreeSet::new();
+        for violation in self.job.violations() {
+            let diagnostic = self.to_diagnostic(&violation);
 
-        if errors.is_empty() {
-            errors.extend(self.check_rules());
+            // One line of `defaults`, or of the program that generated the spec, can put a mistake in many tasks.
+            let place = match self.source.origin(diagnostic.span) {
+                Some(origin) => (origin.source.name(), origin.span),
+                None => (self.source.name(), diagnostic.span),
+            };
+            if seen.insert((place, violation.field, violation.message)) {
+                errors.push(diagnostic);
+            }
         }
         errors
     }
 
-    /// Returns an error if the task uses a secret in a field that would expose it.
-    fn check_secret_exposure(&self, task: &TaskSpec) -> Option<Diagnostic> {
-        let why = task.secret_error()?;
-        let path = self.source_path(task, "name");
-        let message = format!("task {} would expose a secret", quote(&task.name));
-        Some(self.diagnostic_at(Code::IllegalValue, &path, message).why(why))
-    }
-
-    /// Returns an error if the task is an array whose work cannot be divided.
-    fn check_sharding(&self, task: &TaskSpec) -> Option<Diagnostic> {
-        let why = task.shard_error()?;
-        let path = self.task_path(&task.name, count_field(&self.job, &task.count)).unwrap_or_default();
-        let message = format!("every task of {} would run the same command", quote(&task.name));
-        Some(self.diagnostic_at(Code::IllegalValue, &path, message).why(why))
-    }
-
-    /// Applies the rules that the server applies, so that a spec that parses breaks none of them.
-    fn check_rules(&self) -> Option<Diagnostic> {
-        let Violation { task, field, message } = self.job.validate().err()?;
-        let (path, subject) = match task.map(|position| &self.job.tasks[position]) {
-            Some(task) => {
-                let noun = match task.boundary() {
-                    Some(_) => "group",
-                    None if task.service.is_some() => "service",
-                    None => "task",
-                };
-                let field =
-                    if field == "count" { count_field(&self.job, &task.count).to_owned() } else { field };
-                (self.source_path(task, &field), format!("{noun} {} {field}", quote(&task.name)))
-            }
-            None => (field.clone(), field),
+    fn to_diagnostic(&self, violation: &Violation) -> Diagnostic {
+        let (path, subject) = match violation.task {
+            Some(position) => self.describe_field(&self.job.tasks[position], &violation.field),
+            None => (violation.field.clone(), violation.field.clone()),
         };
+        let in_string =
+            violation.variable.as_deref().and_then(|variable| self.locate_variable(&path, variable));
+        let (span, path) = in_string.unwrap_or_else(|| (self.locate(&path), path));
 
-        let message = escape(&format!("{}: {message}", subject.trim_end()));
-        Some(self.diagnostic_at(Code::IllegalValue, &path, message))
+        let message = escape(&format!("{subject}: {}", violation.message));
+        let help = violation.help.as_deref().map(escape);
+        Diagnostic::new(violation.code, span, message).at_path(path).maybe_help(help)
     }
 
-    /// Returns the path of a task's field in the source. Generated precondition and postcondition tasks are
-    /// not in the source, so they fall back to the task they were generated for.
-    fn source_path(&self, task: &TaskSpec, field: &str) -> String {
-        let parent_path = || self.task_path(task.name.rsplit_once('-')?.0, field);
-        self.task_path(&task.name, field).or_else(parent_path).unwrap_or_default()
+    /// Returns the path of a task's field in the source, and the words that name it in a message.
+    fn describe_field(&self, task: &TaskSpec, field: &str) -> (String, String) {
+        let field = if field == "count" { count_field(&self.job, &task.count) } else { field };
+
+        // Precondition and postcondition tasks are not in the source, which has the task they were generated for.
+        let parent = task.name.rsplit_once('-').map(|(parent, _)| parent);
+        let mut names = std::iter::once(task.name.as_str()).chain(parent);
+        let in_source = names.find_map(|name| Some((name, self.task_path(name, field)?)));
+        let (name, path) = in_source.unwrap_or((task.name.as_str(), String::new()));
+
+        let noun = match task.boundary() {
+            Some(_) => "group",
+            None if task.service.is_some() => "service",
+            None => "task",
+        };
+        (path, format!("{noun} {} {field}", quote(name)).trim_end().to_owned())
+    }
+
+    /// Returns the span and path of the first use of a variable in the field at `path`.
+    fn locate_variable(&self, path: &str, variable: &str) -> Option<(Span, String)> {
+        let (node, _) = self.descend(path);
+        let (string, rest) = find_text(node?, &format!("${{{variable}}}"))?;
+        let span = variable_span(&Reader::new(&self.source), string, variable);
+        Some((span, format!("{path}{rest}").trim_start_matches('.').to_owned()))
     }
 
     /// Returns true if the top-level field is set explicitly rather than defaulted.
@@ -282,6 +299,12 @@ impl Parsed {
     /// Returns the source span for a path such as `tasks[1].resources.cpu`. Task indexes refer to source
     /// order. If the field is absent, returns the span of its closest ancestor.
     pub fn locate(&self, path: &str) -> Span {
+        let (_, span) = self.descend(path);
+        span
+    }
+
+    /// Returns the value at a path, unless it is absent, and the span that [`Parsed::locate`] gives for it.
+    fn descend(&self, path: &str) -> (Option<&Node>, Span) {
         let mut node = &self.root;
         let mut span = Span::START;
 
@@ -304,11 +327,11 @@ impl Parsed {
                 Value::Scalar(_) => None,
             };
 
-            let Some((value, key_span)) = next else { return span };
+            let Some((value, key_span)) = next else { return (None, span) };
             span = if value.scalar().is_some() { value.span } else { key_span };
             node = value;
         }
-        span
+        (Some(&**node), span)
     }
 
     /// Returns the path of a field in the named task, such as `tasks[1].resources.cpu`. The index is the
@@ -337,6 +360,79 @@ impl Parsed {
 
 #[cfg(test)]
 mod tests {
+    use crate::Diagnostic;
+    use crate::limits::DIAGNOSTICS_MAX;
+
+    fn errors(fields: &str) -> Vec<Diagnostic> {
+        let text = format!("apiVersion: berth/v1\nkind: Job\nname: j\n{fields}\n");
+        crate::parse(text.as_bytes(), "job.yaml").map(|parsed| parsed.job).expect_err(fields).diagnostics
+    }
+
+    #[test]
+    fn reports_all_violations_at_their_variables() {
+        let found = errors(
+            "tasks:
+- { name: a, exec: { command: [x, 'y ${params.p}'] }, gang_timeout: 1m }
+- { name: b, fake: {}, env: { V: '${task.value}' } }",
+        );
+        let places = Vec::from_iter(found.iter().map(|error| (error.path.as_str(), error.span.line)));
+        assert_eq!(
+            places,
+            [("tasks[0].exec.command[1]", 5), ("tasks[0].gang_timeout", 5), ("tasks[1].env.V", 6)]
+        );
+        assert_eq!((found[0].span.column, found[0].span.length), (40, 8));
+    }
+
+    #[test]
+    fn mistake_in_for_each_of_a_group_is_reported_once() {
+        for (source, expected) in [("nope", "unknown task"), ("later", "runs after"), ("g.a", "runs after")] {
+            let found = errors(&format!(
+                "tasks:
+- {{ name: g, for_each: '${{tasks.{source}.outputs.k}}', tasks: [{{ name: a, fake: {{}} }}] }}
+- {{ name: later, after: [g], fake: {{}} }}"
+            ));
+            assert!(matches!(&found[..], [only] if only.message.contains(expected)), "{found:?}");
+        }
+    }
+
+    /// Each suggestion for a typo takes a comparison with every task, so their number measures the work.
+    #[test]
+    fn typos_in_a_large_spec_get_a_bounded_number_of_suggestions() {
+        for reference in
+            ["after: [NAME]", "env: { A: '${tasks.NAME.outputs.k}' }", "for_each: '${tasks.NAME.outputs.k}'"]
+        {
+            let suggestions = |prefix: &str| {
+                let tasks = String::from_iter((0..1_000).map(|number| {
+                    let field = reference.replace("NAME", &format!("{prefix}{number}"));
+                    format!("\n- {{ name: load-{number}, fake: {{}}, {field} }}")
+                }));
+                errors(&format!("tasks:{tasks}")).iter().filter(|error| error.help.is_some()).count()
+            };
+
+            assert!((1..=20).contains(&suggestions("laod-")), "{reference}");
+            assert_eq!(suggestions("load_"), DIAGNOSTICS_MAX, "{reference}");
+        }
+    }
+
+    #[test]
+    fn names_that_give_the_same_variable_are_rejected_only_in_new_specs() {
+        for (fields, variable) in [
+            ("params: { a-b: {}, NAME: {} }\ntasks: [{ name: t, fake: {} }]", "BERTH_PARAM_A_B"),
+            ("tasks: [{ name: t, fake: {}, resources: { a.b: 1, NAME: 1 } }]", "BERTH_A_B"),
+            ("tasks: [{ name: t, container: { image: i, ports: { a-b: 80, NAME: 81 } } }]", "BERTH_PORT_A_B"),
+        ] {
+            let found = errors(&fields.replace("NAME", "a_b"));
+            assert!(matches!(&found[..], [only] if only.message.ends_with(variable)), "{found:?}");
+
+            let text = format!("apiVersion: berth/v1\nkind: Job\nname: j\n{}", fields.replace("NAME", "a_c"));
+            let mut stored = crate::parse(text.as_bytes(), "job.yaml").unwrap().job;
+            if let Some(param) = stored.params.last_mut() {
+                param.name = "a_b".to_owned();
+                assert_eq!((stored.validate(), stored.violations().len()), (Ok(()), 1));
+            }
+        }
+    }
+
     #[test]
     fn array_of_commands_needs_per_task_value() {
         for (count, command, is_valid) in

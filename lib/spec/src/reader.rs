@@ -6,7 +6,6 @@
 //! a function that returns `None` has already reported why. `Some` does not imply the absence of errors,
 //! because a list skips its invalid items, so the parser finally asks `has_errors`.
 
-pub(crate) mod correction;
 mod map;
 mod misplaced;
 pub(crate) mod object;

@@ -166,7 +166,7 @@ fn allow_gaps_requires_a_window_join() {
     for join in ["", ", join: same_run", ", join: latest"] {
         let text = job_with(&format!("after: {{ jobs: [b], allow_gaps: true{join} }}"));
         let report = parse(text.as_bytes(), "job.yaml").unwrap_err().render(false);
-        assert!(report.contains("`allow_gaps` cannot be used"), "{report}");
+        assert!(report.contains("after.allow_gaps: cannot be used with `join: "), "{report}");
     }
     let text = job_with("schedule: { every: 1h }\nafter: { jobs: [b], allow_gaps: true }");
     assert!(parse(text.as_bytes(), "job.yaml").is_ok());

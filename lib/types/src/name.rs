@@ -80,6 +80,19 @@ pub fn pluralize<N: std::fmt::Display + PartialEq + From<u8>>(count: N, noun: &s
     format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
 }
 
+/// Formats a number with thousands separators.
+pub fn with_separators(n: u64) -> String {
+    let digits = n.to_string();
+    let mut text = String::new();
+    for (at, digit) in digits.chars().enumerate() {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

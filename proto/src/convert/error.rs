@@ -36,6 +36,9 @@ pub enum ErrorKind {
     Duplicate(String),
     #[error(transparent)]
     Template(template::Error),
+    /// A spec breaks one or more rules. The error's path is that of the first.
+    #[error("{}", .first.message)]
+    Rules { first: Box<Violation>, others: Vec<Violation> },
     /// Any other error, with a static message.
     #[error("{0}")]
     Invalid(&'static str),
@@ -47,17 +50,35 @@ pub enum ErrorKind {
 impl Error {
     /// Returns the user-facing error code.
     pub fn code(&self) -> Code {
-        if matches!(self.kind, ErrorKind::SpecTooLarge { .. }) { Code::TooLarge } else { Code::Invalid }
+        match &self.kind {
+            ErrorKind::SpecTooLarge { .. } => Code::TooLarge,
+            ErrorKind::Rules { first, .. } => first.code,
+            _ => Code::Invalid,
+        }
     }
 
     /// Returns a suggested fix, or an empty string if there is none.
-    pub fn help(&self) -> &'static str {
-        if matches!(self.kind, ErrorKind::SpecTooLarge { .. }) {
-            "use `count` for tasks that differ only by index, move long text into files, or split \
-             the job"
-        } else {
-            ""
+    pub fn help(&self) -> &str {
+        match &self.kind {
+            ErrorKind::SpecTooLarge { .. } => {
+                "use `count` for tasks that differ only by index, move long text into files, or split the job"
+            }
+            ErrorKind::Rules { first, .. } => first.help.as_deref().unwrap_or_default(),
+            _ => "",
         }
+    }
+
+    /// Returns one error for each violation that this one stands for.
+    pub(crate) fn split(&self) -> Vec<Error> {
+        let ErrorKind::Rules { first, others } = &self.kind else { return vec![self.clone()] };
+
+        // The path starts with the fields that enclose the spec, which all violations share.
+        let enclosing = self.path.strip_suffix(first.path().as_str()).unwrap_or_default();
+        let to_error = |violation: &Violation| Error {
+            path: format!("{enclosing}{}", violation.path()),
+            kind: ErrorKind::Rules { first: Box::new(violation.clone()), others: Vec::new() },
+        };
+        std::iter::once(&**first).chain(others).map(to_error).collect()
     }
 
     /// Creates an error that applies to the whole message.
@@ -88,7 +109,10 @@ impl Error {
 
 impl From<Violation> for Error {
     fn from(violation: Violation) -> Error {
-        Error { path: violation.path(), kind: ErrorKind::Custom(violation.message) }
+        Error {
+            path: violation.path(),
+            kind: ErrorKind::Rules { first: Box::new(violation), others: Vec::new() },
+        }
     }
 }
 

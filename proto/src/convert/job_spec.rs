@@ -121,7 +121,7 @@ fn deadline_from_proto(deadline: v1::Deadline) -> Result<Deadline, Error> {
 /// for CPU and memory, and checks it against every rule.
 ///
 /// # Errors
-/// Returns the first error, with its field path.
+/// Returns the first field that cannot be converted, or else the rules that the spec breaks.
 pub fn from_client(spec: v1::JobSpec) -> Result<JobSpec, Error> {
     let mut spec = from_proto(spec)?;
     for task in &mut spec.tasks {
@@ -134,8 +134,11 @@ pub fn from_client(spec: v1::JobSpec) -> Result<JobSpec, Error> {
 
     // The size comes first, because it bounds the cost of the other checks.
     check_size(&spec)?;
-    spec.validate()?;
-    Ok(spec)
+
+    let mut violations = spec.violations().into_iter();
+    let Some(first) = violations.next() else { return Ok(spec) };
+    let path = first.path();
+    Err(Error { path, kind: ErrorKind::Rules { first: Box::new(first), others: violations.collect() } })
 }
 
 pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {

@@ -130,7 +130,7 @@ pub fn from_rejection(rejection: &Rejection) -> ErrorDetail {
 
 /// Creates the details for a request with an invalid field.
 pub fn from_invalid(error: &Error) -> ErrorDetail {
-    let violation = FieldViolation {
+    let to_violation = |error: &Error| FieldViolation {
         path: error.path.clone(),
         code: error.code().to_string(),
         message: error.kind.to_string(),
@@ -138,7 +138,8 @@ pub fn from_invalid(error: &Error) -> ErrorDetail {
         severity: Severity::Error.into(),
     };
     let code = error.code().to_string();
-    ErrorDetail { code, violations: vec![violation], ..detail(ErrorCode::Invalid, error.to_string()) }
+    let violations = error.split().iter().map(to_violation).collect();
+    ErrorDetail { code, violations, ..detail(ErrorCode::Invalid, error.to_string()) }
 }
 
 /// Maps an error to its user-facing code and its gRPC status code.

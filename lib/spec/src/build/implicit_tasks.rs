@@ -62,12 +62,9 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
 
     for (Conditional { mut task, before, after }, first_member) in tasks.into_iter().zip(first_members) {
         // Inserting tasks shifts positions. The tasks are in dependency order, so `indexes` already has the
-        // new position of every task that this one refers to.
+        // new position of every task that this one depends on.
         for earlier in &mut task.after {
             *earlier = indexes[usize::from(*earlier)].awaited;
-        }
-        if let Count::LengthOf { task: earlier, .. } = &mut task.count {
-            *earlier = indexes[usize::from(*earlier)].own;
         }
 
         if let Some(wait) = before {
@@ -99,6 +96,13 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
         let awaited = if check.is_some() { next_index(&all) } else { own };
         indexes.push(NewIndex { own, awaited });
         all.extend(check);
+    }
+
+    // The job's rules have yet to check that the source of a `for_each` is an earlier task.
+    for task in &mut all {
+        if let Count::LengthOf { task: source, .. } = &mut task.count {
+            *source = indexes[usize::from(*source)].own;
+        }
     }
 
     link_groups(&mut all);

@@ -8,15 +8,17 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use berth_types::job_spec::{Boundary, GROUP_DEPTH_MAX, TaskRole, resolve_name, scope_of};
+use berth_types::job_spec::rules::spelling::TaskNames;
+use berth_types::job_spec::{Boundary, GROUP_DEPTH_MAX, TaskRole, resolve_name};
 
 use crate::check::task::describe_task;
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
-use crate::diagnostic::wording::{did_you_mean, nearest, quote};
+use crate::diagnostic::wording::{did_you_mean, quote};
 use crate::fields::TaskFields;
 use crate::reader::Reader;
 use crate::shape::job::TaskList;
+use crate::shape::task::CountShape;
 use crate::syntax::source::Span;
 
 /// Dependencies between tasks. Tasks are identified by their position in the source.
@@ -42,13 +44,21 @@ impl Graph {
     /// cycle.
     pub(crate) fn check(list: &TaskList, reader: &mut Reader<'_>) -> Option<Graph> {
         let positions = positions(list, reader);
-        let mut after: Vec<Vec<Edge>> =
-            list.tasks.iter().map(|task| edges(list, &task.value, &positions, reader)).collect();
+        let mut names = TaskNames::new(positions.keys().map(String::as_str));
+        let mut after = Vec::with_capacity(list.tasks.len());
+        for task in &list.tasks {
+            after.push(edges(list, &task.value, &positions, &mut names, reader));
+        }
+        check_for_each_sources(list, &positions, &mut names, reader);
         let entries = add_group_edges(list, &mut after);
 
         let order = topological_sort(&after, &entries);
         if order.len() < after.len() {
-            let waiting: BTreeSet<usize> = (0..after.len()).filter(|task| !order.contains(task)).collect();
+            let mut waiting = BTreeSet::from_iter(0..after.len());
+            for task in &order {
+                waiting.remove(task);
+            }
+
             for cycle in find_cycles(&after, &waiting) {
                 report_cycle(list, &cycle, reader);
             }
@@ -72,26 +82,33 @@ impl Graph {
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
         self.positions.get(name).copied()
     }
-
-    /// Returns the position of the task that `name` refers to when it appears in the task `reader`. A name
-    /// can be relative to the groups around that task.
-    pub(crate) fn resolve(&self, reader: &TaskFields, name: &str) -> Option<usize> {
-        resolve_name(reader.full_name(), name, |name| self.position(name))
-    }
-
-    pub(crate) fn suggest(&self, reader: &TaskFields, name: &str) -> Option<String> {
-        suggest(&self.positions, reader, name)
-    }
 }
 
-/// Suggests a task for a name that means none: one of another group, or one that is spelled similarly.
-fn suggest(positions: &BTreeMap<String, usize>, reader: &TaskFields, name: &str) -> Option<String> {
-    let names = || positions.keys().map(String::as_str);
-    let prefix = scope_of(reader.full_name()).map(|scope| format!("{scope}.")).unwrap_or_default();
-    let in_other_group =
-        names().find(|full| full.strip_suffix(name).is_some_and(|scope| scope.ends_with('.')));
-    let similar = || nearest(name, names().map(|full| full.strip_prefix(&prefix).unwrap_or(full)));
-    in_other_group.or_else(similar).map(did_you_mean)
+/// Reports each `for_each` that takes its values from an unknown task. Its name is a full name by now.
+fn check_for_each_sources(
+    list: &TaskList,
+    positions: &BTreeMap<String, usize>,
+    names: &mut TaskNames<'_>,
+    reader: &mut Reader<'_>,
+) {
+    if !list.complete {
+        return;
+    }
+
+    // The members of a group have copies of its `for_each`, with the same span.
+    let mut reported = BTreeSet::new();
+    for task in &list.tasks {
+        let Some(count) = task.value.count.valid() else { continue };
+        let CountShape::LengthOf { task: source, key } = &count.value else { continue };
+        if positions.contains_key(source) || !reported.insert(count.span) {
+            continue;
+        }
+
+        let used = quote(&format!("tasks.{source}.outputs.{key}"));
+        let message = format!("cannot use {used} here: unknown task {}", quote(source));
+        let help = names.suggest(task.value.full_name(), source).map(did_you_mean);
+        reader.report(count.diagnostic(Code::Variable, message).maybe_help(help));
+    }
 }
 
 /// Makes each member depend on the entry of its group, and each exit on its members. Returns the entry of each task's
@@ -194,28 +211,31 @@ fn edges(
     list: &TaskList,
     task: &TaskFields,
     positions: &BTreeMap<String, usize>,
+    names: &mut TaskNames<'_>,
     reader: &mut Reader<'_>,
 ) -> Vec<Edge> {
     let mut edges: Vec<Edge> = Vec::new();
+    let mut listed: BTreeMap<usize, Span> = BTreeMap::new();
     for name in task.after.value().into_iter().flatten() {
         let text = &name.value.0;
-        match resolve_name(task.full_name(), text, |name| positions.get(name)) {
-            Some(&from) => match edges.iter().find(|edge| edge.from == from) {
-                Some(first) => reader.report(
-                    name.diagnostic(Code::TaskName, format!("duplicate task {} in `after`", quote(text)))
-                        .related(first.span, "first listed here")
-                        .help("remove the duplicate"),
-                ),
-                None => edges.push(Edge { from, span: name.span }),
-            },
-            None if list.complete => {
-                let help = suggest(positions, task, text);
-                reader.report(
-                    name.diagnostic(Code::TaskName, format!("unknown task {}", quote(text))).maybe_help(help),
-                );
+        let Some(&from) = resolve_name(task.full_name(), text, |name| positions.get(name)) else {
+            if list.complete && !reader.is_full() {
+                let help = names.suggest(task.full_name(), text).map(did_you_mean);
+                let message = format!("unknown task {}", quote(text));
+                reader.report(name.diagnostic(Code::TaskName, message).maybe_help(help));
             }
-            None => {}
+            continue;
+        };
+
+        if let Some(&first) = listed.get(&from) {
+            let message = format!("duplicate task {} in `after`", quote(text));
+            let diagnostic = name.diagnostic(Code::TaskName, message).related(first, "first listed here");
+            reader.report(diagnostic.help("remove the duplicate"));
+            continue;
         }
+
+        listed.insert(from, name.span);
+        edges.push(Edge { from, span: name.span });
     }
 
     // With `trigger_rule: always`, the task does not wait for its dependencies.

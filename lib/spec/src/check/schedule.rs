@@ -20,24 +20,9 @@ use crate::syntax::source::Span;
 /// Reports schedule errors, and warns about settings that have no effect.
 pub(super) fn check(job: &JobFields, schedule: &Spanned<ScheduleShape>, reader: &mut Reader<'_>) {
     let partial = schedule.value.0.to_partial();
-    if partial.patterns.is_empty() {
-        if partial.has_all_patterns && !schedule.value.0.incomplete {
-            let diagnostic =
-                Diagnostic::new(Code::Schedule, schedule.key, "the schedule does not specify any times")
-                    .help("add `every: 10m`, `cron: \"0 2 * * *\"` or `at: \"2026-12-01T02:00:00Z\"`");
-            reader.report(diagnostic.at_path(&schedule.path));
-        }
-        return;
-    }
 
-    if partial.patterns.len().max(partial.except.len()) > PATTERNS_MAX {
-        let message = format!("the schedule has more than {PATTERNS_MAX} patterns");
-        let diagnostic = Diagnostic::new(Code::TooLarge, schedule.key, message);
-        reader.report(
-            diagnostic
-                .help("combine them with lists in a cron expression, or split the job")
-                .at_path(&schedule.path),
-        );
+    // The job's rules reject a schedule with no patterns or too many.
+    if partial.patterns.is_empty() || partial.patterns.len().max(partial.except.len()) > PATTERNS_MAX {
         return;
     }
 

@@ -2,9 +2,11 @@
 
 use std::fmt::Write;
 
-use strsim::osa_distance;
-
 use crate::width::truncate;
+
+pub use berth_types::job_spec::rules::spelling::nearest;
+pub(crate) use berth_types::job_spec::rules::spelling::normalize;
+pub(crate) use berth_types::name::with_separators;
 
 /// Maximum width of user input quoted in a message, in terminal columns.
 const QUOTED_MAX: usize = 60;
@@ -55,19 +57,6 @@ pub(crate) fn list<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
     double_quote.join(", ")
 }
 
-/// Formats a number with thousands separators.
-pub(crate) fn with_separators(n: u64) -> String {
-    let digits = n.to_string();
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 /// Formats `text` as a double-quoted string that is valid in both YAML and JSON.
 pub(crate) fn double_quote(text: &str) -> String {
     let mut double_quote = String::with_capacity(text.len() + 2);
@@ -88,32 +77,25 @@ pub(crate) fn double_quote(text: &str) -> String {
     double_quote
 }
 
-/// Returns the candidate with the smallest edit distance to `word`, if it is close enough to be a likely
-/// typo.
-pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let plain = normalize(word);
-    let allowed = match plain.chars().count() {
-        0 | 1 => 0,
-        2..=4 => 1,
-        5..=8 => 2,
-        _ => 3,
-    };
-    candidates
-        .into_iter()
-        .map(|candidate| (normalize(candidate), candidate))
-        .map(|(simple, candidate)| (osa_distance(&plain, &simple), !simple.starts_with(&plain), candidate))
-        .filter(|&(distance, ..)| distance <= allowed)
-        .min_by_key(|&(distance, no_prefix, _)| (distance, no_prefix))
-        .map(|(.., candidate)| candidate)
-}
-
 pub(crate) fn did_you_mean(word: &str) -> String {
     format!("did you mean {}?", quote(word))
 }
 
-/// Lowercases `word` and removes separators, since case and separators account for most misspelled keys.
-pub(crate) fn normalize(word: &str) -> String {
-    word.chars().take(100).filter(|c| !matches!(c, '_' | '-' | '.')).flat_map(char::to_lowercase).collect()
+/// Shows the list that is meant by a command line, if splitting it at its spaces keeps its meaning.
+pub(crate) fn command_help(line: &str) -> String {
+    const SHELL_BUILTINS: [&str; 6] = [".", "cd", "exec", "exit", "export", "source"];
+
+    let line = line.trim();
+    let program = line.split(' ').next().unwrap_or_default();
+    let is_program = !program.is_empty() && !program.contains('=') && !SHELL_BUILTINS.contains(&program);
+    let is_plain = line.chars().all(|c| c.is_alphanumeric() || " -_./:,=@+%".contains(c));
+    if !is_program || !is_plain {
+        return "use `command: [PROGRAM, ARGUMENT, ...]`, or `command: [sh, -c, SCRIPT]` for a shell"
+            .to_owned();
+    }
+
+    let words = Vec::from_iter(line.split_whitespace().map(double_quote));
+    format!("use `command: [{}]`", words.join(", "))
 }
 
 #[cfg(test)]
@@ -129,12 +111,10 @@ mod tests {
     }
 
     #[test]
-    fn suggests_fixes_for_typos_and_case() {
-        let candidates = ["timeout", "max_attempts", "cpu", "after"];
-        assert_eq!(nearest("tiemout", candidates), Some("timeout"));
-        assert_eq!(nearest("maxAttempts", candidates), Some("max_attempts"));
-        assert_eq!(nearest("afterr", candidates), Some("after"));
-        assert_eq!(nearest("memory", candidates), None);
-        assert_eq!(nearest("", candidates), None);
+    fn command_line_is_split_only_if_it_needs_no_shell() {
+        assert_eq!(command_help(" ./load.sh  --to=a\n"), r#"use `command: ["./load.sh", "--to=a"]`"#);
+        for line in ["", "ls *.csv", "a | b", "echo 'a b'", "A=1 x", "cd /a", "a\nb", "x ${run.dir}"] {
+            assert!(command_help(line).contains("[sh, -c, SCRIPT]"), "{line}");
+        }
     }
 }

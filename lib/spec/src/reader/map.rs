@@ -11,7 +11,6 @@ use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{did_you_mean, list, nearest, quote};
 use crate::fields::{ConditionFields, ContainerFields, ExecFields, FileFields};
 use crate::fields::{EventsFields, ExceptFields, JobFields, ScheduleFields, TaskFields, service, transfer};
-use crate::reader::correction::{self, Correction};
 use crate::reader::object::{Field, Layout, Object, Presence};
 use crate::reader::{Reader, Slot, Spanned, misplaced};
 use crate::shape::Shape;
@@ -46,7 +45,7 @@ impl Reader<'_> {
     pub(crate) fn open<'n>(&mut self, node: &'n Node, layout: &Layout) -> Option<CheckedMap<'n>> {
         let Value::Map(entries) = &node.value else {
             let why = format!("valid fields for {}: {}", self.context(layout), first_names(layout));
-            let help = correction::expand(node, layout);
+            let help = misplaced::map_example(layout);
             return self.reject(self.type_error(node, "a map").why(why).maybe_help(help));
         };
 
@@ -169,29 +168,21 @@ impl Reader<'_> {
     /// Reports the `unknown` entries of a map, and returns the fields that they were probably meant to be.
     fn report_unknown_fields(
         &mut self,
-        mut unknown: Vec<&Entry>,
+        unknown: Vec<&Entry>,
         layout: &Layout,
         map: &CheckedMap<'_>,
     ) -> Vec<&'static str> {
         let mut suggested = Vec::new();
-        if unknown.is_empty() || self.is_full() {
-            return suggested;
-        }
-
-        if let Some(correction) = Correction::find(map, &unknown, layout) {
-            let diagnostic = correction.diagnostic(&self.context(layout));
-            self.inside(&correction.first().key, |reader| reader.report(diagnostic));
-            unknown.retain(|entry| !correction.covers(&entry.key));
-
-            // The correction for a job includes its `tasks`, so that field is not also reported as missing.
-            suggested.push("tasks");
-        }
-
         for entry in unknown {
             if self.is_full() {
                 break;
             }
+
             suggested.extend(layout.suggest(&entry.key));
+            if misplaced::describes_program(&entry.key) {
+                // The hint for a program at the top level of a job names `tasks`.
+                suggested.push("tasks");
+            }
             self.report_unknown_field(entry, layout, map);
         }
         suggested

@@ -16,10 +16,10 @@ use crate::fields::{
 use crate::reader::CheckedMap;
 use crate::reader::object::{Layout, Object, Presence};
 
-pub(super) const COMMAND: &str = "exec.command";
-pub(super) const CONTAINER_COMMAND: &str = "container.command";
-pub(super) const IMAGE: &str = "container.image";
-pub(super) const ATTEMPTS: &str = "retry.max_attempts";
+const COMMAND: &str = "exec.command";
+const CONTAINER_COMMAND: &str = "container.command";
+const IMAGE: &str = "container.image";
+const ATTEMPTS: &str = "retry.max_attempts";
 
 /// Paths of fields, each with the keys that mean the same, in lowercase and without separators.
 type Synonyms = [(&'static str, &'static [&'static str])];
@@ -79,19 +79,35 @@ const EXECUTORS: [&str; 7] = [
 ];
 
 /// Returns the path within a task of the field that `key` means.
-pub(super) fn task_path(key: &str) -> Option<&'static str> {
+fn task_path(key: &str) -> Option<&'static str> {
     let exact = TaskFields::LAYOUT.public_fields().find(|field| field.name == key);
     exact.map(|field| field.name).or_else(|| look_up(IN_TASK, key))
 }
 
 /// Returns the first field of a path.
-pub(super) fn outermost(path: &str) -> &str {
+fn outermost(path: &str) -> &str {
     path.split(['.', '[']).next().unwrap_or_default()
 }
 
 /// Returns true if a path within a task leads to its executor.
-pub(super) fn is_executor(path: &str) -> bool {
+fn is_executor(path: &str) -> bool {
     TaskFields::LAYOUT.names(Presence::Executor).any(|name| name == outermost(path))
+}
+
+/// Returns true if `key` means a task's executor, or one of its fields.
+pub(super) fn describes_program(key: &str) -> bool {
+    task_path(key).is_some_and(is_executor)
+}
+
+/// Shows the form of a map that is often given a bare value, as in `exec: ls -l` or `retry: 3`.
+pub(super) fn map_example(layout: &Layout) -> Option<String> {
+    let examples = [
+        (ExecFields::LAYOUT.title, "exec: { command: [PROGRAM, ARGUMENT, ...] }"),
+        (ContainerFields::LAYOUT.title, "container: { image: NAME }"),
+        (RetryFields::LAYOUT.title, "retry: { max_attempts: N }"),
+    ];
+    let (_, example) = examples.into_iter().find(|(title, _)| *title == layout.title)?;
+    Some(format!("use `{example}`"))
 }
 
 /// Names the field that is meant by an unknown `key` of `map`, which is at `map_path`.
@@ -207,6 +223,10 @@ mod tests {
         let service = |fields: &str| format!("kind: Service\n{fields}");
         for (body, expected) in [
             (job("image: alpine:3.20"), Some("`tasks.container.image`")),
+            ("kind: Job\ncommand: ./backup.sh".to_owned(), Some("`tasks.exec.command`")),
+            (task("run: make"), Some("`tasks.exec.command`")),
+            (task("exec: make"), Some("`exec: { command: [")),
+            (task("fake: {}, retry: 3"), Some("`retry: { max_attempts: N }`")),
             (job("timezone: UTC"), Some("`schedule.timezone`")),
             (job("timeZone: UTC"), Some("`schedule.timezone`")),
             (job("retries: 3"), Some("`tasks.retry.max_attempts`")),

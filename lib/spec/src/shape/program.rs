@@ -10,9 +10,8 @@ use berth_types::job_spec::{
 use berth_types::name::{RESERVED_ENV_PREFIX, is_env_name, is_reserved_env_name};
 use serde_json::{Value, json};
 
-use crate::diagnostic::wording::quote;
+use crate::diagnostic::wording::{command_help, quote};
 use crate::fields::{FileFields, VolumeFields};
-use crate::reader::correction::split_command;
 use crate::reader::{Reader, Spanned};
 use crate::shape::collection::OneOrMore;
 use crate::shape::template::{self, AnyText, Argument, OutputReference};
@@ -28,7 +27,7 @@ impl Shape for Command {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         const EXPECTED: &str = "a list of strings";
         if let Some(scalar) = node.scalar().filter(|scalar| scalar.kind() != ScalarKind::Null) {
-            let help = format!("use `command: [{}]`", split_command(&scalar.text).join(", "));
+            let help = command_help(&scalar.text);
             let why = "the command is not run through a shell";
             return reader.reject(reader.type_error(node, EXPECTED).why(why).help(help));
         }

@@ -94,11 +94,6 @@ pub(crate) fn check(entry: &Entry, value: &Template, reader: &mut Reader<'_>) {
     );
 }
 
-/// Returns true if a variable with this name and literal value would trigger the plaintext secret warning.
-pub(crate) fn looks_like_secret(name: &str, value: &str) -> bool {
-    secret_reason(name, value, true).is_some()
-}
-
 /// Returns why a value looks like a secret, if it does. `is_literal` means that it has no `${...}` variables.
 /// One that has may be a proper reference to a secret, so only known credential formats are flagged in it.
 fn secret_reason(name: &str, text: &str, is_literal: bool) -> Option<&'static str> {
@@ -165,9 +160,9 @@ mod tests {
 
     #[test]
     fn flags_only_urls_with_passwords() {
-        assert!(looks_like_secret("DB", "postgres://u:pw@h/d"));
+        assert!(secret_reason("DB", "postgres://u:pw@h/d", true).is_some());
         for url in ["postgres://u@h:5432/d", "https://h:80/@ann", "postgres://u:$PW@h/d"] {
-            assert!(!looks_like_secret("DB", url), "{url}");
+            assert!(secret_reason("DB", url, true).is_none(), "{url}");
         }
     }
 

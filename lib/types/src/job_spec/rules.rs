@@ -1,36 +1,43 @@
 //! The rules that every job spec must satisfy, however it was written (`docs/design/jobs.md#bounded-input`).
 //!
-//! The server applies them to each spec that it receives, and the parser to each spec that it builds. The parser
-//! reports many of them earlier, with the line and a suggestion, but a rule that is missing here is not enforced.
-//! Rules that need the cluster's state or the time zone database are in the server's admission checks.
+//! The server applies them to each spec that it receives, and the parser to each spec that it builds, so both give
+//! the same code, message and help. Rules that need the cluster's state or the time zone database are in the server's
+//! admission checks.
 
+mod collisions;
 mod control;
 mod flow;
 mod graph;
+mod params;
 mod program;
 mod reachability;
 mod service;
+pub mod spelling;
 mod task;
+mod violation;
 
 use std::collections::BTreeSet;
-use std::fmt::{self, Display};
+use std::fmt::Display;
 
 use super::Control;
 use super::limits::{self, Bounds};
 use super::metadata::{LABEL_RULE, is_label};
 use super::params::values_error;
-use super::template::{Template, Variable};
+use super::template::Template;
 use super::upload::parse_name;
 use super::{
     AFTER_MAX, CHANNELS_MAX, Data, Events, FULL_NAME_MAX, ForEachTenant, GROUP_DEPTH_MAX, JobSpec,
-    JobTriggers, JoinPolicy, Metadata, NotificationTrigger, Notify, PARAM_BYTES_MAX, PARAMS_MAX,
-    PATTERN_BYTES_MAX, PATTERNS_MAX, Param, ParamKind, Pattern, Permits, SEMAPHORES_MAX, Schedule, TASKS_MAX,
-    TaskSpec, Tenancy, UpstreamJobs, UpstreamResult, is_full_name,
+    JobTriggers, JoinPolicy, Metadata, NotificationTrigger, Notify, PATTERN_BYTES_MAX, PATTERNS_MAX, Param,
+    Pattern, Permits, SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, Tenancy, UpstreamJobs, UpstreamResult,
+    is_full_name,
 };
+use crate::code::Code;
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
+use violation::Violations;
 
 pub(crate) use graph::TaskSet;
+pub use violation::Violation;
 
 /// The maximum length of a time zone name, in bytes.
 const ZONE_BYTES_MAX: usize = 64;
@@ -40,45 +47,32 @@ const LABELS_MAX: usize = 32;
 /// The maximum number of per-tenant values in a template. It bounds the cost of checking them.
 const TENANT_VALUES_MAX: usize = 20_000;
 
-/// A rule that a spec breaks.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub struct Violation {
-    /// The position in [`JobSpec::tasks`] of the task at fault, if any.
-    pub task: Option<usize>,
-    /// The field as written in a spec, relative to the task if there is one. Empty for the whole task.
-    pub field: String,
-    pub message: String,
-}
-
 type Checked = Result<(), Violation>;
 
-impl Violation {
-    fn new(field: impl Display, message: impl Display) -> Violation {
-        Violation { task: None, field: field.to_string(), message: message.to_string() }
-    }
-
-    /// Returns the field's path from the top of the spec, such as `tasks[1].retry.max_attempts`.
-    pub fn path(&self) -> String {
-        match self.task {
-            Some(task) if self.field.is_empty() => format!("tasks[{task}]"),
-            Some(task) => format!("tasks[{task}].{}", self.field),
-            None => self.field.clone(),
-        }
-    }
-}
-
-impl Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path(), self.message)
-    }
-}
-
 impl JobSpec {
-    /// Checks the spec against every rule.
+    /// Returns the rules that a newly submitted spec breaks. Some rules are checked only once others hold, so fixing
+    /// these violations can reveal more.
+    pub fn violations(&self) -> Vec<Violation> {
+        let mut found = self.check();
+        if found.is_empty() {
+            collisions::check(self, &mut found);
+        }
+        found.into_vec()
+    }
+
+    /// Checks a stored spec, to which the rules for new specs do not apply.
+    ///
+    /// `apply` calls this for a service that is rolled back, and replies with the violation's text. For a service, neither
+    /// the result nor that text may change, so a stricter rule belongs in [`JobSpec::violations`].
     ///
     /// # Errors
     /// Returns the first violation.
     pub fn validate(&self) -> Result<(), Violation> {
+        self.check().into_vec().into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Applies the rules for both new and stored specs.
+    fn check(&self) -> Violations {
         // Has no `..`, so that a new field does not compile until someone has decided on its rules.
         let JobSpec {
             // See `service`.
@@ -105,52 +99,60 @@ impl JobSpec {
             concurrency_limit,
         } = self;
 
-        valid_name("tenant", tenant, NameKind::Object)?;
-        valid_name("name", name, NameKind::Object)?;
-        check_metadata(metadata)?;
+        let mut found = Violations::default();
+        found.add(valid_name("tenant", tenant, NameKind::Object));
+        found.add(valid_name("name", name, NameKind::Object));
+        found.add(check_metadata(metadata));
 
-        in_range("priority", Some(*priority), limits::PRIORITY)?;
-        in_range("concurrency", *concurrency_limit, limits::ACTIVE_RUNS)?;
-        duration("timeout", *timeout, limits::TIMEOUT)?;
-        duration("queue_timeout", *queue_timeout, limits::TIMEOUT)?;
-        check_permits(semaphores)?;
-        duration("cleanup_timeout", *cleanup_timeout, limits::TIMEOUT)?;
-        duration("deadline", deadline.map(|deadline| deadline.after), limits::TIMEOUT)?;
+        found.add(in_range("priority", Some(*priority), limits::PRIORITY));
+        found.add(in_range("concurrency", *concurrency_limit, limits::ACTIVE_RUNS));
+        found.add(duration("timeout", *timeout, limits::TIMEOUT));
+        found.add(duration("queue_timeout", *queue_timeout, limits::TIMEOUT));
+        found.add(check_permits(semaphores));
+        found.add(duration("cleanup_timeout", *cleanup_timeout, limits::TIMEOUT));
+        found.add(duration("deadline", deadline.map(|deadline| deadline.after), limits::TIMEOUT));
 
         let is_upload_name = upload.as_deref().is_none_or(|upload| parse_name(upload).is_some());
-        ensure("upload", is_upload_name, "expected a tenant, a dot, and the digest of a manifest")?;
+        found.add(ensure("upload", is_upload_name, "expected a tenant, a dot, and the digest of a manifest"));
 
-        if let Some(schedule) = schedule {
-            check_schedule(schedule)?;
-        }
-        if let Some(after) = after {
-            check_upstream_jobs(after)?;
-        }
+        found.add(schedule.iter().try_for_each(check_schedule));
+        found.add(after.iter().try_for_each(check_upstream_jobs));
 
         let is_triggered = schedule.is_some() || after.is_some();
         if *depends_on_past {
-            ensure("depends_on_past", is_triggered, "requires `schedule` or `after`")?;
+            found.add(ensure("depends_on_past", is_triggered, "requires `schedule` or `after`"));
             let reason = "cannot be combined with `inputs`, `outputs` or `window`, whose windows are rebuilt in any order";
-            ensure("depends_on_past", data.is_none(), reason)?;
+            found.add(ensure("depends_on_past", data.is_none(), reason));
         }
 
         if let Some(channels) = notify {
-            check_channels(channels)?;
+            found.add(check_channels(channels));
         }
-        check_params(params, is_triggered && !self.is_template())?;
 
-        check_tasks(self, tasks)?;
-        service::check(self)?;
-        check_tenancy(self, tenancy)?;
+        // The limits on parameters bound the cost of checking the tasks that use them.
+        if !found.add(params::check_declarations(params)) {
+            return found;
+        }
+        for param in params {
+            found.add(params::check_default(param, is_triggered && !self.is_template()));
+        }
 
-        if let Some(data) = data {
-            check_data(data)?;
+        check_tasks(self, tasks, &mut found);
+
+        // The remaining rules follow the references between tasks, and rely on all of the above.
+        if !found.is_empty() {
+            return found;
         }
-        if let Some(events) = events {
-            check_events(events)?;
+
+        found.add(service::check(self));
+        found.add(check_tenancy(self, tenancy));
+        found.add(data.iter().try_for_each(check_data));
+        found.add(events.iter().try_for_each(check_events));
+        if found.is_empty() {
+            found.add(no_error("outputs", self.data_error()));
+            found.add(no_error("events", self.events_error()));
         }
-        no_error("outputs", self.data_error())?;
-        no_error("events", self.events_error())
+        found
     }
 }
 
@@ -168,18 +170,21 @@ pub fn check_channels(channels: &[Notify]) -> Result<(), Violation> {
 }
 
 /// Checks each task of a job, and then the dependencies between them.
-fn check_tasks(job: &JobSpec, tasks: &[TaskSpec]) -> Checked {
-    ensure("tasks", !tasks.is_empty(), "must not be empty")?;
-    at_most("tasks", tasks.len(), TASKS_MAX)?;
-
-    for (position, task) in tasks.iter().enumerate() {
-        task::check(task, &job.params)
-            .and_then(|()| check_self_deadlock(job, task))
-            .and_then(|()| check_written_outputs(job, task))
-            .map_err(|violation| Violation { task: Some(position), ..violation })?;
+fn check_tasks(job: &JobSpec, tasks: &[TaskSpec], found: &mut Violations) {
+    found.add(ensure("tasks", !tasks.is_empty(), "must not be empty"));
+    if !found.add(at_most("tasks", tasks.len(), TASKS_MAX)) {
+        return;
     }
 
-    graph::check(tasks)
+    found.for_each_task(tasks, |_, task, found| {
+        task::check(task, &job.params, found);
+        found.add(check_self_deadlock(job, task));
+        found.add(check_written_outputs(job, task));
+    });
+
+    if found.is_empty() {
+        graph::check(tasks, found);
+    }
 }
 
 fn check_metadata(Metadata { description, owner, labels }: &Metadata) -> Checked {
@@ -241,9 +246,18 @@ impl JobTriggers {
 }
 
 fn check_schedule(Schedule { when, overlap: _, catch_up, jitter, count }: &Schedule) -> Checked {
-    ensure("schedule", !when.patterns.is_empty(), "does not specify any times")?;
+    if when.patterns.is_empty() {
+        let help = r#"add `every: 10m`, `cron: "0 2 * * *"` or `at: "2026-12-01T02:00:00Z"`"#;
+        let violation = Violation::new("schedule", "does not specify any times");
+        return Err(violation.with_code(Code::Schedule).with_help(help));
+    }
+
     for (field, patterns) in [("schedule", &when.patterns), ("schedule.except", &when.except)] {
-        at_most(field, patterns.len(), PATTERNS_MAX)?;
+        if patterns.len() > PATTERNS_MAX {
+            let help = "combine them with lists in a cron expression, or split the job";
+            let violation = Violation::new(field, format_args!("has more than {PATTERNS_MAX} patterns"));
+            return Err(violation.with_code(Code::TooLarge).with_help(help));
+        }
         patterns.iter().try_for_each(|pattern| check_pattern(field, pattern))?;
     }
 
@@ -286,41 +300,13 @@ fn check_upstream_jobs(after: &UpstreamJobs) -> Checked {
 
     let awaits_success = tasks.is_empty() || *on == UpstreamResult::Succeeded;
     ensure("after.on", awaits_success, "must be `succeeded` if `after` names a task")?;
-    ensure("after.allow_gaps", !allow_gaps || *join == JoinPolicy::Window, "requires `join: window`")
-}
 
-fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
-    at_most("params", params.len(), PARAMS_MAX)?;
-    for param in params {
-        let Param { name, kind, default, description, options } = param;
-        valid_name("params", name, NameKind::Object)?;
-        at_most(format_args!("params.{name}.description"), description.len(), PARAM_BYTES_MAX)?;
-        check_options(&format!("params.{name}.options"), *kind, options)?;
-
-        let field = format!("params.{name}.default");
-        let Some(default) = default else {
-            ensure(field, !starts_automatically, "is required because the job starts automatically")?;
-            continue;
-        };
-        at_most(&field, default.to_string().len(), PARAM_BYTES_MAX)?;
-        no_nul(&field, default)?;
-
-        let is_unavailable = |used: &&Variable| {
-            used.param().is_some() || matches!(used, Variable::Output { .. } | Variable::FailedTasks)
-        };
-        no_error(
-            &field,
-            default.variables().find(is_unavailable).map(|used| format!("cannot use `{used}`")),
-        )?;
-
-        let error = match default.to_literal() {
-            Some(value) => param.mismatch(&value).map(|expected| format!("expected {expected}")),
-            None => matches!(kind, ParamKind::Choice | ParamKind::List | ParamKind::Json)
-                .then(|| format!("the default of a {} cannot contain variables", kind.as_str())),
-        };
-        no_error(&field, error)?;
+    if *allow_gaps && *join != JoinPolicy::Window {
+        let message = format!("cannot be used with `join: {}`", join.as_str());
+        let help = "remove it, or set `join: window` and give the job a `schedule`";
+        return Err(Violation::new("after.allow_gaps", message).with_help(help));
     }
-    distinct("params", params.iter().map(|param| &param.name))
+    Ok(())
 }
 
 /// Checks `for_each_tenant`, which makes the job a template that each child tenant runs with its own
@@ -348,19 +334,6 @@ fn check_tenancy(job: &JobSpec, tenancy: &Tenancy) -> Checked {
         no_error(&field, sizes.find_map(|param| param.array_size(Some(values)).err()))?;
     }
     Ok(())
-}
-
-fn check_options(field: &str, kind: ParamKind, options: &[String]) -> Checked {
-    match kind {
-        ParamKind::Choice => ensure(field, !options.is_empty(), "is required for a choice")?,
-        ParamKind::List => {}
-        _ => ensure(field, options.is_empty(), "requires `type: choice` or `type: list`")?,
-    }
-
-    at_most(field, options.iter().map(String::len).sum(), PARAM_BYTES_MAX)?;
-    let are_valid = options.iter().all(|option| !option.is_empty() && !option.contains('\0'));
-    ensure(field, are_valid, "values must not be empty or contain a NUL byte")?;
-    distinct(field, options)
 }
 
 fn check_data(data: &Data) -> Checked {

@@ -4,7 +4,6 @@
 //! cannot represent, naming the field at fault. The rules for a valid spec are checked later, on the whole
 //! job. Tasks refer to each other by their positions in the job's task list.
 
-use berth_types::job_spec::rules::Violation;
 use berth_types::job_spec::{
     AllowFailure, Constraint, Container, ControlFlow, Count, DEFAULT_REQUESTS, FailureKind, Network,
     OnDisconnect, PlacementOptions, Predicate, ProgramSpec, Retry, RuntimeOptions, SecurityOptions, Spread,
@@ -111,11 +110,9 @@ fn flow_from_proto(task: &v1::TaskSpec) -> Result<ControlFlow, Error> {
         setup: task.setup,
         fail_fast: task.fail_fast,
         is_postcondition: task.is_postcondition,
-        condition: condition.transpose().map_err(|message| Violation {
-            task: None,
-            field: "condition".to_owned(),
-            message,
-        })?,
+        condition: condition
+            .transpose()
+            .map_err(|message| Error::at("condition", ErrorKind::Custom(message)))?,
         outputs: convert_each(task.outputs.clone(), "outputs", |position| {
             narrow(position, u16::MAX.into(), "")
         })?,

@@ -71,6 +71,11 @@ fn violation(found: Diagnostic) -> v1::FieldViolation {
 
 #[cfg(test)]
 mod tests {
+    use berth_proto::convert::status::from_invalid;
+    use berth_types::job_spec::template::Template;
+    use berth_types::job_spec::{Count, TaskSpec, Trigger};
+    use berth_types::time::Millis;
+
     use super::*;
 
     const JOB: &str = "kind: Job\ntasks: [{ name: j, exec: { command: [date] } }]";
@@ -89,6 +94,72 @@ mod tests {
         set(&mut minimal, complete);
 
         assert_eq!(job_spec::from_client(minimal).unwrap(), expected, "{yaml}");
+    }
+
+    /// Checks that the parser's errors for some fields of a task are those of the API for the same `change`.
+    fn assert_same_errors(fields: &str, codes: &[&str], change: impl FnOnce(&mut TaskSpec)) {
+        let text = |fields: &str| {
+            format!(
+                "apiVersion: berth/v1\nkind: Job\nname: j\nparams: {{ day: {{}} }}\n\
+                 tasks: [{{ name: fetch, exec: {{ command: [x] }} }}, {{ name: t, exec: {{ command: [x] }}{fields} }}]"
+            )
+        };
+        let of_text =
+            reply(v1::ParseRequest { text: text(&format!(", {fields}")), ..Default::default() }).violations;
+
+        let mut spec = berth_spec::parse(text("").as_bytes(), "job.yaml").unwrap().job;
+        change(&mut spec.tasks[1]);
+        let error = job_spec::from_client(job_spec::to_proto(&spec)).unwrap_err();
+        let of_message = from_invalid(&error.in_field("spec")).violations;
+
+        assert_eq!(
+            (of_text.len(), of_message.len()),
+            (codes.len(), codes.len()),
+            "{of_text:?} {of_message:?}"
+        );
+        for ((parsed, sent), code) in of_text.iter().zip(&of_message).zip(codes) {
+            // The parser puts the task and the field before the message, and its path can lead into a string.
+            assert_eq!(parsed.message.split_once(": ").unwrap().1, sent.message);
+            assert!(parsed.path.starts_with(sent.path.strip_prefix("spec.").unwrap()), "{parsed:?} {sent:?}");
+            assert_eq!((parsed.code.as_str(), sent.code.as_str()), (*code, *code));
+            assert_eq!(parsed.help, sent.help);
+        }
+    }
+
+    #[test]
+    fn text_and_message_get_the_same_errors() {
+        let env = |text: &str| vec![("A".to_owned(), Template::parse(text).unwrap())];
+        for variable in
+            ["${params.dya}", "${task.value}", "${tasks.fetch.outputs.k}", "${tasks.fetc.outputs.k}"]
+        {
+            assert_same_errors(&format!("env: {{ A: '{variable}' }}"), &["E726"], |task| {
+                task.env = env(variable)
+            });
+        }
+
+        assert_same_errors("trigger_rule: all_done", &["E712"], |task| task.trigger = Trigger::AllDone);
+        assert_same_errors("max_parallel: 2", &["E712"], |task| task.placement.max_parallel = Some(2));
+        assert_same_errors("count: 100000, gang: true", &["E712"], |task| {
+            task.count = Count::Fixed(100_000);
+            task.placement.gang = true;
+        });
+        assert_same_errors(
+            "retry: { max_attempts: 2, backoff: { initial: 2s, max: 1s } }",
+            &["E712"],
+            |task| {
+                task.retry.max_attempts = 2;
+                task.retry.initial = Millis(2_000);
+                task.retry.max = Millis(1_000);
+            },
+        );
+        assert_same_errors(
+            "resources: { memory: 256Mi, memory_max: 8Mi }, gang_timeout: 1s",
+            &["E728", "E712"],
+            |task| {
+                task.memory_max = Some(8 << 20);
+                task.placement.gang_timeout = Some(Millis(1_000));
+            },
+        );
     }
 
     #[test]

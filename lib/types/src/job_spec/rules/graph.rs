@@ -10,7 +10,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checked, Violation, distinct, ensure, reachability};
+use super::spelling::TaskNames;
+use super::{Checked, Violation, Violations, distinct, ensure, reachability};
+use crate::code::Code;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
     AllowFailure, Count, Group, Predicate, TaskRole, TaskSpec, Trigger, resolve_name, scope_of,
@@ -22,21 +24,37 @@ const GROUP_PARALLEL_MAX: u32 = 1_000;
 
 /// Checks that the tasks have distinct names, are in topological order, and use only the outputs of their
 /// ancestors. Other tasks may not have finished when they start.
-pub(super) fn check(tasks: &[TaskSpec]) -> Checked {
+pub(super) fn check(tasks: &[TaskSpec], found: &mut Violations) {
     let limited = tasks.iter().filter(|task| task.is_exit() && task.placement.max_parallel.is_some());
     let limited = limited.filter_map(|exit| exit.flow.group).collect();
     let mut graph =
         Graph { tasks, limited, positions: BTreeMap::new(), ancestors: Vec::with_capacity(tasks.len()) };
-    let at = |position| move |violation| Violation { task: Some(position), ..violation };
+    if !found.add(graph.link()) {
+        return;
+    }
 
-    // A name can hide one of an outer scope, so all of them must be known before any is resolved.
-    for position in 0..tasks.len() {
-        graph.add_name(position).map_err(at(position))?;
+    let mut names = TaskNames::new(graph.positions.keys().copied());
+    found.for_each_task(tasks, |position, task, found| {
+        found.add(check_trigger_rule(task));
+        found.add(graph.check_items(task));
+        found.add(graph.check_for_each(position));
+        graph.check_outputs(position, &mut names, found);
+        found.add(
+            graph
+                .check_condition(position, &mut names)
+                .and_then(|()| reachability::check(task, tasks, |name| graph.find(task, name))),
+        );
+        found.add(graph.check_postcondition(position));
+    });
+}
+
+fn check_trigger_rule(task: &TaskSpec) -> Checked {
+    if task.trigger == Trigger::default() || task.dependencies().next().is_some() {
+        return Ok(());
     }
-    for position in 0..tasks.len() {
-        graph.add(position).map_err(at(position))?;
-    }
-    Ok(())
+
+    let violation = Violation::new("trigger_rule", "is set, but the task has no dependencies");
+    Err(violation.with_help("list its dependencies: `after: [NAME]`"))
 }
 
 struct Graph<'a> {
@@ -50,10 +68,28 @@ struct Graph<'a> {
 }
 
 impl Graph<'_> {
+    /// Records the names and ancestors of all tasks. The other checks rely on the structure that this one checks.
+    fn link(&mut self) -> Checked {
+        let at = |position| move |violation| Violation { task: Some(position), ..violation };
+
+        // A name can hide one of an outer scope, so all of them must be known before any is resolved.
+        for position in 0..self.tasks.len() {
+            self.add_name(position).map_err(at(position))?;
+        }
+        for position in 0..self.tasks.len() {
+            self.add(position).map_err(at(position))?;
+        }
+        Ok(())
+    }
+
     fn add_name(&mut self, position: usize) -> Checked {
         let task = &self.tasks[position];
-        let is_new = task.is_entry() || self.positions.insert(&task.name, position).is_none();
-        ensure("name", is_new, format_args!("duplicate value `{}`", task.name))
+        if task.is_entry() || self.positions.insert(&task.name, position).is_none() {
+            return Ok(());
+        }
+
+        let violation = Violation::new("name", format_args!("duplicate task name `{}`", task.name));
+        Err(violation.with_code(Code::TaskName).with_help("rename one of the tasks"))
     }
 
     fn find(&self, reader: &TaskSpec, name: &str) -> Option<usize> {
@@ -71,7 +107,6 @@ impl Graph<'_> {
         }
         let has_dependencies = task.dependencies().next().is_some();
         ensure("tasks", has_dependencies || !task.is_exit(), "must not be empty")?;
-        ensure("trigger_rule", has_dependencies || task.trigger == Trigger::default(), "requires `after`")?;
         distinct("after", &task.after)?;
 
         let mut own = TaskSet::new(self.tasks.len());
@@ -82,11 +117,13 @@ impl Graph<'_> {
         }
 
         self.check_boundaries(position)?;
-        self.check_items(task)?;
-        self.check_outputs(task, &own)?;
-        reachability::check(task, self.tasks, |name| self.find(task, name))?;
+        self.ancestors.push(own);
+        Ok(())
+    }
 
-        // A postcondition must come directly after the ordinary task that it checks, in the same group.
+    /// Checks that a postcondition comes directly after the ordinary task that it checks, in the same group.
+    fn check_postcondition(&self, position: usize) -> Checked {
+        let task = &self.tasks[position];
         let is_checked = |at: usize| {
             let checked = &self.tasks[at];
             at + 1 == position
@@ -99,10 +136,7 @@ impl Graph<'_> {
             !task.flow.is_postcondition
                 || matches!(Vec::from_iter(task.dependencies())[..], [at] if is_checked(at.into())),
             "the task must directly follow the task that it checks, and list only that task in `after`",
-        )?;
-
-        self.ancestors.push(own);
-        Ok(())
+        )
     }
 
     /// Checks that each group has one entry and one exit, and that nothing else depends on its entry.
@@ -187,32 +221,96 @@ impl Graph<'_> {
         Err(Violation::new("after", message))
     }
 
-    /// Checks that the task's `for_each`, condition and templates refer only to its ancestors.
-    fn check_outputs(&self, task: &TaskSpec, ancestors: &TaskSet) -> Checked {
-        let has_outputs = |at: usize| {
-            let source = &self.tasks[at];
-            let remedy =
-                format_args!("`{0}` is a group, which has no outputs; use `tasks.{0}.NAME`", source.name);
-            ensure("", source.boundary().is_none(), remedy)
+    /// Checks that a `for_each` takes its values from an ancestor.
+    fn check_for_each(&self, position: usize) -> Checked {
+        let Count::LengthOf { task: source, key } = &self.tasks[position].count else { return Ok(()) };
+        let source = usize::from(*source);
+        ensure("for_each", source < self.tasks.len(), "must refer to an upstream task")?;
+
+        let used = format!("tasks.{}.outputs.{key}", self.tasks[source].name);
+        self.check_upstream(position, source)
+            .and_then(|()| self.check_has_outputs(source))
+            .map_err(|reason| cannot_use("for_each", &used, reason))
+    }
+
+    /// Checks that a condition refers only to ancestors.
+    fn check_condition(&self, position: usize, names: &mut TaskNames<'_>) -> Checked {
+        for name in self.tasks[position].flow.condition.iter().flat_map(Predicate::sources) {
+            self.find_upstream(position, name, names)
+                .map_err(|reason| cannot_use("if", &format!("tasks.{name}"), reason))?;
+        }
+        Ok(())
+    }
+
+    /// Reports each output in a task's templates that is not an ancestor's.
+    fn check_outputs(&self, position: usize, names: &mut TaskNames<'_>, found: &mut Violations) {
+        for variable in self.tasks[position].templates().flat_map(Template::variables) {
+            let Variable::Output { task: name, .. } = variable else { continue };
+            if found.is_full() {
+                return;
+            }
+
+            let result =
+                self.find_upstream(position, name, names).and_then(|source| self.check_has_outputs(source));
+            found.add(result.map_err(|reason| cannot_use("", &variable.to_string(), reason)));
+        }
+    }
+
+    /// Returns the position of the ancestor that the task at `reader` means by `name`.
+    fn find_upstream(
+        &self,
+        reader: usize,
+        name: &str,
+        names: &mut TaskNames<'_>,
+    ) -> Result<usize, Unavailable> {
+        let task = &self.tasks[reader];
+        let Some(source) = self.find(task, name) else {
+            let help = names.suggest(&task.name, name).map(|similar| format!("did you mean `{similar}`?"));
+            return Err(Unavailable { reason: format!("unknown task `{name}`"), help });
         };
 
-        if let Count::LengthOf { task: source, .. } = &task.count {
-            ensure("for_each", ancestors.contains(usize::from(*source)), "must refer to an upstream task")?;
-            has_outputs(usize::from(*source))?;
-        }
-
-        let upstream = |name: &str| self.find(task, name).filter(|at| ancestors.contains(*at));
-        for source in task.flow.condition.iter().flat_map(Predicate::sources) {
-            ensure("if", upstream(source).is_some(), format_args!("`{source}` is not an upstream task"))?;
-        }
-
-        task.templates().flat_map(Template::variables).try_for_each(|variable| {
-            let Variable::Output { task: source, .. } = variable else { return Ok(()) };
-            let found = upstream(source);
-            ensure("", found.is_some(), format_args!("uses `{variable}`, but `{source}` is not upstream"))?;
-            found.into_iter().try_for_each(has_outputs)
-        })
+        self.check_upstream(reader, source)?;
+        Ok(source)
     }
+
+    fn check_upstream(&self, reader: usize, source: usize) -> Result<(), Unavailable> {
+        if self.ancestors[reader].contains(source) {
+            return Ok(());
+        }
+
+        let name = &self.tasks[source].name;
+        let use_another = "refer to an upstream task".to_owned();
+        let (reason, help) = if source == reader {
+            ("a task cannot refer to itself".to_owned(), use_another)
+        } else if self.ancestors[source].contains(reader) {
+            (format!("`{name}` runs after this task"), use_another)
+        } else {
+            (format!("`{name}` is not upstream of this task"), format!("add `{name}` to `after`"))
+        };
+        Err(Unavailable { reason, help: Some(help) })
+    }
+
+    fn check_has_outputs(&self, source: usize) -> Result<(), Unavailable> {
+        let task = &self.tasks[source];
+        if task.boundary().is_none() {
+            return Ok(());
+        }
+
+        let name = &task.name;
+        let reason = format!("`{name}` is a group, which has no outputs");
+        Err(Unavailable { reason, help: Some(format!("use `tasks.{name}.NAME`")) })
+    }
+}
+
+/// Why a task cannot use another one's output or result.
+struct Unavailable {
+    reason: String,
+    help: Option<String>,
+}
+
+fn cannot_use(field: &str, variable: &str, Unavailable { reason, help }: Unavailable) -> Violation {
+    let violation = Violation::new(field, format_args!("cannot use `{variable}` here: {reason}"));
+    Violation { help, ..violation.at_variable(variable) }
 }
 
 /// A bit set of task positions.

@@ -1,23 +1,28 @@
 //! The validation rules that concern a single task of a job spec.
 //!
-//! `JobSpec::validate` calls `check` for each task, and stops at the first violation. Helpers such as
+//! `check` collects the first violation of each independent set of rules. Helpers such as
 //! `ensure` and `in_range` take the name of the field to blame, as the user writes it. An empty name blames
 //! the whole task. Rules that involve several tasks are in the sibling module `graph`, and those for services
 //! in `service`.
 
 use std::collections::BTreeSet;
 
+use super::spelling::nearest;
 use super::{
-    Checked, at_most, check_permits, control, distinct, duration, ensure, flow, in_range, no_error, no_nul,
-    program, valid_name, valid_task_name,
+    Checked, Violation, Violations, at_most, check_permits, control, distinct, duration, ensure, flow,
+    in_range, no_error, no_nul, program, valid_name, valid_task_name,
 };
+use crate::code::Code;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
-    CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Count, FILES_MAX, FailureKind, FileContent,
-    GANG_MAX, OnDisconnect, Param, ParamKind, PlacementOptions, ProgramSpec, Remote, Retry, RuntimeOptions,
-    SHARES_MAX, Spread, TEXT_BYTES_MAX, TaskFile, TaskSpec, VolumeMount, json, limits,
+    CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Constraint, Count, FILES_MAX, FailureKind,
+    FileContent, GANG_MAX, OnDisconnect, Param, ParamKind, PlacementOptions, ProgramSpec, Remote, Retry,
+    RuntimeOptions, SHARES_MAX, Spread, StopOptions, TEXT_BYTES_MAX, TaskFile, TaskSpec, VolumeMount, json,
+    limits,
 };
-use crate::name::{NameKind, RESERVED_ENV_PREFIX, is_env_name, is_output_key, is_reserved_env_name};
+use crate::name::{
+    NameKind, RESERVED_ENV_PREFIX, is_env_name, is_output_key, is_reserved_env_name, with_separators,
+};
 use crate::resources::{CPU, MEMORY, RESOURCES_MAX};
 
 /// The maximum length of an environment variable name, in bytes.
@@ -26,8 +31,10 @@ const ENV_NAME_MAX: usize = 256;
 const ITEM_FIELDS_MAX: usize = 64;
 /// The minimum memory limit. No process can start with less, and a smaller number was probably meant as megabytes.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
+/// The maximum number of parameters that a help line lists.
+const LISTED_PARAMS_MAX: usize = 10;
 
-pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
+pub(super) fn check(task: &TaskSpec, params: &[Param], found: &mut Violations) {
     // Has no `..`, so that a new field does not compile until someone has decided on its rules.
     let TaskSpec {
         name,
@@ -57,57 +64,78 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         // See `service`.
         service: _,
     } = task;
-    let RuntimeOptions { timeout, stop_grace, stop, .. } = runtime;
+    let RuntimeOptions { timeout, stop_grace, .. } = runtime;
 
-    valid_task_name("name", name)?;
-    check_templates(task, params)?;
-    check_count(count, params)?;
-    check_splats(task)?;
-    check_item_fields(task)?;
+    found.add(valid_task_name("name", name));
 
-    flow::check(task, params)?;
-    program::check(program, container)?;
-    match task.control() {
-        Some(workload) => control::check(task, workload, count.fixed_size())?,
-        None => check_resources(task)?,
+    // The count decides which variables are defined.
+    if found.add(check_count(count, params)) {
+        if found.add(check_texts(task)) {
+            check_variables(task, params, found);
+            found.add(check_splats(task));
+            found.add(check_item_fields(task));
+        }
+        found.add(flow::check(task, params));
     }
 
-    in_range("resources.cpu_max", *cpu_max, limits::CPU_MILLI)?;
-    in_range("resources.disk_max", *disk_max, limits::BYTES)?;
-    in_range("resources.processes", *processes, limits::PROCESSES)?;
-    check_env(env)?;
+    let mut is_program_valid = found.add(program::check(program, container));
+    if let Some(workload) = task.control() {
+        is_program_valid &= found.add(control::check(task, workload, count.fixed_size()));
+    } else {
+        found.add(check_resources(task));
+    }
+
+    found.add(in_range("resources.cpu_max", *cpu_max, limits::CPU_MILLI));
+    found.add(in_range("resources.disk_max", *disk_max, limits::BYTES));
+    found.add(in_range("resources.processes", *processes, limits::PROCESSES));
+    found.add(check_env(env));
 
     if let ProgramSpec::Wait(_) = program {
-        check_wait_task(task)?;
+        found.add(check_wait_task(task));
     } else {
-        check_retry(retry)?;
+        found.add(check_retry(retry));
     }
 
-    duration("timeout", *timeout, limits::TIMEOUT)?;
-    duration("stop_grace", *stop_grace, limits::STOP_GRACE)?;
+    found.add(duration("timeout", *timeout, limits::TIMEOUT));
+    found.add(duration("stop_grace", *stop_grace, limits::STOP_GRACE).and_then(|()| check_stopping(task)));
+    let stop_after = on_disconnect.and_then(OnDisconnect::disconnect_timeout);
+    found.add(duration("on_disconnect.stop_after", stop_after, limits::STOP_AFTER));
+
+    found.add(check_constraints(constraints));
+    found.add(check_volumes(volumes));
+    if found.add(check_files(files)) && is_program_valid {
+        found.add(no_error("files", task.python().and_then(|python| python.files_error(files))));
+        found.add(no_error("files", task.executor().and_then(|kind| TaskFile::list_error(files, kind))));
+    }
+
+    found.add(in_range("security.user", security.user, limits::USER).and_then(|()| {
+        no_error("security", task.executor().and_then(|kind| security.validation_error_for(kind)))
+    }));
+    found.add(check_placement(placement, count));
+
+    if is_program_valid {
+        found.add(no_error("", task.secret_error().map(|why| format!("would expose a secret: {why}"))));
+        found.add(no_error("count", task.shard_error()));
+    }
+}
+
+fn check_stopping(task: &TaskSpec) -> Checked {
+    let RuntimeOptions { stop_grace, stop, .. } = &task.runtime;
     if matches!(task.program, ProgramSpec::Remote(_)) {
         no_error("stop_grace", Remote::stop_grace_error(*stop_grace))?;
     }
-    no_error("stop_signal", task.executor().and_then(|kind| stop.validation_error_for(kind)))?;
-    let stop_after = on_disconnect.and_then(OnDisconnect::disconnect_timeout);
-    duration("on_disconnect.stop_after", stop_after, limits::STOP_AFTER)?;
 
+    let field = if stop.signal == StopOptions::default().signal { "stop_scope" } else { "stop_signal" };
+    no_error(field, task.executor().and_then(|kind| stop.validation_error_for(kind)))
+}
+
+fn check_constraints(constraints: &[Constraint]) -> Checked {
     at_most("constraints", constraints.len(), CONSTRAINTS_MAX)?;
     for constraint in constraints {
         let len = constraint.values.iter().chain([&constraint.attribute]).map(|text| text.len().max(1)).sum();
         at_most("constraints", len, CONSTRAINT_BYTES_MAX)?;
     }
-
-    check_volumes(volumes)?;
-    check_files(files)?;
-    no_error("files", task.python().and_then(|python| python.files_error(files)))?;
-    no_error("files", task.executor().and_then(|kind| TaskFile::list_error(files, kind)))?;
-
-    in_range("security.user", security.user, limits::USER)?;
-    no_error("security", task.executor().and_then(|kind| security.validation_error_for(kind)))?;
-    check_placement(placement, count)?;
-    no_error("env", task.secret_error())?;
-    no_error("count", task.shard_error())
+    Ok(())
 }
 
 /// Returns true if each task of the array has a `task.value`.
@@ -123,25 +151,56 @@ fn is_list(name: &str, params: &[Param]) -> bool {
     params.iter().any(|param| param.name == name && param.kind == ParamKind::List)
 }
 
-fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
-    let has_values = has_values(&task.count, params);
+fn check_texts(task: &TaskSpec) -> Checked {
     for template in task.templates() {
         let too_long = format_args!("has an argument, variable or file of more than {TEXT_BYTES_MAX} bytes");
         ensure("", template.plain_len() <= TEXT_BYTES_MAX, too_long)?;
         no_nul("", template)?;
-
-        for variable in template.variables() {
-            let is_defined = match variable {
-                Variable::Param(name) => params.iter().any(|param| param.name == *name),
-                Variable::ParamItems(name) => is_list(name, params),
-                Variable::TaskValue | Variable::TaskField(_) => has_values,
-                Variable::InstanceIndex => task.service.is_some(),
-                _ => true,
-            };
-            ensure("", is_defined, format_args!("uses the undefined variable `{variable}`"))?;
-        }
     }
     Ok(())
+}
+
+/// Reports each variable that the task uses but does not have. `graph` checks the outputs of other tasks.
+fn check_variables(task: &TaskSpec, params: &[Param], found: &mut Violations) {
+    let has_values = has_values(&task.count, params);
+    for variable in task.templates().flat_map(Template::variables) {
+        if found.is_full() {
+            return;
+        }
+
+        let help = match variable {
+            Variable::Param(name) | Variable::ParamItems(name)
+                if params.iter().all(|param| param.name != *name) =>
+            {
+                unknown_param_help(name, params)
+            }
+            Variable::ParamItems(name) if !is_list(name, params) => {
+                format!("remove `[*]`, or set `type: list` on `{name}`")
+            }
+            Variable::TaskValue | Variable::TaskField(_) if !has_values => {
+                "set `for_each` to a list of values, such as [de, fr]".to_owned()
+            }
+            Variable::InstanceIndex if task.service.is_none() => {
+                "only a service has instances; use `task.index`".to_owned()
+            }
+            _ => continue,
+        };
+        let violation = Violation::new("", format_args!("undefined variable `{variable}`"));
+        found.add(Err(violation.at_variable(variable).with_help(help)));
+    }
+}
+
+fn unknown_param_help(name: &str, params: &[Param]) -> String {
+    let names = params.iter().map(|param| param.name.as_str());
+    if let Some(similar) = nearest(name, names.clone()) {
+        return format!("did you mean `{similar}`?");
+    }
+
+    let define = format!("define it: `params: {{ {name}: {{ type: text }} }}`");
+    if params.is_empty() || params.len() > LISTED_PARAMS_MAX {
+        return define;
+    }
+    format!("use one of `{}`, or {define}", Vec::from_iter(names).join("`, `"))
 }
 
 /// Checks that a splat, a variable such as `${params.files[*]}` that expands to several values, is used only
@@ -243,12 +302,20 @@ fn check_resources(task: &TaskSpec) -> Checked {
     }
 
     in_range("resources.memory_max", task.memory_max, limits::BYTES)?;
-    let covers_request = task.memory_max.is_none_or(|max| Some(&max) >= task.resources.get(MEMORY));
-    ensure("resources.memory_max", covers_request, "must not be less than `memory`")?;
+    let request = task.resources[MEMORY];
+    if let Some(limit) = task.memory_max.filter(|limit| *limit < request) {
+        let message = format!(
+            "{} bytes is less than `memory` ({} bytes), so the task would be killed before it could use its request",
+            with_separators(limit),
+            with_separators(request)
+        );
+        let violation = Violation::new("resources.memory_max", message).with_code(Code::MemoryMax);
+        return Err(violation.with_help("increase or remove `memory_max`"));
+    }
 
     let (field, limit) = match task.memory_max {
         Some(limit) => ("resources.memory_max", limit),
-        None => ("resources.memory", task.resources[MEMORY]),
+        None => ("resources.memory", request),
     };
     ensure(
         field,
@@ -292,7 +359,11 @@ fn check_retry(Retry { max_attempts, initial, factor_milli, max, jitter, on, not
     in_range("retry.backoff.factor", Some(*factor_milli), limits::RETRY_FACTOR_MILLI)?;
     duration("retry.backoff.max", *max, limits::RETRY_DELAY)?;
     duration("retry.backoff.jitter", *jitter, limits::JITTER)?;
-    ensure("retry.backoff.initial", initial <= max, "must not be longer than `max`")?;
+    if initial > max {
+        let violation =
+            Violation::new("retry.backoff.initial", format_args!("{initial} is longer than `max` ({max})"));
+        return Err(violation.with_help(format_args!("set `max: {initial}` or longer")));
+    }
 
     for (field, causes) in [("retry.on", on), ("retry.not_on", not_on)] {
         at_most(field, causes.len(), CAUSES_MAX)?;
@@ -340,9 +411,13 @@ fn check_placement(
     check_permits(semaphores)?;
 
     duration("gang_timeout", *gang_timeout, limits::TIMEOUT)?;
-    ensure("gang_timeout", *gang || gang_timeout.is_none(), "it applies only to a gang")?;
-    let fits_gang = !gang || count.fixed_size().is_none_or(|size| size <= u64::from(GANG_MAX));
-    ensure("gang", fits_gang, format_args!("a gang can have at most {GANG_MAX} tasks"))?;
+    if gang_timeout.is_some() && !gang {
+        return Err(Violation::new("gang_timeout", "applies only to a gang").with_help("add `gang: true`"));
+    }
+    if let Some(size) = count.fixed_size().filter(|size| *gang && *size > u64::from(GANG_MAX)) {
+        let message = format!("a gang can have at most {GANG_MAX} tasks, but the array has {size}");
+        return Err(Violation::new("gang", message).with_help("use fewer tasks with more resources each"));
+    }
 
     in_range("max_parallel", *max_parallel, limits::ARRAY_SIZE)?;
     if max_parallel.is_some() {
