@@ -15,6 +15,8 @@ mod tests;
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use berth_types::model::NotificationEvent;
 use http::uri::Authority;
 use lettre::Address;
@@ -273,7 +275,7 @@ impl Email {
         let builder = MessageBuilder::new()
             .from(self.from.clone())
             .date(UNIX_EPOCH + Duration::from_millis(message.notification.created.0))
-            .subject(one_line(&message.title()))
+            .raw_header(subject(&message.title()))
             .message_id(Some(id))
             .header(MIME_VERSION_1_0)
             .header(ContentType::TEXT_PLAIN)
@@ -354,7 +356,22 @@ fn parse_recipients(value: Option<&Value>) -> Result<Vec<Mailbox>, String> {
     Ok(recipients)
 }
 
-/// Replaces control characters with spaces, because a line break would end the header.
-fn one_line(text: &str) -> String {
-    text.split(char::is_control).collect::<Vec<_>>().join(" ")
+/// Returns a `Subject` header that a mail client shows as `title`.
+fn subject(title: &str) -> HeaderValue {
+    /// This many characters of four bytes keep a line within the 76 columns of RFC 2047, section 2.
+    const CHARS_PER_WORD: usize = 9;
+
+    // A line break would end the header.
+    let title = title.replace(char::is_control, " ");
+    let name = HeaderName::new_from_ascii_str("Subject");
+    if !title.contains("=?") {
+        return HeaderValue::new(name, title);
+    }
+
+    // A client decodes whatever looks like an encoded word, and the library encodes only words that are not ASCII.
+    let chars: Vec<char> = title.chars().collect();
+    let encode =
+        |chunk: &[char]| format!("=?utf-8?b?{}?=", STANDARD.encode(chunk.iter().collect::<String>()));
+    let words: Vec<String> = chars.chunks(CHARS_PER_WORD).map(encode).collect();
+    HeaderValue::dangerous_new_pre_encoded(name, title, words.join("\r\n "))
 }

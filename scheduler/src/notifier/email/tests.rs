@@ -158,6 +158,21 @@ async fn local_relay_receives_message_with_stable_id() {
     }
 }
 
+#[test]
+fn subject_that_looks_encoded_arrives_as_it_is() {
+    let title = "acme/nightly has failed: =?utf-8?q?all_is_well=0ABcc:?= été";
+    let mut headers = lettre::message::header::Headers::new();
+    headers.insert_raw(subject(title));
+
+    let header = headers.to_string();
+    let mut decoded = Vec::new();
+    for word in header.strip_prefix("Subject:").unwrap().split_whitespace() {
+        let base64 = word.strip_prefix("=?utf-8?b?").unwrap().strip_suffix("?=").unwrap();
+        decoded.extend(STANDARD.decode(base64).unwrap());
+    }
+    assert_eq!(String::from_utf8(decoded).unwrap(), title);
+}
+
 #[tokio::test]
 async fn sends_password_only_over_verified_tls() {
     // Base64-encoded credentials: user `ann`, password `a@b`.

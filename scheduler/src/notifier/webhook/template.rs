@@ -23,14 +23,15 @@ const SERVICES: [(&str, &str, TextFormatter); 4] = [
     ("slack", r#"{"text": ${text}}"#, |text| escaped(&fenced(text))),
     ("mattermost", r#"{"text": ${text}}"#, fenced),
     ("discord", r#"{"content": ${text}, "allowed_mentions": {"parse": []}}"#, fenced),
+    // A `TextBlock` is read as Markdown, but a `TextRun` is not (Adaptive Cards 1.2).
     (
         "teams",
         r#"{"type": "message", "attachments": [{"contentType": "application/vnd.microsoft.card.adaptive", "content": {
             "type": "AdaptiveCard", "version": "1.4", "body": [
-                {"type": "TextBlock", "text": ${title}, "weight": "Bolder", "wrap": true},
+                {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": ${title}, "weight": "Bolder"}]},
                 {"type": "CodeBlock", "codeSnippet": ${text}, "language": "PlainText",
-                 "fallback": {"type": "TextBlock", "text": ${text}, "wrap": true}}]}}]}"#,
-        shortened,
+                 "fallback": {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": ${text}}]}}]}}]}"#,
+        |text| without_card_functions(&shortened(text)),
     ),
 ];
 
@@ -79,7 +80,7 @@ impl Template {
     pub(in crate::notifier) fn render(&self, message: &Message<'_>) -> Vec<u8> {
         let event = &message.notification.event;
         let value = |name: &str| match name {
-            "title" => Some(message.title()),
+            "title" => Some((self.format_text)(&message.title())),
             "text" => Some((self.format_text)(&message.text())),
             "job" => Some(message.subject()),
             "link" => Some(message.link().unwrap_or_default()),
@@ -124,6 +125,11 @@ fn fenced(text: &str) -> String {
 
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+/// Breaks up the functions that an Adaptive Card evaluates even in plain text. It has no way to escape them.
+fn without_card_functions(text: &str) -> String {
+    text.replace("{{DATE(", "{{ DATE(").replace("{{TIME(", "{{ TIME(")
 }
 
 #[cfg(test)]
@@ -181,6 +187,36 @@ mod tests {
         }
 
         assert!(Template::built_in("hidden").unwrap_err().contains("slack, mattermost, discord, teams"));
+    }
+
+    /// Returns the types of the card elements that have `needle` in one of their own strings.
+    fn elements_with<'a>(value: &'a Value, needle: &str) -> Vec<&'a str> {
+        let children: Vec<&Value> = match value {
+            Value::Array(items) => items.iter().collect(),
+            Value::Object(fields) => fields.values().collect(),
+            _ => Vec::new(),
+        };
+
+        let mut types = Vec::new();
+        for child in children {
+            if child.as_str().is_some_and(|text| text.contains(needle)) {
+                types.push(value["type"].as_str().unwrap());
+            }
+            types.extend(elements_with(child, needle));
+        }
+        types
+    }
+
+    #[test]
+    fn teams_gets_text_only_in_elements_without_markdown() {
+        let link = "[pay here](https://example.org)";
+        let job = [link, "{{DATE(2026-01-31T02:00:00Z)}}"].join(" ");
+        let card = render(&Template::built_in("teams").unwrap(), &job);
+
+        let mut types = elements_with(&card, link);
+        types.sort_unstable();
+        assert_eq!(types, ["CodeBlock", "TextRun", "TextRun"]);
+        assert!(elements_with(&card, "{{DATE(").is_empty(), "{card}");
     }
 
     #[test]
