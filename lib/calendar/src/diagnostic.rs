@@ -7,8 +7,8 @@ use berth_types::code::Code;
 use berth_types::job_spec::{Pattern, Recurrence};
 use berth_types::time::Millis;
 
-use crate::pattern::fields::{self, DAY, WEEKDAY};
-use crate::pattern::{every, iso};
+use crate::pattern::fields::{self, DAY, SECOND, WEEKDAY};
+use crate::pattern::{every, iso, steps};
 use crate::zone;
 
 /// An error or warning about a schedule.
@@ -62,29 +62,50 @@ pub(crate) fn quote(text: &str) -> String {
 
 /// Returns warnings about constructs that are valid but probably unintended.
 pub fn warnings(when: &Recurrence) -> Vec<ScheduleDiagnostic> {
-    let warn = |pattern: &Pattern| match pattern {
+    diagnose_patterns(when, |pattern| match pattern {
         Pattern::Every(period) => warn_ignored_zone(*period, &when.timezone),
         Pattern::Cron(text) | Pattern::Quartz(text) if text.starts_with('@') => {
             let period = every::parse_duration(text.strip_prefix("@every")?.trim()).ok()?;
             warn_ignored_zone(period, &when.timezone)
         }
-        Pattern::Cron(text) => warn_ambiguous_days(text),
+        Pattern::Cron(text) => warn_leading_seconds(text)
+            .or_else(|| warn_ambiguous_days(text))
+            .or_else(|| steps::warn_uneven(text)),
+        Pattern::Quartz(text) => steps::warn_uneven(text),
         Pattern::Iso(text) => warn_conflicting_offset(text, &when.timezone),
-        Pattern::At(_) | Pattern::Quartz(_) => None,
-    };
+        Pattern::At(_) => None,
+    })
+}
 
+/// Returns what `diagnose` finds in each pattern and exception.
+pub(crate) fn diagnose_patterns(
+    when: &Recurrence,
+    diagnose: impl Fn(&Pattern) -> Option<ScheduleDiagnostic>,
+) -> Vec<ScheduleDiagnostic> {
     let mut found = Vec::new();
     for (index, pattern) in when.patterns.iter().enumerate() {
-        if let Some(warning) = warn(pattern) {
-            found.push(warning.at(Part::Pattern(index)));
+        if let Some(diagnostic) = diagnose(pattern) {
+            found.push(diagnostic.at(Part::Pattern(index)));
         }
     }
     for (index, exception) in when.except.iter().enumerate() {
-        if let Some(warning) = warn(exception) {
-            found.push(warning.at(Part::Except(index)));
+        if let Some(diagnostic) = diagnose(exception) {
+            found.push(diagnostic.at(Part::Except(index)));
         }
     }
     found
+}
+
+/// Warns if an expression steps through seconds here, but through minutes in Nomad, whose sixth field is the year.
+fn warn_leading_seconds(text: &str) -> Option<ScheduleDiagnostic> {
+    let written: Vec<&str> = text.split_whitespace().collect();
+    if written.len() != 6 || written[WEEKDAY] != "*" || !written[SECOND].contains('/') {
+        return None;
+    }
+
+    let message = format!("{} has six fields, so {} counts seconds", quote(text), quote(written[SECOND]));
+    let help = "if the last field is the year, as in Nomad, remove it; for seconds, add a seventh field `*`";
+    Some(ScheduleDiagnostic::invalid(message, help))
 }
 
 /// Warns if an interval of whole hours seems to start at local midnight, but does not. Intervals are aligned in UTC.
@@ -106,8 +127,9 @@ fn warn_ignored_zone(period: Millis, name: &str) -> Option<ScheduleDiagnostic> {
         1 => "cron: \"0 * * * *\"".to_owned(),
         hours @ (2 | 3 | 4 | 6 | 8 | 12) => format!("cron: \"0 */{hours} * * *\""),
         24 => "cron: \"0 0 * * *\"".to_owned(),
-        168 => "cron: \"0 0 * * MON\"".to_owned(),
-        hours if hours.is_multiple_of(24) => format!("iso: R/2026-01-01T00:00:00/P{}D", hours / 24),
+        // These keep the days of the interval, which counts from Thursday, January 1, 1970.
+        168 => "cron: \"0 0 * * THU\"".to_owned(),
+        hours if hours.is_multiple_of(24) => format!("iso: R/1970-01-01T00:00:00/P{}D", hours / 24),
         // Other intervals have no fixed times of day in any zone.
         _ => return None,
     };

@@ -5,6 +5,7 @@ pub(crate) mod every;
 pub(crate) mod fields;
 pub(crate) mod iso;
 mod quartz;
+pub(crate) mod steps;
 pub(crate) mod unix;
 
 use berth_types::code::Code;

@@ -19,7 +19,8 @@ use indexmap::IndexMap;
 use jiff::tz::TimeZone;
 
 use crate::business::Adjustment;
-use crate::pattern::{Source, unix};
+use crate::diagnostic::diagnose_patterns;
+use crate::pattern::{Source, steps, unix};
 use crate::zone::{self, FireTime, Precision};
 use crate::{Part, ScheduleDiagnostic};
 
@@ -40,11 +41,32 @@ pub struct CompiledSchedule {
 pub(crate) const EVALUATIONS_MAX: usize = 200_000;
 
 impl CompiledSchedule {
-    /// Compiles a schedule.
+    /// Compiles the schedule of a new spec.
+    ///
+    /// # Errors
+    /// Like [`CompiledSchedule::stored`]. Also rejects cron steps that are longer than their field.
+    pub fn new(
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+    ) -> Result<CompiledSchedule, Vec<ScheduleDiagnostic>> {
+        let plan = CompiledSchedule::stored(when, owner)?;
+
+        let errors = diagnose_patterns(when, |pattern| match pattern {
+            Pattern::Cron(text) | Pattern::Quartz(text) if !text.starts_with('@') => {
+                steps::reject_overlong(text)
+            }
+            Pattern::Cron(_) | Pattern::Quartz(_) | Pattern::Every(_) | Pattern::At(_) | Pattern::Iso(_) => {
+                None
+            }
+        });
+        if errors.is_empty() { Ok(plan) } else { Err(errors) }
+    }
+
+    /// Compiles the schedule of a stored job, which fires even if [`CompiledSchedule::new`] would reject it.
     ///
     /// # Errors
     /// Returns every error in the patterns and the time zone, or a single error if the schedule never fires.
-    pub fn new(
+    pub fn stored(
         when: &Recurrence,
         owner: ScheduleOwner<'_>,
     ) -> Result<CompiledSchedule, Vec<ScheduleDiagnostic>> {
@@ -174,7 +196,7 @@ pub struct SearchBudget {
 impl SearchBudget {
     const EVALUATIONS_MAX: u64 = 5 * EVALUATIONS_MAX as u64;
 
-    /// Like [`CompiledSchedule::new`]. Returns `None` if the schedule is invalid or the budget is exhausted.
+    /// Like [`CompiledSchedule::stored`]. Returns `None` if the schedule is invalid or the budget is exhausted.
     pub fn compile(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> Option<CompiledSchedule> {
         if self.is_exhausted() {
             return None;

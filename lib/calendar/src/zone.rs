@@ -1,5 +1,7 @@
 //! Time zone lookup, and parsing and formatting of timestamps in a zone.
 
+mod advice;
+
 use std::fmt;
 
 use berth_types::code::Code;
@@ -12,24 +14,19 @@ use jiff::tz::{self, TimeZone, TimeZoneDatabase};
 use crate::ScheduleDiagnostic;
 use crate::diagnostic::quote;
 
-/// No city is similar to a longer name, and comparing one with every zone takes time in proportion to its length.
-const SUGGESTED_BYTES_MAX: usize = 32;
-
 /// Looks up a time zone by name. The host's database takes precedence, because it is usually newer than the
 /// bundled one.
 ///
 /// # Errors
-/// Fails if the name is unknown, suggesting a similar one.
+/// Fails if the name is unknown. The help names a zone only if the name can mean no other.
 pub fn find(name: &str) -> Result<TimeZone, ScheduleDiagnostic> {
     let found = tz::db().get(name).or_else(|_| TimeZoneDatabase::bundled().get(name));
     found.map_err(|_| {
-        let help = match suggest(name) {
-            Some(suggest) => format!("did you mean `{suggest}`?"),
-            None => "use an IANA name such as `Europe/Berlin` or `UTC`; abbreviations such as `CST` are \
-             ambiguous"
-                .to_owned(),
-        };
-        ScheduleDiagnostic::new(Code::TimeZone, format!("unknown time zone {}", quote(name)), help)
+        ScheduleDiagnostic::new(
+            Code::TimeZone,
+            format!("unknown time zone {}", quote(name)),
+            advice::help(name),
+        )
     })
 }
 
@@ -57,26 +54,6 @@ pub fn offsets(name: &str) -> Result<Vec<Offset>, ScheduleDiagnostic> {
         offsets.push((Timestamp(from_ms), change.offset().seconds()));
     }
     Ok(offsets)
-}
-
-/// Suggests a zone for a city name that lacks its region or has a typo.
-fn suggest(name: &str) -> Option<String> {
-    let city = |name: &str| name.rsplit('/').next().unwrap_or(name).to_lowercase().replace(' ', "_");
-    let query = city(name);
-    if query.len() > SUGGESTED_BYTES_MAX {
-        return None;
-    }
-
-    let distance = |zone: &str| strsim::osa_distance(&city(zone), &query);
-    let zones = TimeZoneDatabase::bundled();
-    let nearest = zones.available().min_by_key(|zone| distance(zone.as_str()))?;
-
-    // Allow one typo in four letters. Anything shorter is probably an abbreviation, not a city.
-    let typos_max = query.len() / 4;
-    if typos_max == 0 || distance(nearest.as_str()) > typos_max {
-        return None;
-    }
-    Some(nearest.to_string())
 }
 
 /// A time at which a schedule fires.

@@ -54,6 +54,9 @@ pub(crate) fn parse_duration(text: &str) -> Result<Millis, ScheduleDiagnostic> {
     let millis = span.ok().and_then(|span| u64::try_from(span.as_millis()).ok());
     millis.map(Millis).ok_or_else(|| {
         let message = format!("{} is not a valid duration", quote(text));
-        ScheduleDiagnostic::invalid(message, "include a unit, as in `@every 90m` or `@every 1h30m`")
+        ScheduleDiagnostic::invalid(
+            message,
+            "include a unit, as in `@every 90m` or `@every 1h30m`; for months, use `iso`",
+        )
     })
 }

@@ -81,7 +81,7 @@ fn rewrite(item: &str, at: usize, owner: ScheduleOwner<'_>) -> Option<String> {
 
 fn invalid_field(original: &Fields, at: usize) -> ScheduleDiagnostic {
     match HASH_RANGES.get(at) {
-        Some((first, last)) if original[at].contains('H') => ScheduleDiagnostic::invalid(
+        Some((first, last)) if depends_on_owner(&original[at]) => ScheduleDiagnostic::invalid(
             format!("invalid field {}", quote(&original[at])),
             format!(
                 "`H` picks a value from {first} to {last} in this field; `H({first}-5)` and `H/5` \

@@ -85,7 +85,7 @@ pub(in crate::api) fn next_scheduled_times(state: &State, handle: JobHandle) -> 
     };
 
     let owner = state.schedule_owner(job.tenant, &job.name, &schedule.when);
-    let Ok(plan) = CompiledSchedule::new(&schedule.when, owner) else { return Vec::new() };
+    let Ok(plan) = CompiledSchedule::stored(&schedule.when, owner) else { return Vec::new() };
 
     let next = |after| plan.next_after(after).map(|next| next.at);
     let left = cursor.remaining.map_or(NEXT_SHOWN, |left| NEXT_SHOWN.min(left as usize));
