@@ -135,8 +135,13 @@ pub(crate) fn parse_amount(text: &str) -> Result<(String, u64), String> {
         return Err(format!("missing resource name, such as {CPU}"));
     }
     let amount = berth_spec::parse_amount(name, value.trim()).map_err(|error| {
-        let is_size = name != CPU && berth_spec::parse_amount(MEMORY, value.trim()).is_ok();
-        if is_size { format!("{error}; did you mean `{MEMORY}`, not `{name}`?") } else { error.to_string() }
+        // Other resources, such as `disk`, can be given a size by mistake too.
+        let means_memory = matches!(name, "mem" | "ram") || berth_spec::nearest(name, [MEMORY]).is_some();
+        if means_memory && berth_spec::parse_amount(MEMORY, value.trim()).is_ok() {
+            format!("{error}; did you mean `{MEMORY}`, not `{name}`?")
+        } else {
+            error.to_string()
+        }
     })?;
     Ok((name.to_owned(), amount))
 }
@@ -160,6 +165,7 @@ mod tests {
     #[test]
     fn amounts_round_trip() {
         assert!(parse_amount("mem=1Gi").unwrap_err().contains("not `mem`"));
+        assert!(!parse_amount("disk=1Gi").unwrap_err().contains(MEMORY));
         assert_eq!(parse_amount("cpu=1.5"), Ok(("cpu".into(), 1500)));
         assert_eq!(parse_amount("cpu=250m"), Ok(("cpu".into(), 250)));
         assert_eq!(parse_amount("memory=8Gi"), Ok(("memory".into(), 8 << 30)));

@@ -8,13 +8,17 @@ use crate::syntax::source::Source;
 use crate::syntax::tree::{Node, Value};
 
 /// Foreign variables and their counterparts. A variable also matches its attributes.
-const VARIABLES: [(&[&str], &str); 15] = [
+const VARIABLES: [(&[&str], &str); 19] = [
     (&["ds"], "run.date"),
     (&["ds_nodash"], "run.date:%Y%m%d"),
-    (&["yesterday_ds", "prev_ds", "macros.ds_add"], "run.date-1d"),
-    (&["tomorrow_ds", "next_ds"], "run.date+1d"),
+    (&["yesterday_ds"], "run.date-1d"),
+    (&["tomorrow_ds"], "run.date+1d"),
+    (&["prev_ds"], "run.date-PERIOD"),
+    (&["next_ds"], "run.date+PERIOD"),
+    (&["macros.ds_add"], "run.date+OFFSET"),
+    (&["macros.ds_format"], "run.date:FORMAT"),
     (&["ts", "logical_date", "execution_date", "workflow.scheduledTime"], "run.logical_date"),
-    (&["ts_nodash", "macros.ds_format"], "run.logical_date:%Y%m%dT%H%M%S"),
+    (&["ts_nodash"], "run.logical_date:%Y%m%dT%H%M%S"),
     (&["data_interval_start"], "window.start"),
     (&["data_interval_end"], "window.end"),
     (&["params", "dag_run.conf", "workflow.parameters", "inputs.parameters"], "params.NAME"),

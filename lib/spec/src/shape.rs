@@ -10,6 +10,7 @@ pub(crate) mod duckdb;
 pub(crate) mod duration;
 pub(crate) mod flow;
 pub(crate) mod job;
+mod notation;
 pub(crate) mod number;
 pub(crate) mod program;
 pub(crate) mod python;

@@ -12,8 +12,8 @@ use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{quote, with_separators};
 use crate::reader::Reader;
-use crate::shape::Shape;
 use crate::shape::number::{Decimal, Inexact};
+use crate::shape::{Shape, notation};
 use crate::syntax::tree::Node;
 
 /// CPU in millicores.
@@ -74,7 +74,8 @@ impl Shape for Amount {
 
 impl Shape for Memory {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let text = reader.scalar(node, "a size with a unit, such as `512Mi`")?.text.trim();
+        let scalar = reader.scalar(node, "a size with a unit, such as `512Mi`")?;
+        let text = scalar.text.trim();
         let field = reader.field().to_owned();
         let amount = parse_memory(text);
 
@@ -87,7 +88,7 @@ impl Shape for Memory {
                 let message = format!("{field}: {} is out of range: {range}", quote(text));
                 Diagnostic::new(Code::AmountRange, node.span, message)
             }
-            None => unit_error(node, &field, text),
+            None => unit_error(node, &field, &notation::as_typed(node, scalar, reader)),
         };
         reader.reject(diagnostic)
     }
@@ -125,36 +126,43 @@ fn milli_schema() -> Value {
 
 /// Reads a quantity in thousandths. If it is invalid, reports a diagnostic and returns `None`.
 fn read_milli(node: &Node, reader: &mut Reader<'_>, bounds: Bounds, range: &str) -> Option<u64> {
-    let text = reader.scalar(node, "a quantity such as `500m` or `2`")?.text.trim();
-    let amount = parse_milli(text);
+    const EXPECTED: &str = "a quantity such as `500m` or `2`";
+
+    let scalar = reader.scalar(node, EXPECTED)?;
+    let text = scalar.text.trim();
+    let amount = parse_milli(&notation::with_plain_float(scalar));
     if let Some(Ok(amount)) = amount
         && bounds.contains(amount)
     {
         return Some(amount);
     }
 
-    let message = format!("{} is {}, but must be {range}", quote(reader.field()), quote(text));
-    let help = match amount {
-        Some(Err(Inexact::Fraction)) => {
-            "the smallest unit is one thousandth; use a value such as `500m` or `0.5`".to_owned()
-        }
-        _ if text.contains(',') => format!("use a decimal point: {}", text.replace(',', ".")),
-        _ if MEMORY_UNITS.iter().any(|(unit, _)| text.ends_with(unit)) => {
-            "byte units apply only to memory; use a count such as `2` or `500m`".to_owned()
-        }
-        _ => "use a value such as `500m`, `1.5` or `2`".to_owned(),
+    let problem =
+        if amount.is_some() { format!(", but must be {range}") } else { format!("; expected {EXPECTED}") };
+    let message = format!("{} is {}{problem}", quote(reader.field()), quote(text));
+
+    let (number, unit) = notation::split_unit(text);
+    let respelled = notation::plain(number)
+        .map(|number| format!("{number}{unit}"))
+        .filter(|text| matches!(parse_milli(text), Some(Ok(amount)) if bounds.contains(amount)));
+    let help = if let Some(respelled) = respelled {
+        format!("use `{respelled}`")
+    } else if amount == Some(Err(Inexact::Fraction)) {
+        "the smallest unit is one thousandth; use a value such as `500m` or `0.5`".to_owned()
+    } else if MEMORY_UNITS.iter().any(|(unit, _)| text.ends_with(unit)) {
+        "byte units apply only to memory; use a count such as `2` or `500m`".to_owned()
+    } else {
+        "use a value such as `500m`, `1.5` or `2`".to_owned()
     };
     reader.reject(Diagnostic::new(Code::AmountRange, node.span, message).help(help))
 }
 
-/// Returns the diagnostic for a size with a missing or unknown unit. Its help text shows how many bytes each
-/// likely unit would give.
+/// Returns the diagnostic for a size that cannot be parsed. Its help text shows the sizes that can have been meant.
 fn unit_error(node: &Node, field: &str, text: &str) -> Diagnostic {
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    let unit = unit.trim();
+    let (number, unit) = notation::split_unit(text);
+    let number = notation::plain(number);
 
-    let message = if number.is_empty() {
+    let message = if number.is_none() || MEMORY_UNITS.iter().any(|(name, _)| *name == unit) {
         format!("{field}: {} is not a valid size", quote(text))
     } else if unit.is_empty() {
         format!("{field}: {} has no unit", quote(text))
@@ -162,28 +170,45 @@ fn unit_error(node: &Node, field: &str, text: &str) -> Diagnostic {
         format!("{field}: unknown unit {}", quote(unit))
     };
 
-    // Suggest the binary and the decimal unit that start with the same letter, such as `Gi` and `G` for `gb`.
-    let first = unit.chars().next().unwrap_or_default().to_ascii_uppercase();
-    let letter = if "KGTP".contains(first) { first } else { 'M' };
-    let number = if number.is_empty() { "512" } else { number };
-    let decimal = if letter == 'K' { "k".to_owned() } else { letter.to_string() };
-    let forms: Vec<String> =
-        [format!("{letter}i"), decimal].iter().filter_map(|unit| with_bytes(number, unit)).collect();
-
     let mut diagnostic = Diagnostic::new(Code::MemoryUnit, node.span, message)
         .why("valid units are Ki, Mi, Gi, Ti, Pi (powers of 1024), k, M, G, T, P (powers of 1000) and B");
     if unit == "m" {
         diagnostic = diagnostic.why("`m` would mean thousandths of a byte");
     }
 
+    let forms: Vec<String> =
+        intended_units(unit).into_iter().filter_map(|unit| with_bytes(number.as_deref()?, unit)).collect();
     if forms.is_empty() {
-        return diagnostic.help("add a unit, for example `512Mi`");
+        return diagnostic.help("use a size such as `512Mi` or `1.5Gi`");
     }
-    diagnostic.help(format!("use {}", forms.join(" or ")))
+
+    let verb = if unit.is_empty() { "add a unit:" } else { "use" };
+    diagnostic.help(format!("{verb} {}", forms.join(" or ")))
+}
+
+/// Returns the units that `written` can stand for: `Gi` for `GiB`, but `Gi` and `G` for `gb`.
+fn intended_units(written: &str) -> Vec<&'static str> {
+    let lowercase = written.to_lowercase();
+    match lowercase.as_str() {
+        // A bare number is bytes in Kubernetes, but megabytes in Nomad and Slurm.
+        "" => vec!["B", "Mi", "Gi"],
+        "b" | "byte" | "bytes" => vec!["B"],
+        unit => {
+            let prefix = unit.strip_suffix('b').unwrap_or(unit);
+            let is_intended = |name: &&str| {
+                *name != "B"
+                    && [*name, name.trim_end_matches('i')]
+                        .iter()
+                        .any(|name| name.eq_ignore_ascii_case(prefix))
+            };
+            MEMORY_UNITS.into_iter().map(|(name, _)| name).filter(is_intended).collect()
+        }
+    }
 }
 
 /// Formats a suggested size, followed by its number of bytes. Returns `None` if the size is invalid.
 fn with_bytes(number: &str, unit: &str) -> Option<String> {
-    let bytes = parse_memory(&format!("{number}{unit}"))?.ok()?;
-    Some(format!("`{number}{unit}` ({} bytes)", with_separators(bytes)))
+    let bytes = parse_memory(&format!("{number}{unit}"))?.ok().filter(|bytes| BYTES.contains(*bytes))?;
+    let note = if unit == "B" { String::new() } else { format!(" ({} bytes)", with_separators(bytes)) };
+    Some(format!("`{number}{unit}`{note}"))
 }

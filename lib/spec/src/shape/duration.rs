@@ -9,8 +9,9 @@ use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::quote;
 use crate::reader::Reader;
-use crate::shape::Shape;
-use crate::syntax::tree::{Node, ScalarKind};
+use crate::shape::number::Decimal;
+use crate::shape::{Shape, notation};
+use crate::syntax::tree::Node;
 
 /// A duration between `MIN` and `MAX` milliseconds, inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +76,7 @@ pub(super) fn read(node: &Node, reader: &mut Reader<'_>, code: Code) -> Option<M
 
     let message = format!("{} is {}; expected {EXPECTED}", quote(reader.field()), node.describe());
     let why = "valid units are d, h, m, s and ms, in descending order, each preceded by an integer";
-    let help = suggestion(&scalar.text, scalar.kind());
+    let help = suggestion(&notation::as_typed(node, scalar, reader));
     reader.reject(Diagnostic::new(code, node.span, message).why(why).help(help))
 }
 
@@ -119,8 +120,23 @@ pub(crate) fn resembles_duration(node: &Node) -> bool {
     })
 }
 
+/// Returns the ISO 8601 form of a number of months or years, such as `P3M` for `3M` or `3 months`.
+pub(super) fn calendar_period(text: &str) -> Option<String> {
+    let (number, word) = notation::split_unit(text.trim());
+    let unit = match word.to_lowercase().as_str() {
+        // As in date expressions, only the capital letter is a month.
+        "m" if word == "M" => 'M',
+        "mo" | "mon" | "month" | "months" => 'M',
+        "y" | "yr" | "yrs" | "year" | "years" => 'Y',
+        _ => return None,
+    };
+
+    let count: u16 = number.parse().ok()?;
+    Some(format!("P{count}{unit}"))
+}
+
 /// Suggests the correct syntax for an invalid duration.
-fn suggestion(text: &str, kind: ScalarKind) -> String {
+fn suggestion(text: &str) -> String {
     if let Some((first, second)) = text.split_once(':')
         && let (Ok(first), Ok(second)) = (first.parse::<u32>(), second.parse::<u32>())
     {
@@ -129,30 +145,37 @@ fn suggestion(text: &str, kind: ScalarKind) -> String {
         );
     }
 
-    if kind == ScalarKind::Number && text.bytes().all(|b| b.is_ascii_digit()) {
+    if notation::is_digits(text) {
         return format!("add a unit: {text}s, {text}m or {text}h");
     }
 
-    // Recognize fractions and spelled-out units, as in `1.5 hours`.
-    let compact: String = text.to_lowercase().chars().filter(|c| !c.is_whitespace()).collect();
-    let end = compact.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(0);
-    let (number, word) = compact.split_at(end);
-    let unit = match word {
-        "ms" | "msec" | "millis" | "milliseconds" => "ms",
-        "s" | "sec" | "secs" | "second" | "seconds" => "s",
-        "m" | "min" | "mins" | "minute" | "minutes" => "m",
-        "h" | "hr" | "hrs" | "hour" | "hours" => "h",
-        "d" | "day" | "days" => "d",
-        _ => "",
-    };
-    if let Some((_, size)) = UNITS.iter().find(|(name, _)| *name == unit)
-        && let Some((Ok(number), "")) = crate::shape::number::Decimal::split(number)
-        && let Ok(millis) = number.in_units(*size)
-    {
-        return format!("use {}", Millis(millis));
+    if calendar_period(text).is_some() {
+        return "months and years vary in length, so count days with `d`; minutes are `m`".to_owned();
     }
 
-    "use a duration such as 500ms, 30s, 10m or 1h30m".to_owned()
+    match evaluate(text) {
+        Some(duration) => format!("use {duration}"),
+        None => "use a duration such as 500ms, 30s, 10m or 1h30m".to_owned(),
+    }
+}
+
+/// Evaluates a duration with a fraction or a spelled-out unit, such as `1.5 hours`.
+fn evaluate(text: &str) -> Option<Millis> {
+    let (number, word) = notation::split_unit(text);
+    let unit = match word.to_lowercase().as_str() {
+        "ms" | "msec" | "millis" | "milliseconds" => "1ms",
+        "s" | "sec" | "secs" | "second" | "seconds" => "1s",
+        "m" if word == "M" => return None,
+        "m" | "min" | "mins" | "minute" | "minutes" => "1m",
+        "h" | "hr" | "hrs" | "hour" | "hours" => "1h",
+        "d" | "day" | "days" => "1d",
+        "w" | "week" | "weeks" => "7d",
+        _ => return None,
+    };
+
+    let number = notation::plain(number)?;
+    let (number, _) = Decimal::split(&number)?;
+    number.ok()?.in_units(parse(unit)?.0).ok().map(Millis)
 }
 
 #[cfg(test)]
@@ -175,8 +198,8 @@ mod tests {
 
     #[test]
     fn suggests_correct_syntax() {
-        assert_eq!(suggestion("1.5h", ScalarKind::String), "use 1h30m");
-        assert_eq!(suggestion("5 minutes", ScalarKind::String), "use 5m");
-        assert_eq!(suggestion("30", ScalarKind::Number), "add a unit: 30s, 30m or 30h");
+        assert_eq!(suggestion("1.5h"), "use 1h30m");
+        assert_eq!(suggestion("5 minutes"), "use 5m");
+        assert_eq!(suggestion("30"), "add a unit: 30s, 30m or 30h");
     }
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::diagnostic::wording::{quote, with_separators};
 use crate::reader::Reader;
-use crate::shape::Shape;
+use crate::shape::{Shape, notation};
 use crate::syntax::tree::{Node, ScalarKind};
 
 /// An integer between `MIN` and `MAX`, inclusive.
@@ -42,8 +42,9 @@ impl<const MIN: u64, const MAX: u64> Shape for IntIn<MIN, MAX> {
 impl Shape for Factor {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let scalar = reader.scalar(node, "a number such as `2` or `1.5`")?;
+        let text = notation::with_plain_float(scalar);
         if scalar.kind() == ScalarKind::Number
-            && let Some((Ok(number), "")) = Decimal::split(&scalar.text)
+            && let Some((Ok(number), "")) = Decimal::split(&text)
             && !number.negative
             && let Ok(milli) = number.in_units(1000)
             && RETRY_FACTOR_MILLI.contains(milli)
@@ -98,7 +99,7 @@ pub(crate) fn read_integer(node: &Node, reader: &mut Reader<'_>, expected: &str)
 
     let text = scalar.text.as_str();
     let digits = text.strip_prefix('-').unwrap_or(text);
-    let all_digits = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
+    let all_digits = notation::is_digits(digits);
     let leading_zero = digits.len() > 1 && digits.starts_with('0');
     if scalar.plain && all_digits && !leading_zero {
         return Some(text.parse().ok());
@@ -110,12 +111,14 @@ pub(crate) fn read_integer(node: &Node, reader: &mut Reader<'_>, expected: &str)
     let diagnostic = if all_digits && !scalar.plain {
         diagnostic.help(format!("remove the quotes: {field}: {text}"))
     } else if all_digits && leading_zero {
-        let decimal = digits.trim_start_matches('0');
-        let help = match u64::from_str_radix(digits, 8) {
-            Ok(octal) => format!("use {decimal}, or {octal} if you meant octal"),
-            Err(_) => format!("use {decimal}"),
+        let help = match (text.parse::<u64>(), u64::from_str_radix(text, 8)) {
+            (Ok(decimal), Ok(octal)) if octal != decimal => {
+                Some(format!("use {decimal}, or {octal} if you meant octal"))
+            }
+            (Ok(decimal), _) => Some(format!("use {decimal}")),
+            (Err(_), _) => None,
         };
-        diagnostic.why("a leading 0 means octal in YAML 1.1 but is ignored in YAML 1.2").help(help)
+        diagnostic.why("a leading 0 means octal in YAML 1.1 but is ignored in YAML 1.2").maybe_help(help)
     } else if let Some(number) = evaluate(text) {
         diagnostic.help(format!("use {field}: {number}"))
     } else if matches!(text, "no" | "yes" | "on" | "off") {
@@ -137,22 +140,13 @@ fn evaluate(text: &str) -> Option<u64> {
         return u64::from_str_radix(octal, 8).ok();
     }
 
-    if let Some((mantissa, exponent)) = text.split_once(['e', 'E']) {
-        let exponent: u32 = exponent.parse().ok().filter(|exponent| *exponent < 19)?;
-        let Some((Ok(number), "")) = Decimal::split(mantissa) else { return None };
-        return number.in_units(10u64.checked_pow(exponent)?).ok();
-    }
-
-    let joined: String = text.chars().filter(|c| !matches!(c, '_' | ',' | '\'' | ' ')).collect();
-    if joined.bytes().all(|b| b.is_ascii_digit()) {
-        return joined.parse().ok();
-    }
-
-    let Some((Ok(number), "")) = Decimal::split(text) else { return None };
-    if number.negative {
+    // `1.000` is a thousand in much of the world.
+    if notation::ungrouped(&text.replace('.', ",")).is_some() && text.contains('.') {
         return None;
     }
-    number.in_units(1).ok()
+
+    // An integer has no decimals, so the comma in `1,500` separates thousands.
+    notation::ungrouped(text).or_else(|| notation::plain(text))?.parse().ok()
 }
 
 /// A decimal number, `mantissa / 10^scale`.

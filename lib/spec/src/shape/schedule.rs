@@ -43,6 +43,18 @@ const INTERVAL_MAX: Millis = Millis(INTERVAL.max);
 
 impl Shape for Interval {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if let Some(period) = node.scalar().and_then(|scalar| duration::calendar_period(&scalar.text)) {
+            let message = format!(
+                "{} is {}, but months and years have no fixed length",
+                quote(reader.field()),
+                node.describe()
+            );
+            let help = format!(
+                "use `iso: R/2026-01-01T00:00:00/{period}` with your own start, or `cron`; minutes are `m`"
+            );
+            return reader.reject(Diagnostic::new(Code::Schedule, node.span, message).help(help));
+        }
+
         let interval = duration::read(node, reader, Code::Schedule)?;
         if (INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
             return Some(Interval(interval));
@@ -71,11 +83,7 @@ impl Shape for DateTime {
                 Err(_) => (Code::ScheduleRange, ", which is before 1970", None),
             },
             Err(_) => match text.parse::<jiff::civil::DateTime>() {
-                Ok(local) => (
-                    Code::Schedule,
-                    ", which has no time zone",
-                    Some(format!("use {local}Z for UTC, or add an offset: {local}+01:00")),
-                ),
+                Ok(local) => (Code::Schedule, ", which has no UTC offset", Some(offset_help(text, local))),
                 Err(_) => (Code::Schedule, ", which is not an RFC 3339 timestamp", None),
             },
         };
@@ -87,6 +95,19 @@ impl Shape for DateTime {
 
     fn schema() -> Value {
         json!({ "type": "string", "format": "date-time" })
+    }
+}
+
+/// Shows how to complete `text`, of which `local` is the date and time.
+fn offset_help(text: &str, local: jiff::civil::DateTime) -> String {
+    let day = local.date();
+    if text.contains('[') {
+        format!("replace the zone with its offset on {day}, in the form `+01:00`")
+    } else if text == day.to_string() {
+        // Midnight is not what `not_after` means by a day.
+        format!("add a time and an offset; in UTC, that day lasts from {day}T00:00:00Z to {day}T23:59:59Z")
+    } else {
+        format!("use {local}Z for UTC, or add your zone's offset, in the form `+01:00`")
     }
 }
 
