@@ -176,7 +176,7 @@ fn wait(task: document::Wait, dir: &Path) -> Result<String, Error> {
     }
     Ok(match missing {
         Some(missing) => format!("continuing anyway: {missing}"),
-        None => "all conditions are met".to_owned(),
+        None => wait.summary(),
     })
 }
 

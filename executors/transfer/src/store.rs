@@ -63,6 +63,12 @@ pub trait Source: fmt::Debug + Send + Sync {
     /// Lists all entries. A store that has directories does not read those that `prune` skips.
     fn list(&self, prune: Prune) -> Entries<'_>;
 
+    /// Describes the target of a listed symlink, except for its path. Returns `None` if the target is missing, or
+    /// hidden from this process. A store that cannot follow symlinks returns the link.
+    fn follow(&self, link: &Entry) -> Result<Option<Entry>, Error> {
+        Ok(Some(link.clone()))
+    }
+
     /// Fills `buffer` with the file's content, starting at `offset`. Returns `None` if the file has changed
     /// or been deleted.
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error>;

@@ -8,6 +8,8 @@
 
 mod listing;
 mod messages;
+mod pattern;
+mod skipped;
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
@@ -16,19 +18,16 @@ use std::time::{Duration, Instant};
 
 use self::listing::Listing;
 use self::messages::Messages;
+use self::pattern::Pattern;
+use self::skipped::Skipped;
 use berth_transfer_spec::document::{self, Subject};
-use berth_transfer_spec::selection::Selection;
 use jiff::Timestamp;
 use serde::Deserialize;
 
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind};
 use crate::http;
-use crate::spec::filter::Filter;
-use crate::spec::location;
-use crate::spec::options::Options;
-use crate::spec::{TransferSpec, unsupported_document};
-use crate::store::Entry;
+use crate::spec::{location, unsupported_document};
 use crate::table::ReadSettings;
 use crate::task::{self, shell, shutdown};
 
@@ -86,6 +85,15 @@ struct Observation {
     digest: DigestSum,
 }
 
+/// What a condition's previous poll has found.
+#[derive(Debug, Clone)]
+struct Seen {
+    observation: Observation,
+    /// When `observation` last changed.
+    changed_at: Instant,
+    skipped: Skipped,
+}
+
 impl Wait {
     /// Prepares a wait.
     ///
@@ -123,8 +131,9 @@ impl Wait {
         let started = Instant::now();
         let longest_stable_for =
             self.conditions.iter().filter_map(|condition| condition.stable_for).max().unwrap_or_default();
-        let mut seen: Vec<(Observation, Instant)> =
-            vec![(Observation::default(), started); self.conditions.len()];
+        let nothing =
+            Seen { observation: Observation::default(), changed_at: started, skipped: Skipped::default() };
+        let mut seen = vec![nothing; self.conditions.len()];
         let mut is_first = true;
 
         loop {
@@ -155,7 +164,7 @@ impl Wait {
     }
 
     /// Checks everything once, and returns the first reason to keep waiting. `seen` has an entry per condition.
-    fn poll(&mut self, dir: &Path, seen: &mut [(Observation, Instant)]) -> Result<Option<String>, Error> {
+    fn poll(&mut self, dir: &Path, seen: &mut [Seen]) -> Result<Option<String>, Error> {
         let checks = self.conditions.iter().zip(seen).map(|(condition, seen)| condition.check(dir, seen));
         let files = self.listing.as_mut().map(|listing| listing.poll(dir));
         let messages = self.messages.as_mut().map(|messages| messages.poll(dir));
@@ -173,6 +182,15 @@ impl Wait {
             first_unmet = first_unmet.or(unmet);
         }
         Ok(first_unmet)
+    }
+
+    /// Returns the status of a wait that has succeeded.
+    pub fn summary(&self) -> String {
+        match (&self.listing, &self.messages) {
+            (Some(listing), _) => listing.summary(),
+            (None, Some(_)) => "found new messages".to_owned(),
+            (None, None) => "all conditions are met".to_owned(),
+        }
     }
 
     /// Returns the task's outputs: the results of the last poll, as `key=value` lines.
@@ -198,9 +216,8 @@ impl Condition {
         })
     }
 
-    /// Returns the reason that the condition is not met, or `None` if it is. `seen` is the last observed
-    /// state and the time at which it changed.
-    fn check(&self, dir: &Path, seen: &mut (Observation, Instant)) -> Result<Option<String>, Error> {
+    /// Returns the reason that the condition is not met, or `None` if it is.
+    fn check(&self, dir: &Path, seen: &mut Seen) -> Result<Option<String>, Error> {
         match &self.kind {
             Subject::Http(url) => {
                 let shown = url.split('?').next().unwrap_or_default();
@@ -225,17 +242,17 @@ impl Condition {
                 )))
             }
             Subject::Absent(location) => {
-                Ok((observe(dir, location)?.count > 0).then(|| format!("{location} still exists")))
-            }
-            // Any change restarts the period that `stable_for` requires.
-            Subject::Exists(location) => {
-                let now = observe(dir, location)?;
-                let (previous, changed_at) = seen;
-                if now != *previous {
-                    *previous = now;
-                    *changed_at = Instant::now();
+                seen.update(dir, location)?;
+                if seen.observation.count > 0 {
+                    return Ok(Some(format!("{location} still exists")));
                 }
-                Ok(self.unmet_constraint(location, now, changed_at.elapsed()))
+                let skipped = &seen.skipped;
+                Ok(skipped.is_incomplete.then(|| skipped.append_to(&format!("{location} may still exist"))))
+            }
+            Subject::Exists(location) => {
+                seen.update(dir, location)?;
+                let unmet = self.unmet_constraint(location, seen.observation, seen.changed_at.elapsed());
+                Ok(unmet.map(|unmet| seen.skipped.append_to(&unmet)))
             }
         }
     }
@@ -260,6 +277,21 @@ impl Condition {
             return Some(format!("{location} changed recently"));
         }
         None
+    }
+}
+
+impl Seen {
+    /// Observes a location again. Any change restarts the period that `stable_for` requires.
+    fn update(&mut self, dir: &Path, location: &str) -> Result<(), Error> {
+        let mut skipped = Skipped::default();
+        let now = observe(dir, location, &mut skipped)?;
+        self.skipped.update(skipped);
+
+        if now != self.observation {
+            self.observation = now;
+            self.changed_at = Instant::now();
+        }
+        Ok(())
     }
 }
 
@@ -295,14 +327,14 @@ fn run(command: &str, timeout: Duration) -> Result<Option<String>, Error> {
 }
 
 /// Returns the current state of a location. A missing location is treated as empty.
-fn observe(dir: &Path, location: &str) -> Result<Observation, Error> {
-    match scan(dir, location) {
+fn observe(dir: &Path, location: &str, skipped: &mut Skipped) -> Result<Observation, Error> {
+    match scan(dir, location, skipped) {
         Err(error) if error.kind == Kind::NotFound => Ok(Observation::default()),
         result => result,
     }
 }
 
-fn scan(dir: &Path, location: &str) -> Result<Observation, Error> {
+fn scan(dir: &Path, location: &str, skipped: &mut Skipped) -> Result<Observation, Error> {
     if let Some(mut table) = location::table(dir, location, None)? {
         table.configure(ReadSettings::default())?;
         let count = if table.columns()?.is_some() { table.count()? } else { 0 };
@@ -310,65 +342,14 @@ fn scan(dir: &Path, location: &str) -> Result<Observation, Error> {
     }
 
     let mut seen = Observation::default();
-    each_file(dir, location, |_, entry| {
+    for entry in Pattern::new(location)?.list(dir, skipped)? {
+        let entry = entry?;
         seen.count += 1;
         seen.bytes += entry.size;
         seen.newest_ms = seen.newest_ms.max(entry.modified.map_or(0, unix_ms));
         seen.digest.add(&blake3::hash(format!("{} {}", entry.path, entry.fingerprint()).as_bytes()));
-        Ok(())
-    })?;
+    }
     Ok(seen)
-}
-
-/// Splits a location into what is listed and the `include` patterns, of which there is at most one.
-///
-/// For example, `in/2026-*/a.csv` becomes `in/` and `/2026-*/a.csv`.
-fn split_pattern(location: &str) -> (&str, Vec<String>) {
-    let is_url = location.starts_with("http://") || location.starts_with("https://");
-    let star = if is_url { None } else { location.find('*') };
-    let Some(star) = star else { return (location, Vec::new()) };
-
-    // The pattern starts at the last slash before the first `*`. Its leading slash anchors it to that
-    // directory.
-    match location[..star].rfind('/') {
-        Some(slash) => (&location[..=slash], vec![location[slash..].to_owned()]),
-        None => ("./", vec![format!("/{location}")]),
-    }
-}
-
-/// Calls `visit` for each file that matches a location or pattern, along with the base directory of its path.
-fn each_file(
-    dir: &Path,
-    location: &str,
-    mut visit: impl FnMut(&str, Entry) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let (from, include) = split_pattern(location);
-
-    // As in a shell, `in/*` does not match the files in `in/old/`, which therefore need not be read.
-    let names_files = !include.is_empty() && !location.ends_with('/');
-    let is_bounded = names_files && !location.contains("**");
-    let exclude =
-        if is_bounded { include.iter().map(|pattern| format!("{pattern}/")).collect() } else { Vec::new() };
-    let selection = Selection::new(&include, &[])?;
-
-    let options =
-        Options { concurrency: 1, retry_timeout: RETRY_TIMEOUT, include, exclude, ..Options::default() };
-    let spec = TransferSpec {
-        from: from.to_owned(),
-        to: String::new(),
-        options,
-        dir: dir.to_owned(),
-        ..TransferSpec::default()
-    };
-
-    let source = location::source(&spec)?;
-    for entry in Filter::new(&spec.options)?.list_finished(&*source, &spec.report) {
-        let entry = entry?;
-        if !names_files || selection.names(&entry.path) {
-            visit(from, entry)?;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -379,12 +360,6 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-
-    #[test]
-    fn star_is_a_pattern_except_in_a_web_address() {
-        assert_eq!(split_pattern("httpd/*.log"), ("httpd/", vec!["/*.log".to_owned()]));
-        assert_eq!(split_pattern("https://host/?q=*"), ("https://host/?q=*", Vec::new()));
-    }
 
     fn parse(fields: &Value) -> Result<Wait, Error> {
         Wait::new(serde_json::from_value(fields.clone()).unwrap())
@@ -438,7 +413,8 @@ mod tests {
         }
         for (pattern, count) in [("*.csv", 1), ("**/*.csv", 2), ("d*/c.csv", 1), ("*.zip", 0), ("no/*", 0)] {
             let location = format!("{}/{pattern}", home.path().display());
-            assert_eq!(observe(home.path(), &location).unwrap().count, count, "{pattern}");
+            let found = observe(home.path(), &location, &mut Skipped::default()).unwrap();
+            assert_eq!(found.count, count, "{pattern}");
         }
     }
 
@@ -485,24 +461,5 @@ mod tests {
 
         fields["for"][0]["options"] = json!({ "colour": "red" });
         assert!(parse(&fields).unwrap_err().message.contains("colour"));
-    }
-
-    #[test]
-    fn glob_matches_the_files_of_a_directory_only_if_it_says_so() {
-        let home = tempfile::tempdir().unwrap();
-        fs::create_dir(home.path().join("b.csv")).unwrap();
-        for path in ["a.csv", "b.csv/_SUCCESS", "b.csv/c.csv"] {
-            fs::write(home.path().join(path), "").unwrap();
-        }
-
-        for (glob, expected) in [("*", 1), ("*.csv", 1), ("**/*.csv", 2), ("*.csv/", 2), ("**", 3)] {
-            let mut count = 0;
-            let visit = |_: &str, _| {
-                count += 1;
-                Ok(())
-            };
-            each_file(home.path(), &format!("{}/{glob}", home.path().display()), visit).unwrap();
-            assert_eq!(count, expected, "{glob}");
-        }
     }
 }

@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::each_file;
+use super::pattern::Pattern;
+use super::skipped::Skipped;
 use crate::error::{Error, Kind};
+use crate::store::Entry;
 
 /// Maximum number of files in the watched directory. Deleted files are reported only when the set of files
 /// already seen by the job grows beyond this limit.
@@ -15,6 +17,7 @@ const MAX_FILES: usize = 10_000;
 const MAX_REPORT_BYTES: usize = 30_000;
 /// Maximum number of deleted files that one poll reports.
 const MAX_DELETED: usize = 1_500;
+/// The limit on an event's data.
 const MAX_URI_BYTES: usize = 4096;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -24,6 +27,8 @@ pub(super) struct Listing {
     known: BTreeSet<u64>,
     /// Hashes of the files that the last poll observed.
     seen: BTreeSet<u64>,
+    /// The matches that caused no event in the last poll.
+    skipped: Skipped,
     report: String,
 }
 
@@ -36,16 +41,32 @@ impl Listing {
         &self.report
     }
 
+    /// Returns the status after a poll that has found new files.
+    pub(super) fn summary(&self) -> String {
+        self.skipped.append_to("found new files")
+    }
+
     /// Polls the directory. Returns `None` if there are new files to report, or else the reason to keep
     /// waiting. A file is reported only once two consecutive polls have seen it unchanged.
     pub(super) fn poll(&mut self, dir: &Path) -> Result<Option<String>, Error> {
+        let location = &self.location;
+        let pattern = Pattern::new(location)?;
+        let mut skipped = Skipped::default();
+        let files = match pattern.list(dir, &mut skipped) {
+            Err(Error { kind: Kind::NotFound, .. }) => {
+                return Ok(Some(format!("{location} does not exist or is not visible to tasks")));
+            }
+            listed => listed?,
+        };
+
         let mut seen = BTreeSet::new();
         let mut report = String::new();
-        let location = &self.location;
-        let listed = each_file(dir, location, |dir, entry| {
-            let uri = format!("{dir}{}", entry.path);
-            if uri.len() > MAX_URI_BYTES || uri.contains(char::is_control) {
-                return Ok(());
+        for entry in files {
+            let entry = entry?;
+            let uri = format!("{}{}", pattern.base, entry.path);
+            if let Some(reason) = obstacle(&entry, &uri) {
+                skipped.add(&entry.path, reason);
+                continue;
             }
 
             let digest = blake3::hash(format!("{uri} {}", entry.fingerprint()).as_bytes());
@@ -64,23 +85,15 @@ impl Listing {
                      the store to send events"
                 )));
             }
-            Ok(())
-        });
-
-        match listed {
-            Err(Error { kind: Kind::NotFound, .. }) => {
-                return Ok(Some(format!("{location} does not exist or is not visible to tasks")));
-            }
-            other => other?,
         }
+        self.skipped.update(skipped);
 
         let changing = seen.difference(&self.known).count();
         self.seen = seen;
         if report.is_empty() {
-            return Ok(Some(format!(
-                "{location} has {} files; {changing} are new and may still change",
-                self.seen.len()
-            )));
+            let status =
+                format!("{location} has {} files; {changing} are new and may still change", self.seen.len());
+            return Ok(Some(self.skipped.append_to(&status)));
         }
 
         // A directory can appear empty temporarily, so report files as deleted only when the set of known
@@ -92,11 +105,40 @@ impl Listing {
     }
 }
 
+/// Returns why a file cannot cause an event. The event's data is one line of text, which must work as the source of a
+/// transfer.
+fn obstacle(file: &Entry, uri: &str) -> Option<&'static str> {
+    if file.raw_path.is_some() {
+        return Some("name is not UTF-8");
+    }
+    if uri.contains(char::is_control) {
+        return Some("control character in name");
+    }
+    if uri.len() > MAX_URI_BYTES {
+        return Some("path is too long");
+    }
+
+    // Only an object can have such a name.
+    if file.path.ends_with('/') || file.path.split('/').any(|segment| segment == "..") {
+        return Some("name has `..` or a trailing slash");
+    }
+    None
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn object_that_no_transfer_can_name_causes_no_event() {
+        let is_usable =
+            |path: &str| obstacle(&Entry::at(path.into()), &format!("s3://lake/in/{path}")).is_none();
+
+        assert!(is_usable("a..b/..c") && is_usable(r"caf\xe9"));
+        assert!(!is_usable("a/") && !is_usable("../a") && !is_usable(&"a".repeat(MAX_URI_BYTES)));
+    }
 
     #[test]
     fn reports_file_once_stable_and_again_after_change() {

@@ -16,6 +16,7 @@ mod http_sources;
 mod matrix;
 mod objects;
 mod pages;
+mod patterns;
 mod privacy;
 mod queues;
 mod releases;

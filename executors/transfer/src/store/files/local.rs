@@ -22,7 +22,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use super::walk::{self, walk};
-use crate::error::{Error, Kind, Origin};
+use crate::error::{Error, Kind, Origin, if_visible};
 use crate::privacy::{self, Audience};
 use crate::store::{
     Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, LinkOutcome, Loss, Owner, Parts,
@@ -363,6 +363,17 @@ fn kind_of(found: &Metadata, path: impl Fn() -> PathBuf) -> io::Result<EntryKind
 impl Source for Files {
     fn list(&self, prune: Prune) -> Entries<'_> {
         self.entries(prune, Side::Source)
+    }
+
+    fn follow(&self, link: &Entry) -> Result<Option<Entry>, Error> {
+        let path = self.path(link.path_bytes());
+        let describe =
+            |found: Metadata| self.entry(b"", b"target", Inode::Behind(&path), &found, Side::Source);
+
+        Ok(if_visible(fs::metadata(&path).and_then(describe)).unwrap_or_else(|error| {
+            let reason = format!("cannot read {}: {error}", path.display());
+            Some(Entry { kind: EntryKind::Unreadable { reason }, ..Entry::default() })
+        }))
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {

@@ -293,6 +293,10 @@ impl Source for Sftp {
         }))
     }
 
+    fn follow(&self, link: &Entry) -> Result<Option<Entry>, Error> {
+        self.target_of(link)
+    }
+
     fn read(&self, expected: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         self.settling.wait(expected);
         self.with_file(expected, |file| {

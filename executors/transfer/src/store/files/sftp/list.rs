@@ -46,6 +46,17 @@ impl Sftp {
         }
     }
 
+    /// Examines the target of a listed symlink. Returns `None` if the server refuses to.
+    pub(super) fn target_of(&self, link: &Entry) -> Result<Option<Entry>, Error> {
+        let path = format!("{}{}", self.dir, link.path);
+        let Ok(found) = self.server.run(|session| session.stat(&path, Symlinks::Follow))? else {
+            return Ok(None);
+        };
+        let Ok(kind) = self.kind_of(&path, &found)? else { return Ok(None) };
+
+        Ok(Some(self.with_attributes(Entry { kind, ..Entry::default() }, &path, &found)))
+    }
+
     fn children(&self, dir: &[u8]) -> Result<Entries<'_>, Error> {
         let dir = dir.to_vec();
         let prefix = format!("{}{}", self.dir, String::from_utf8_lossy(&dir));
