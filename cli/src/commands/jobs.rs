@@ -7,6 +7,7 @@ pub(crate) mod event;
 pub(crate) mod explain;
 pub(crate) mod import;
 pub(crate) mod job;
+pub(crate) mod poller;
 pub(crate) mod schedule;
 pub(crate) mod semaphore;
 pub(crate) mod service;

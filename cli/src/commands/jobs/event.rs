@@ -6,6 +6,7 @@ use berth_spec::{escape, truncate};
 use clap::Subcommand;
 
 use super::job::JobArg;
+use super::poller;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
@@ -55,7 +56,12 @@ impl Event {
             Event::List(job) => {
                 let (tenant, job) = job.parts();
                 let reply = client.events(tenant, job).await?;
-                session.output.data(|| list(&reply, units::now_ms()), || json::render(&reply))
+                let job = Box::pin(client.job(tenant, job, 0)).await?;
+                let last_poll = Box::pin(poller::describe(&client, &job)).await;
+
+                let separator = if last_poll.is_empty() { "" } else { "\n" };
+                let text = || format!("{}{separator}{last_poll}", list(&reply, units::now_ms()));
+                session.output.data(text, || json::render(&reply))
             }
         }
     }

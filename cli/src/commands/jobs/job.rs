@@ -27,6 +27,7 @@ use clap_complete::engine::ArgValueCandidates;
 use jiff::tz::TimeZone;
 use serde_json::json;
 
+use super::poller;
 use crate::args::selector;
 use crate::commands::completion;
 use crate::failure::Failure;
@@ -165,17 +166,19 @@ impl Job {
 
 async fn show(session: &Session, job: &JobArg, spec: bool) -> Result<Exit, Failure> {
     let (tenant, name) = job.parts();
-    let job = session.client()?.job(tenant, name, RUNS_SHOWN).await?;
+    let client = session.client()?;
+    let job = client.job(tenant, name, RUNS_SHOWN).await?;
     if job.kind() == JobKind::Service && !spec {
         session.output.info(&format!("note: this is a service; see `berth service show {tenant}/{name}`"));
     }
 
     let instances = if job.is_template && !spec {
-        Some(session.client()?.job_instances(tenant, name).collect().await?)
+        Some(client.job_instances(tenant, name).collect().await?)
     } else {
         None
     };
     let yaml = registered_spec(&job)?.as_ref().map(berth_spec::to_yaml).unwrap_or_default();
+    let last_poll = if spec { String::new() } else { Box::pin(poller::describe(&client, &job)).await };
 
     let json = || {
         let mut value = json::render(&job);
@@ -191,7 +194,8 @@ async fn show(session: &Session, job: &JobArg, spec: bool) -> Result<Exit, Failu
     let table = || match &instances {
         Some(instances) => format!("{}\n{}", details(), view::instances(instances, units::now_ms())),
         None if spec => yaml.clone(),
-        None => details(),
+        None if last_poll.is_empty() => details(),
+        None => format!("{}\n{last_poll}", details()),
     };
     session.output.data(table, json)
 }

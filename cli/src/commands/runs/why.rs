@@ -20,6 +20,7 @@ use serde_json::Value;
 use super::run::{Named, resolve};
 use super::task_name;
 use crate::commands::completion;
+use crate::commands::jobs::poller;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
@@ -163,6 +164,7 @@ async fn explain_run(
         if run.reason.is_some() {
             job_waits = Box::pin(describe_job_waits(client, &job)).await;
         }
+        job_waits += &Box::pin(poller::describe(client, &job)).await;
     }
 
     let text = || {
@@ -212,6 +214,7 @@ async fn describe_wait_for_first_run(client: &Client, tenant: &str, job: &str) -
 
     let mut text = describe_health(&job);
     text += &describe_job_waits(client, &job).await;
+    text += &Box::pin(poller::describe(client, &job)).await;
     if job.enabled
         && job.pause.is_none()
         && let Some(next) = job.next_fire_at
