@@ -55,6 +55,8 @@ pub(crate) enum Error {
     Cache(#[source] std::io::Error),
     #[error(transparent)]
     Id(#[from] berth_shim::UnusableId),
+    #[error(transparent)]
+    Substitution(#[from] berth_substitution::Error),
 }
 
 /// What a container runs, and where.
@@ -80,7 +82,15 @@ impl Command {
         let words = match &params.container.entrypoint {
             Some(entrypoint) => [entrypoint, arguments].concat(),
             None if arguments.is_empty() => [image.entrypoint.as_slice(), &image.command].concat(),
-            None => [&image.entrypoint, arguments].concat(),
+            None if params.unescaped_command.is_empty() => [&image.entrypoint, arguments].concat(),
+            // The servers do not know the entrypoint, which may be a shell.
+            None => {
+                let arguments = berth_substitution::command::substitute_all(
+                    &image.entrypoint,
+                    &params.unescaped_command,
+                )?;
+                [image.entrypoint.clone(), arguments].concat()
+            }
         };
         if words.is_empty() {
             return Err(Error::NoCommand);

@@ -466,7 +466,8 @@ impl Leader {
         self.propose(Purpose::Registration(connection), Command::RegisterNode(registration), proposer);
     }
 
-    fn propose_reports(&mut self, connection: ConnectionId, report: Box<NodeReport>) {
+    fn propose_reports(&mut self, connection: ConnectionId, mut report: Box<NodeReport>) {
+        assignments::blame_values(&self.view.state, &mut report);
         let name = self.view.state.tables().nodes().get(report.node).map(|node| node.name.clone());
         self.propose(
             Purpose::Reports(connection, report.clone()),

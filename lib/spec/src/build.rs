@@ -77,6 +77,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         timeout: fields.timeout.value().map(|timeout| timeout.0),
         queue_timeout: fields.queue_timeout.value().map(|timeout| timeout.0),
         semaphores: fields.semaphores.value().map(|permits| permits.0.clone()).unwrap_or_default(),
+        values_are_text: false,
         cleanup_timeout: fields.cleanup_timeout.value().map(|timeout| timeout.0),
         after: fields.after.value().map(|after| UpstreamJobs {
             on: after.on,

@@ -240,7 +240,7 @@ fn bind(query: &Spanned<&Template>, reader: &mut Reader<'_>) -> Option<Vec<Strin
     let mut variables = Vec::new();
     for piece in query.value.pieces() {
         match piece {
-            Piece::Text(plain) => text.push_str(plain),
+            Piece::Text(_) | Piece::Raw(_) => text.push_str(&Template::from(piece.clone()).to_string()),
             Piece::Variable(variable) if variable.is_splat() => {
                 let diagnostic = query.diagnostic(Code::Variable, "a query cannot use `[*]`");
                 let help = "each variable is bound as one value, so remove `[*]`";
@@ -253,7 +253,7 @@ fn bind(query: &Spanned<&Template>, reader: &mut Reader<'_>) -> Option<Vec<Strin
         }
     }
 
-    variables.insert(0, Template::literal(text).to_string());
+    variables.insert(0, text);
     Some(variables)
 }
 

@@ -29,7 +29,6 @@ mod build;
 mod check;
 mod defaults;
 mod duckdb;
-mod injection;
 mod jinja;
 mod spec_dir;
 

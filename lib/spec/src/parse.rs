@@ -33,7 +33,7 @@ use crate::syntax::source::{self, Origin, Source, Span};
 use crate::syntax::tree::{Node, Value};
 use crate::syntax::yaml::{self, Documents};
 use crate::write::count_field;
-use crate::{defaults, duckdb, injection, jinja, spec_dir};
+use crate::{defaults, duckdb, jinja, spec_dir};
 
 /// A successfully parsed spec.
 #[derive(Debug)]
@@ -224,7 +224,6 @@ fn wrong_document(span: Span, what: &str) -> Diagnostic {
 impl Parsed {
     /// Adds the warnings that need the built job.
     fn with_lints(mut self) -> Parsed {
-        self.warnings.extend(injection::warnings(&self));
         self.warnings.extend(jinja::warnings(&self.root, &self.source));
 
         // A report puts its diagnostics in source order.

@@ -6,12 +6,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use berth_substitution::{Segment, Syntax, command};
 use berth_types::job_spec::Transfer;
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::quote;
-use crate::injection::{Language, inline_scripts, script_language};
 use crate::limits::EXPANDED_BYTES_MAX;
 use crate::reader::Reader;
 use crate::shape::template::variable_span;
@@ -27,6 +27,28 @@ enum Usage {
     /// A location in which `*` is a wildcard.
     Location,
     Code(Language),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Language {
+    Shell,
+    /// A shell that another program starts, perhaps on another host.
+    NestedShell,
+    Other,
+}
+
+impl Language {
+    /// Returns `None` for text that nothing parses.
+    fn of(syntax: Syntax) -> Option<Language> {
+        match syntax {
+            Syntax::Verbatim => None,
+            Syntax::Shell { .. } => Some(Language::Shell),
+            Syntax::Words { .. } | Syntax::Code { language: berth_substitution::Language::Shell, .. } => {
+                Some(Language::NestedShell)
+            }
+            _ => Some(Language::Other),
+        }
+    }
 }
 
 /// Returns the document with `dir` in place of the variable, or `None` after reporting an error.
@@ -84,8 +106,9 @@ impl Expander<'_, '_> {
                 return Some(value.with_value(self.expand_command(entrypoint, words)?));
             }
             (_, "command", _) => Usage::Code(Language::Shell),
-            ("python", "code", _) | ("remote", ..) => Usage::Code(Language::Other),
-            ("sql", "run", _) | (_, "query", _) => Usage::Code(Language::Sql),
+            ("python", "code", _) | ("remote", ..) | ("sql", "run", _) | (_, "query", _) => {
+                Usage::Code(Language::Other)
+            }
             (_, "from" | "to", Value::Scalar(location)) if Transfer::is_command(&location.text) => {
                 Usage::Code(Language::Shell)
             }
@@ -114,8 +137,9 @@ impl Expander<'_, '_> {
                 usages[position] = Usage::Data;
             }
         }
-        for (position, language) in inline_scripts(&line) {
-            usages[position] = Usage::Code(language);
+        let arguments = Vec::from_iter(line.into_iter().map(|word| vec![Segment::Text(word)]));
+        for (usage, syntax) in usages.iter_mut().zip(command::syntaxes(&[], &arguments)) {
+            *usage = Language::of(syntax).map_or(*usage, Usage::Code);
         }
 
         let words =
@@ -155,7 +179,7 @@ fn text_of(node: &Node) -> &str {
 fn file_language(name: &str, file: &Node) -> Language {
     let content = file.get("text").map_or(file, Arc::as_ref);
     let by_default = if name.contains('.') { Language::Other } else { Language::Shell };
-    script_language(name, text_of(content)).unwrap_or(by_default)
+    Language::of(Syntax::of_file(name, text_of(content), false, &[], 0)).unwrap_or(by_default)
 }
 
 /// Returns the text around each occurrence of the variable. `$${spec.dir}` is not one.
@@ -193,8 +217,8 @@ fn check<'a>(dir: &'a Path, pieces: &[&str], usage: Usage) -> Result<&'a str, Ob
         Usage::Data | Usage::Location => true,
         Usage::Code(Language::Shell) => is_plain(path, "") || is_quoted_in_shell(path, pieces),
         // The local command line and the remote one would each have to quote the path.
-        Usage::Code(Language::RemoteShell) => is_plain(path, ""),
-        Usage::Code(Language::Other | Language::Sql) => is_plain(path, " "),
+        Usage::Code(Language::NestedShell) => is_plain(path, ""),
+        Usage::Code(Language::Other) => is_plain(path, " "),
     };
     if !is_literal {
         return Err(Obstacle {

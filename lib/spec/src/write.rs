@@ -58,6 +58,8 @@ fn job_fields(job: &JobSpec) -> Map {
         semaphores,
         queue_timeout,
         cleanup_timeout,
+        // The servers derive it.
+        values_are_text: _,
         data,
         events,
         params,

@@ -114,6 +114,7 @@ fn random_job(rng: &mut Rng) -> JobSpec {
         concurrency_limit: rng.maybe(|rng| 1 + u32::try_from(rng.below(3)).unwrap()),
         timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
         queue_timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
+        values_are_text: false,
         cleanup_timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
         params: (0..rng.below(3))
             .map(|index| Param {

@@ -91,7 +91,6 @@ fn reports_each_error_once() {
         ("params: { p: { type: integer, default: -1 } }", "count: '${params.p}', fake: {}", "from 0 to"),
         (LIST, "exec: { command: ['${params.p[*]}'] }", "only in the arguments"),
         (LIST, "exec: { command: [x, '${params.p[*]}${params.p[*]}'] }", "once per argument"),
-        (LIST, "for_each: '${params.p}', exec: { command: [sh, -c, 'x ${task.value.a}'] }", "E729"),
         (
             "",
             "for_each: [{ a: 1 }, { b: 2 }], exec: { command: ['${task.value.a}'] }",

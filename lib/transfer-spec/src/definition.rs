@@ -60,6 +60,8 @@ pub enum Kind {
     Template,
     /// Strings without variables.
     List,
+    /// Globs, which may contain variables.
+    Patterns,
     /// Templates by column.
     Map,
     /// Joins, as a list of maps with `from`, `by` and `take`.
@@ -165,7 +167,7 @@ impl Definition {
         let string = |text: &str| Value::Text(text.to_owned());
         let (value, expected) = match self.kind {
             Kind::Choice(_) | Kind::Text | Kind::Template => return Ok(string(text)),
-            Kind::List => return Ok(Value::List(vec![string(text)])),
+            Kind::List | Kind::Patterns => return Ok(Value::List(vec![string(text)])),
             Kind::Bool => (text.parse().ok().map(Value::Bool), "true or false"),
             Kind::Integer { .. } | Kind::Size | Kind::Duration => {
                 (text.parse().ok().map(Value::Number), "a whole number")

@@ -3,10 +3,12 @@
 //! An assignment contains the fully rendered command, its environment and its limits. `berth-state` derives
 //! it from the state on demand; it is never stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+
+use berth_substitution::{Escape, Origin, Segment, Shape, Value as SegmentValue};
 
 use crate::encoding::canonical::canonical;
 use crate::id::{AttemptHandle, RunId, TenantId};
@@ -99,6 +101,8 @@ pub struct Launch {
     pub service: Option<Arc<ServiceTask>>,
     /// Set if the attempt's tenant or run has services.
     pub discovery: Option<Discovery>,
+    /// A container's command with its values apart, if the image's entrypoint decides how they must be escaped.
+    pub unescaped_command: Vec<Vec<Segment>>,
 }
 
 impl Launch {
@@ -148,7 +152,36 @@ canonical!(Launch {
     21: discovery,
     22: image_digest,
     23: freeze_limit,
+    24: unescaped_command since 2,
 });
+
+canonical!(enum Segment { 1: Text(text), 2: Value(value), 3: Secret { 1: name, 2: is_raw } });
+canonical!(SegmentValue { 1: variable, 2: items, 3: shape, 4: origin, 5: was_code });
+canonical!(enum Shape { 1: Single, 2: Words, 3: Each });
+canonical!(enum Origin { 1: Free, 2: Typed, 3: Berth, 4: Raw });
+
+/// Returns the name under which a node receives a secret's escaped value. A stored secret's name has no colon.
+pub fn escaped_secret_name(name: &str, escape: Escape) -> String {
+    format!("{name}:{}", escape.as_str())
+}
+
+/// Returns the escaped values that a launch spec needs, given the plain ones.
+pub fn escaped_secrets(launch: &Launch, plain: &[(String, String)]) -> Vec<(String, String)> {
+    let mut needed = BTreeSet::new();
+    for file in &launch.files {
+        let FileSource::SecretText(parts) = &file.source else { continue };
+        needed.extend(
+            parts.iter().filter_map(|part| if let Part::Secret(name) = part { Some(name) } else { None }),
+        );
+    }
+
+    let variants = plain.iter().flat_map(|(name, value)| Escape::ALL.map(|escape| (name, value, escape)));
+    let escaped = variants.filter_map(|(name, value, escape)| {
+        let name = escaped_secret_name(name, escape);
+        needed.contains(&name).then(|| (name, escape.apply(value)))
+    });
+    escaped.collect()
+}
 
 /// How a node identifies the owner of files and routes, written as `NAME.ID`. The ID keeps them from a later tenant
 /// of the same name. Policies and shares go by the name.

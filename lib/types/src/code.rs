@@ -106,9 +106,6 @@ codes! {
     /// The hard memory limit is lower than the memory request.
     MemoryMax = "E728", "memory limit below the memory request",
         "Remove or raise `memory_max`.";
-    /// A parameter or an output is substituted into a script, so its value can run commands.
-    Injection = "E729", "data substituted into a script",
-        "Pass the value in an environment variable or as a separate argument. This is only a warning.";
     /// The schedule expression cannot be parsed.
     Schedule = "E741", "invalid schedule",
         "Test the expression with `berth schedule preview`.";
@@ -215,12 +212,7 @@ impl Code {
     pub fn severity(self) -> Severity {
         if matches!(
             self,
-            Code::LiteralSecret
-                | Code::Injection
-                | Code::LocalTime
-                | Code::QuotaQueued
-                | Code::Borrowing
-                | Code::NodeSupport
+            Code::LiteralSecret | Code::LocalTime | Code::QuotaQueued | Code::Borrowing | Code::NodeSupport
         ) {
             Severity::Warning
         } else {

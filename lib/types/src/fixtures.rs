@@ -69,6 +69,7 @@ pub fn test_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
         timeout: None,
         queue_timeout: None,
         cleanup_timeout: None,
+        values_are_text: false,
         data: None,
         events: None,
         notify: None,
@@ -147,6 +148,7 @@ pub fn test_launch(program: Program) -> Launch {
         needs_run_dir: false,
         discovery: None,
         image_digest: None,
+        unescaped_command: Vec::new(),
         needs_inputs: false,
         service: None,
         runtime: RuntimeOptions {

@@ -22,6 +22,7 @@ mod notify;
 mod option_tree;
 mod params;
 mod placement;
+mod plain_text;
 mod python;
 mod remote;
 mod retry;
@@ -71,6 +72,7 @@ pub use placement::{
     CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, ConstraintOp, GANG_MAX, Permits, PlacementOptions,
     SEMAPHORES_MAX, SHARES_MAX, Spread,
 };
+pub use plain_text::UnexpandedVariable;
 pub use python::{PackageIndex, Python, PythonEntry};
 pub use remote::Remote;
 pub use retry::{CAUSES_MAX, FailureKind, Retry, delay_bounds};
@@ -180,6 +182,9 @@ pub struct JobSpec {
     pub upload: Option<String>,
     /// The maximum number of runs in progress, whatever started them. `None` means no job-wide limit.
     pub concurrency_limit: Option<u32>,
+    /// An unquoted value in a script or a query is text, and not code as at feature level 1. The servers set this when they
+    /// accept a spec in which it makes a difference. A spec file has no such field.
+    pub values_are_text: bool,
 }
 
 canonical!(JobSpec {
@@ -204,6 +209,7 @@ canonical!(JobSpec {
     19: tenancy,
     20: upload,
     21: metadata,
+    22: values_are_text since 2,
 });
 
 /// The default limit on a task's processes and threads. A JVM with large thread pools needs thousands.

@@ -159,9 +159,12 @@ pub enum FailureSource {
     MissingProgram,
     /// The agent or the container engine restarted before the attempt started.
     Restart,
+    /// The launch spec cannot be built from the task's values, so another attempt would fail in the same way. Only the
+    /// servers conclude this.
+    Values,
 }
 
-canonical!(enum FailureSource { 0: Task, 1: Node, 2: MissingProgram, 3: Restart });
+canonical!(enum FailureSource { 0: Task, 1: Node, 2: MissingProgram, 3: Restart, 4: Values since 2 });
 
 impl EndReason {
     pub fn is_success(&self) -> bool {

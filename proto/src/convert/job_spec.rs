@@ -85,6 +85,7 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
         timeout: optional_duration(spec.timeout, "timeout")?,
         queue_timeout: optional_duration(spec.queue_timeout, "queue_timeout")?,
         semaphores: spec.semaphores,
+        values_are_text: false,
         cleanup_timeout: optional_duration(spec.cleanup_timeout, "cleanup_timeout")?,
         data: spec.data.map(data::from_proto).transpose().map_err(|error| error.in_field("data"))?,
         events: spec

@@ -88,7 +88,7 @@ pub(super) fn failure_source_from_proto(source: i32, field: &str) -> Result<reas
 
 pub(super) fn failure_source_to_proto(source: reason::FailureSource) -> agent::FailureSource {
     match source {
-        reason::FailureSource::Task => agent::FailureSource::Task,
+        reason::FailureSource::Task | reason::FailureSource::Values => agent::FailureSource::Task,
         reason::FailureSource::Node => agent::FailureSource::Node,
         reason::FailureSource::MissingProgram => agent::FailureSource::MissingProgram,
         reason::FailureSource::Restart => agent::FailureSource::Restart,

@@ -419,6 +419,7 @@ pub(crate) fn spec() -> impl Strategy<Value = JobSpec> {
                 timeout: None,
                 queue_timeout: None,
                 cleanup_timeout: None,
+                values_are_text: false,
                 semaphores: concurrency_limit
                     .map(|permits| ("deploy".to_owned(), permits))
                     .into_iter()
@@ -651,6 +652,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                     origin: None,
                     discovery: None,
                     image_digest: None,
+                    unescaped_command: Vec::new(),
                     needs_inputs: user.is_some(),
                     freeze_limit: disconnect_timeout,
                     service: user.map(|_| Default::default()),

@@ -23,6 +23,8 @@ use berth_proto::agent::{self, inspection_frame, log_frame, to_agent};
 use berth_proto::convert::report;
 use berth_proto::v1::ExecInput;
 use berth_state::State;
+use berth_state::assignment;
+use berth_types::assignment::{Assignment, Intent, escaped_secrets};
 use berth_types::command::{Command, RecoveredAttempt, RecoveredAttempts};
 use berth_types::encoding::stored;
 use berth_types::id::{AttemptHandle, NodeEpoch};
@@ -209,7 +211,14 @@ impl Agents for Api {
             .as_ref()
             .ok_or_else(|| Status::failed_precondition("the cluster has no encryption key for secrets"))?;
         let values = vault.task_values(state, tenant, state.task_spec(step));
-        let values = values.map_err(Status::failed_precondition)?;
+        let mut values = values.map_err(Status::failed_precondition)?;
+
+        // The node reports why a launch spec cannot be built when it is told to stop.
+        let assignment =
+            assignment::resolve(state, AttemptHandle(request.attempt), berth_calendar::format_date);
+        if let Ok(Assignment { intent: Intent::Start(launch), .. }) = assignment {
+            values.extend(escaped_secrets(&launch, &values));
+        }
 
         let secrets = values.into_iter().map(|(name, value)| agent::SecretValue { name, value }).collect();
         Ok(Response::new(agent::SecretsReply { secrets }))

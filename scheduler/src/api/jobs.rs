@@ -26,8 +26,10 @@ use berth_proto::v1::jobs_server::Jobs;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
 use berth_state::services::with_current_scale;
+use berth_state::{State, assignment};
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, PauseRequest, Submit};
+use berth_types::encoding::level;
 use berth_types::id::JobHandle;
 use berth_types::job_spec::JobSpec;
 use tonic::{Request, Response, Status};
@@ -157,7 +159,7 @@ impl Jobs for Api {
         let as_of_index = view.applied.index;
 
         let spec = match job_spec::from_client(spec) {
-            Ok(spec) => spec,
+            Ok(spec) => for_feature_level(&view.state, spec),
             Err(error) => {
                 let violations = from_invalid(&error).violations;
                 return Ok(Response::new(v1::ValidateReply { violations, changes: false, as_of_index }));
@@ -300,6 +302,14 @@ impl Jobs for Api {
     }
 }
 
+/// Records in a submitted spec what its unquoted variables mean. Until an upgrade is finalized, it could still run on a
+/// release that takes their values for code, and so counts as one of that release.
+fn for_feature_level(state: &State, spec: JobSpec) -> JobSpec {
+    let values_are_text =
+        state.tables().header.feature_level > level::BASE && assignment::has_unquoted_values(&spec);
+    JobSpec { values_are_text, ..spec }
+}
+
 async fn submit(
     admitted: &Authorized<'_>,
     request: v1::SubmitRequest,
@@ -307,6 +317,7 @@ async fn submit(
     let key = key_or_random(&request.idempotency_key)?;
     let spec = request.spec.map(job_spec::from_client).transpose();
     let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
+    let spec = spec.map(|spec| for_feature_level(&admitted.server.log.latest().state, spec));
 
     if spec.is_none() && request.job.is_empty() {
         return Err(invalid("spec", "must be set, unless `job` names a registered job"));

@@ -19,7 +19,7 @@ use berth_proto::v1::logs_server::Logs;
 use berth_proto::v1::{self, ErrorCode, LogStream, log_chunk, read_logs_request};
 use berth_state::State;
 use berth_types::id::{AttemptHandle, RunHandle, StepHandle};
-use berth_types::model::{Step, TaskState};
+use berth_types::model::{AttemptState, Step, TaskState};
 use berth_types::reason::EndReason;
 use futures_util::StreamExt;
 use tokio::time::timeout;
@@ -85,12 +85,16 @@ impl Logs for Api {
         let mask =
             Mask::for_stream(&view.state, location.run, vault.as_deref()).ok_or_else(too_many_secrets)?;
         let stored = StoredLog::new(&view.state, location.run, location.attempt, location.locator.clone());
+        let start_failure = start_failure(&view.state, &location);
         drop(view);
 
         let node = location.node.clone().unwrap_or_default();
         let chunks = match read_from_node(hub, location, &request, mask).await {
             Ok(chunks) => stored.fill_gaps(task_logs.segment_source.clone(), chunks, request.times),
-            Err(reason) => stored.read(&task_logs.segment_source.catalog(), &request, &node, reason)?,
+            Err(reason) => {
+                let chunks = stored.read(&task_logs.segment_source.catalog(), &request, &node, reason);
+                chunks.map_err(|unavailable| start_failure.unwrap_or(unavailable))?
+            }
         };
         Ok(Response::new(Box::pin(chunks.take_until(admitted.revoked()))))
     }
@@ -240,6 +244,21 @@ fn find_attempt_in_run(
         stream: LogStream::Unspecified.into(),
     };
     Ok(AttemptLocation { run, step: handle, attempt, node, locator })
+}
+
+/// Returns the error for an attempt that has no log because it could not start.
+fn start_failure(state: &State, location: &AttemptLocation) -> Option<Status> {
+    let attempt =
+        state.tables().attempts().get(location.attempt).filter(|attempt| attempt.started.is_none())?;
+    let AttemptState::Ended { reason: EndReason::StartFailed(cause), .. } = &attempt.state else {
+        return None;
+    };
+
+    let message = format!(
+        "attempt {} of task `{}` has no logs, because it could not start: {cause}",
+        attempt.number, location.locator.task
+    );
+    Some(error_status(ErrorCode::UnknownTask, message))
 }
 
 /// Returns the error for a task that has no attempt. It is retryable only if the task may still start.

@@ -4,9 +4,11 @@ use berth_proto::agent;
 use berth_proto::convert;
 use berth_state::{State, assignment};
 use berth_types::assignment::LAUNCH_BYTES_MAX;
+use berth_types::command::{AttemptReport, AttemptUpdate, NodeReport};
 use berth_types::encoding::level;
 use berth_types::id::AttemptHandle;
 use berth_types::model::{Attempt, AttemptState};
+use berth_types::reason::{EndReason, FailureSource};
 use prost::Message as _;
 
 /// A message is full at this size. It exceeds the size only if it holds a single assignment.
@@ -77,12 +79,35 @@ pub(super) fn assignment_for(state: &State, handle: AttemptHandle) -> Option<age
     if let AttemptState::Ended { .. } = attempt.state {
         return None;
     }
-    // Placement has built this assignment before, but its inputs can change, such as the node's run directory.
+    // Placement has only checked that the values exist and fit, and not whether they can be escaped.
     let resolved = assignment::resolve(state, handle, berth_calendar::format_date).unwrap_or_else(|cause| {
-        tracing::warn!(attempt.id = handle.0, %cause, "cannot build the assignment; failing the attempt");
+        tracing::info!(attempt.id = handle.0, %cause, "cannot build the assignment; failing the attempt");
         assignment::failure(state, handle, &cause)
     });
     Some(convert::assignment::to_proto(&resolved, level_for(state, attempt)))
+}
+
+/// Marks the attempts in a report that have failed because [`assignment_for`] cannot build their launch spec, so that
+/// they are not retried.
+pub(super) fn blame_values(state: &State, report: &mut NodeReport) {
+    if state.tables().header.feature_level == level::BASE {
+        return;
+    }
+
+    for AttemptReport { attempt, update, .. } in &mut report.reports {
+        if let AttemptUpdate::Ended {
+            reason: EndReason::StartFailed(_), started: None, failure_source, ..
+        } = update
+            && state
+                .tables()
+                .attempts()
+                .get(*attempt)
+                .is_some_and(|record| record.is_live() && record.node == report.node)
+            && assignment::resolve(state, *attempt, berth_calendar::format_date).is_err()
+        {
+            *failure_source = FailureSource::Values;
+        }
+    }
 }
 
 /// Returns the feature level at which to encode an attempt's launch. Fields unknown to the agent are omitted unless

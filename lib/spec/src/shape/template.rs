@@ -10,6 +10,7 @@ use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{did_you_mean, list, nearest, quote};
 use crate::reader::Reader;
 use crate::shape::Shape;
+use crate::shape::text::FreeText;
 use crate::syntax::source::Span;
 use crate::syntax::tree::{Node, ScalarKind};
 
@@ -81,6 +82,27 @@ impl Shape for AnyText {
 
     fn schema() -> Value {
         json!({ "type": "string" })
+    }
+}
+
+/// A glob, in which `${...}` is text unless it names one of Berth's variables.
+#[derive(Debug)]
+pub(crate) struct PatternText(pub(crate) Template);
+
+impl Shape for PatternText {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        match Template::parse_pattern(&FreeText::read(node, reader)?.0) {
+            Ok(pattern) => Some(PatternText(pattern)),
+            Err(template::Error::Undefined { name, .. }) => {
+                let span = variable_span(reader, node.span, &name);
+                reader.reject(undefined_variable(&name, span))
+            }
+            Err(error) => reader.reject(Diagnostic::new(Code::Variable, node.span, error.to_string())),
+        }
+    }
+
+    fn schema() -> Value {
+        AnyText::schema()
     }
 }
 

@@ -13,7 +13,7 @@ use crate::shape::Shape;
 use crate::shape::amount::Memory;
 use crate::shape::collection::{OneOrMore, Pairs};
 use crate::shape::number::read_integer_in;
-use crate::shape::template::TemplateText;
+use crate::shape::template::{PatternText, TemplateText};
 use crate::shape::text::{Flag, FreeText, one_of};
 use crate::syntax::source::Span;
 use crate::syntax::tree::{self, Node};
@@ -67,6 +67,7 @@ impl Schema for Kind {
             Kind::Text => FreeText::schema(),
             Kind::Template => TemplateText::schema(),
             Kind::List => OneOrMore::<FreeText>::schema(),
+            Kind::Patterns => OneOrMore::<PatternText>::schema(),
             Kind::Map => Pairs::schema(),
             Kind::Lookups => OneOrMore::<LookupFields>::schema(),
         }
@@ -150,6 +151,10 @@ fn read_option(option: &Definition, node: &Node, reader: &mut Reader<'_>) -> Opt
         Kind::Text => literal(&FreeText::read(node, reader)?.0),
         Kind::Template => OptionValue::Text(TemplateText::read(node, reader)?.0),
         Kind::List => literals(&OneOrMore::read(node, reader)?),
+        Kind::Patterns => {
+            let patterns = OneOrMore::<PatternText>::read(node, reader)?.0.into_iter();
+            OptionValue::List(patterns.map(|pattern| OptionValue::Text(pattern.value.0)).collect())
+        }
         Kind::Map => {
             let pairs = Pairs::read(node, reader)?.0.into_iter();
             OptionValue::Map(pairs.map(|(column, value)| (column, OptionValue::Text(value))).collect())

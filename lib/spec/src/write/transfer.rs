@@ -45,6 +45,7 @@ fn value_of(kind: Kind, value: &OptionValue) -> Node {
         (OptionValue::Text(text), Kind::Text | Kind::List) => {
             text.to_literal().map_or_else(|| quoted(text), quoted)
         }
+        (OptionValue::Text(pattern), Kind::Patterns) => quoted(pattern.to_pattern()),
         (OptionValue::Text(template), _) => quoted(template),
         (OptionValue::List(items), _) => list(items, |item| value_of(kind, item)),
         (OptionValue::Map(lookup), Kind::Lookups) => {

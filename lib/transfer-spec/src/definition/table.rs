@@ -39,14 +39,14 @@ pub static GROUPS: &[Group] = &[
 
 /// The options that apply to several kinds of data, and so belong to no group.
 pub static GENERAL: &[Definition] = &[
-    Definition::new("include", Kind::List)
+    Definition::new("include", Kind::Patterns)
         .help(
             "Copies only the files, or the tables of a schema, that match a glob. `*.csv` matches names, \
              and `raw/**/*.csv` matches paths relative to `from`.",
         )
         .aka(&["only", "pattern", "patterns", "filter"])
         .flags(&[Flag::value("include", "PATTERN")]),
-    Definition::new("exclude", Kind::List)
+    Definition::new("exclude", Kind::Patterns)
         .help("Skips the files or tables that match a glob.")
         .aka(&["except", "ignore"])
         .flags(&[Flag::value("exclude", "PATTERN")]),

@@ -169,7 +169,7 @@ impl Transfer {
     }
 
     /// Returns the locations that are shell commands.
-    fn commands(&self) -> impl Iterator<Item = String> {
+    pub fn commands(&self) -> impl Iterator<Item = String> {
         [&self.from, &self.to].map(Template::to_string).into_iter().filter(|text| Transfer::is_command(text))
     }
 
@@ -365,7 +365,7 @@ impl ConditionKind {
             ConditionKind::Exists | ConditionKind::Absent | ConditionKind::New | ConditionKind::Messages => {
                 Transfer::location_error(subject)
             }
-            ConditionKind::Http if Store::of(&text) != Some(Store::Http) => {
+            ConditionKind::Http if Store::of(&text) != Some(Store::Http) && !text.starts_with("${") => {
                 Some("is not an HTTP URL: use https://...".to_owned())
             }
             ConditionKind::Http => azure::location_error(&text).map(|error| format!("{error} with `exists`")),

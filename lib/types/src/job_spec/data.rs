@@ -474,6 +474,7 @@ impl JobSpec {
             timeout: None,
             queue_timeout: None,
             cleanup_timeout: None,
+            values_are_text: false,
             data: None,
             events: None,
             notify: self.notify.clone(),

@@ -176,8 +176,9 @@ impl Remote {
     }
 }
 
+/// A variable at the start can supply the scheme.
 fn is_http_url(text: &str) -> bool {
-    text.starts_with("http://") || text.starts_with("https://")
+    ["http://", "https://", "${"].iter().any(|start| text.starts_with(start))
 }
 
 #[cfg(test)]

@@ -28,8 +28,8 @@ use super::upload::parse_name;
 use super::{
     AFTER_MAX, CHANNELS_MAX, Data, Events, FULL_NAME_MAX, ForEachTenant, GROUP_DEPTH_MAX, JobSpec,
     JobTriggers, JoinPolicy, Metadata, NotificationTrigger, Notify, PATTERN_BYTES_MAX, PATTERNS_MAX, Param,
-    Pattern, Permits, SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, Tenancy, UpstreamJobs, UpstreamResult,
-    is_full_name,
+    Pattern, Permits, SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, Tenancy, UnexpandedVariable,
+    UpstreamJobs, UpstreamResult, is_full_name,
 };
 use crate::code::Code;
 use crate::name::{NAME_MAX, NameKind};
@@ -56,6 +56,7 @@ impl JobSpec {
         let mut found = self.check();
         if found.is_empty() {
             collisions::check(self, &mut found);
+            check_plain_text(self, &mut found);
         }
         found.into_vec()
     }
@@ -97,6 +98,7 @@ impl JobSpec {
             deadline,
             upload,
             concurrency_limit,
+            values_are_text: _,
         } = self;
 
         let mut found = Violations::default();
@@ -154,6 +156,22 @@ impl JobSpec {
         }
         found
     }
+}
+
+/// Rejects the variables that would stay text.
+fn check_plain_text(job: &JobSpec, found: &mut Violations) {
+    let reject = |unexpanded: Option<UnexpandedVariable>| {
+        let Some(unexpanded) = unexpanded else { return Ok(()) };
+        let help = format!(
+            "this field takes no variables; write the value itself, pass it in `env` or as an argument, or write \
+             `$${{{}}}` to mean that text",
+            unexpanded.variable
+        );
+        Err(Violation::new(&unexpanded.field, &unexpanded).at_variable(&unexpanded.variable).with_help(help))
+    };
+
+    found.add(reject(job.unexpanded_variable()));
+    found.for_each_task(&job.tasks, |_, task, found| _ = found.add(reject(task.unexpanded_variable())));
 }
 
 /// Checks the notification rules of a job or a tenant.

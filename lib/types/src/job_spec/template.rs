@@ -22,9 +22,32 @@ pub enum Piece {
     /// Literal text.
     Text(String),
     Variable(Variable),
+    /// `${raw:NAME}`: a variable whose value is substituted as code, without any escaping.
+    Raw(Variable),
 }
 
-canonical!(enum Piece { 1: Text(text), 2: Variable(variable) });
+canonical!(enum Piece { 1: Text(text), 2: Variable(variable), 3: Raw(variable) since 2 });
+
+const RAW_PREFIX: &str = "raw:";
+/// Bounds the search for the end of a variable in text that may have none.
+const VARIABLE_BYTES_MAX: usize = 1024;
+/// The parser replaces this one, unless it does not know the spec's directory.
+const SPEC_DIR: &str = "spec.dir";
+/// The first components of Berth's variables.
+const NAMESPACES: [&str; 12] = [
+    "connections",
+    "instance",
+    "job",
+    "node",
+    "param",
+    "params",
+    "run",
+    "secrets",
+    "spec",
+    "task",
+    "tasks",
+    "window",
+];
 
 /// A template variable.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -171,13 +194,13 @@ impl Template {
                 let start = dollar + "${".len();
                 let length = text[start..].find('}').ok_or(Error::Unclosed { at: dollar })?;
                 let name = &text[start..start + length];
-                let variable = Variable::parse(name)
+                let variable = Piece::parse_variable(name)
                     .ok_or_else(|| Error::Undefined { at: start, name: name.to_owned() })?;
 
                 if !plain.is_empty() {
                     pieces.push(Piece::Text(std::mem::take(&mut plain)));
                 }
-                pieces.push(Piece::Variable(variable));
+                pieces.push(variable);
                 at = start + length + 1;
             } else {
                 plain.push('$');
@@ -190,6 +213,40 @@ impl Template {
             pieces.push(Piece::Text(plain));
         }
         Ok(Template(pieces))
+    }
+
+    /// Parses a glob, in which `${...}` is text unless it names one of Berth's variables. The text stays as it is written,
+    /// so it needs [`unescape_variables`].
+    ///
+    /// # Errors
+    /// Returns an error for a name that starts like one of Berth's variables, but is none.
+    pub fn parse_pattern(text: &str) -> Result<Template, Error> {
+        let mut pieces = Vec::new();
+        let mut copied = 0;
+        for (at, name) in references(text).filter(|(at, _)| !text[..*at].ends_with('$')) {
+            let Some(variable) = Piece::parse_variable(name) else {
+                if name.split_once('.').is_some_and(|(first, _)| NAMESPACES.contains(&first)) {
+                    return Err(Error::Undefined { at: at + "${".len(), name: name.to_owned() });
+                }
+                continue;
+            };
+
+            pieces.extend((copied < at).then(|| Piece::Text(text[copied..at].to_owned())));
+            pieces.push(variable);
+            copied = at + "${}".len() + name.len();
+        }
+
+        pieces
+            .extend((copied < text.len() || text.is_empty()).then(|| Piece::Text(text[copied..].to_owned())));
+        Ok(Template(pieces))
+    }
+
+    /// Formats a template that [`Template::parse_pattern`] has returned.
+    pub fn to_pattern(&self) -> String {
+        let text = |piece: &Piece| {
+            piece.text().map_or_else(|| Template::from(piece.clone()).to_string(), str::to_owned)
+        };
+        self.0.iter().map(text).collect()
     }
 
     /// Creates a template without variables.
@@ -206,7 +263,7 @@ impl Template {
     pub fn plain_len(&self) -> usize {
         let plain = |piece: &Piece| match piece {
             Piece::Text(text) => text.len(),
-            Piece::Variable(_) => 0,
+            Piece::Variable(_) | Piece::Raw(_) => 0,
         };
         self.0.iter().map(plain).sum()
     }
@@ -218,10 +275,10 @@ impl Template {
     /// Returns the first `[*]` variable, with the parts before and after it.
     pub fn split_at_splat(&self) -> Option<(Template, &Variable, Template)> {
         self.0.iter().enumerate().find_map(|(at, piece)| match piece {
-            Piece::Variable(list) if list.is_splat() => {
+            Piece::Variable(list) | Piece::Raw(list) if list.is_splat() => {
                 Some((Template(self.0[..at].to_vec()), list, Template(self.0[at + 1..].to_vec())))
             }
-            Piece::Variable(_) | Piece::Text(_) => None,
+            Piece::Variable(_) | Piece::Raw(_) | Piece::Text(_) => None,
         })
     }
 
@@ -243,7 +300,7 @@ impl Template {
 
     pub fn variables(&self) -> impl Iterator<Item = &Variable> {
         self.0.iter().filter_map(|piece| match piece {
-            Piece::Variable(variable) => Some(variable),
+            Piece::Variable(variable) | Piece::Raw(variable) => Some(variable),
             Piece::Text(_) => None,
         })
     }
@@ -254,7 +311,7 @@ impl Template {
         for piece in &self.0 {
             match piece {
                 Piece::Text(plain) => text.push_str(plain),
-                Piece::Variable(variable) => text.push_str(&value(variable)?),
+                Piece::Variable(variable) | Piece::Raw(variable) => text.push_str(&value(variable)?),
             }
         }
         Ok(text)
@@ -272,9 +329,48 @@ impl Piece {
     pub fn text(&self) -> Option<&str> {
         match self {
             Piece::Text(text) => Some(text),
-            Piece::Variable(_) => None,
+            Piece::Variable(_) | Piece::Raw(_) => None,
         }
     }
+
+    /// Parses what is between `${` and `}`.
+    fn parse_variable(name: &str) -> Option<Piece> {
+        match name.strip_prefix(RAW_PREFIX) {
+            Some(name) => Variable::parse(name).map(Piece::Raw),
+            None => Variable::parse(name).map(Piece::Variable),
+        }
+    }
+}
+
+/// Returns the offset and the content of each `${...}` that has no other inside it.
+fn references(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    text.match_indices("${").filter_map(|(at, open)| {
+        let rest = &text[at + open.len()..];
+        let rest = &rest[..rest.floor_char_boundary(VARIABLE_BYTES_MAX)];
+        let end = rest.find(['{', '}'])?;
+        rest[end..].starts_with('}').then(|| (at, &rest[..end]))
+    })
+}
+
+/// Like [`references`], but only for Berth's variables.
+fn variables_in(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    references(text).filter(|(_, name)| *name == SPEC_DIR || Piece::parse_variable(name).is_some())
+}
+
+/// Returns the first of Berth's variables in text that is no template, unless it is escaped as `$${NAME}`.
+pub fn find_variable(text: &str) -> Option<&str> {
+    variables_in(text).find(|(at, _)| !text[..*at].ends_with('$')).map(|(_, name)| name)
+}
+
+/// Turns `$${NAME}` into `${NAME}` for Berth's variables, in text that is no template. Any other `$` stays.
+pub fn unescape_variables(text: &str) -> String {
+    let mut unescaped = String::new();
+    let mut copied = 0;
+    for (at, _) in variables_in(text).filter(|(at, _)| text[..*at].ends_with('$')) {
+        unescaped.push_str(&text[copied..at - 1]);
+        copied = at;
+    }
+    unescaped + &text[copied..]
 }
 
 impl Variable {
@@ -393,6 +489,7 @@ impl fmt::Display for Template {
             match piece {
                 Piece::Text(plain) => f.write_str(&plain.replace("${", "$${"))?,
                 Piece::Variable(variable) => write!(f, "${{{variable}}}")?,
+                Piece::Raw(variable) => write!(f, "${{{RAW_PREFIX}{variable}}}")?,
             }
         }
         Ok(())
@@ -439,11 +536,31 @@ mod tests {
             "${tasks.a.outputs.b[3]}",
             "x${secrets.db/password}",
             "${connections.crm.url}",
+            "${raw:params.flags}${raw:run.date:%Y %m}",
             "${params.a[*]}${tasks.a.outputs.b[*]}${task.value.a.b}",
             "${run.date-1M/M+2d:%Y/%m}${run.logical_date/h}",
         ] {
             assert_eq!(Template::parse(text).unwrap().to_string(), text);
         }
+    }
+
+    #[test]
+    fn plain_text_and_patterns_know_only_berths_variables() {
+        for (text, variable, unescaped) in [
+            ("${JAVA_HOME}/$${HOME}/${a:-b}${", None, "${JAVA_HOME}/$${HOME}/${a:-b}${"),
+            ("a${X:-${run.date}}", Some("run.date"), "a${X:-${run.date}}"),
+            ("$${run.date}-$${params.a}", None, "${run.date}-${params.a}"),
+            ("$${tenant}${raw:params.a}", Some("raw:params.a"), "${tenant}${raw:params.a}"),
+        ] {
+            assert_eq!(find_variable(text), variable, "{text}");
+            assert_eq!(unescape_variables(text), unescaped);
+
+            let pattern = Template::parse_pattern(text).unwrap();
+            assert_eq!(pattern.variables().count(), usize::from(variable.is_some()), "{text}");
+            assert_eq!(pattern.to_pattern(), text);
+            assert_eq!(Template::parse(&pattern.to_string()), Ok(pattern));
+        }
+        assert!(Template::parse_pattern("a-${run.dat}.csv").is_err());
     }
 
     #[test]

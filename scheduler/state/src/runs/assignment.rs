@@ -4,6 +4,7 @@ mod budget;
 pub(super) mod context;
 mod description;
 mod inputs;
+mod level1;
 mod syntax;
 #[cfg(test)]
 pub(super) mod tests;
@@ -12,17 +13,19 @@ mod transfer;
 use berth_types::assignment::{Assignment, Intent, LAUNCH_BYTES_MAX};
 use berth_types::command::ControlInput;
 use berth_types::id::AttemptHandle;
+use berth_types::job_spec::UnexpandedVariable;
 use berth_types::model::{AttemptState, Step};
 use berth_types::reason::{EndReason, REASON_TEXT_MAX};
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::{Millis, Timestamp};
 
-use self::context::LaunchContext;
+use self::context::{LaunchContext, Purpose};
 use super::outputs;
 use crate::State;
 
 pub use self::description::{Description, describe};
 pub use self::inputs::Inputs;
+pub use self::syntax::has_unquoted_values;
 
 /// Maximum length in bytes of an argument, environment variable or file after substitution. Linux rejects longer
 /// arguments and variables.
@@ -64,6 +67,14 @@ pub enum Error {
     DateRange { expression: String },
     #[error("cannot substitute `{variable}`: its value {problem}")]
     Unsafe { variable: String, problem: &'static str },
+    #[error(transparent)]
+    Substitution(#[from] berth_substitution::Error),
+    #[error(
+        "`{}` has `${{{}}}` as text, because the release that stored this job did not expand it there; apply the job again",
+        .0.field,
+        .0.variable
+    )]
+    Unexpanded(UnexpandedVariable),
     #[error("secret `{name}` can be used only in `env` and in the text of a file")]
     MisplacedSecret { name: String },
     #[error(
@@ -136,7 +147,8 @@ pub(crate) struct Trial {
 }
 
 pub(super) fn try_launch(state: &State, handle: AttemptHandle) -> Trial {
-    let context = LaunchContext::new(state, state.attempt(handle), date_in_utc);
+    let mut context = LaunchContext::new(state, state.attempt(handle), date_in_utc);
+    context.purpose = Purpose::Check;
     Trial { error: context.launch_without_identity().err(), work: context.budget.spent() }
 }
 

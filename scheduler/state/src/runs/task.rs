@@ -405,7 +405,8 @@ fn next_task_state(
         return TaskState::Ended(cause);
     }
 
-    let is_complete = !reason.is_failure() && cx.state.task_spec(step).service.is_none();
+    let is_service = cx.state.task_spec(step).service.is_some();
+    let is_complete = !reason.is_failure() && !is_service;
     if is_complete
         || stop_reason(cx, step).is_some()
         || has_lost_run_dir(cx.state, step)
@@ -418,11 +419,10 @@ fn next_task_state(
     if let Some(failure) = record_interrupted_start(cx, handle, &reason, source) {
         // Agents have repeatedly died while starting this task, so it may be crashing them, and is not
         // retried. A service must outlive a bad node, so it restarts after its backoff.
-        let is_service = cx.state.task_spec(cx.state.step(cx.state.task(handle).step)).service.is_some();
         return if is_service { apply_retry_policy(cx, handle, failure) } else { TaskState::Ended(failure) };
     }
 
-    if source != FailureSource::Task {
+    if !matches!(source, FailureSource::Task | FailureSource::Values) {
         release_unused_run_dir(cx, handle);
     }
 
@@ -443,7 +443,8 @@ fn next_task_state(
         (_, FailureSource::Task) if gang::awaits_peers(cx.state, handle, &reason) => {
             gang::defer_failure(cx, handle, reason)
         }
-        (_, FailureSource::Task) => apply_retry_policy(cx, handle, reason),
+        (_, FailureSource::Values) if !is_service => TaskState::Ended(reason),
+        (_, FailureSource::Task | FailureSource::Values) => apply_retry_policy(cx, handle, reason),
     }
 }
 

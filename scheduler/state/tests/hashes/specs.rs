@@ -110,6 +110,7 @@ pub(crate) fn a_job() -> JobSpec {
         timeout: None,
         queue_timeout: None,
         cleanup_timeout: None,
+        values_are_text: false,
         data: None,
         events: None,
         notify: None,

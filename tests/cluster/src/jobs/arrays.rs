@@ -69,10 +69,7 @@ fn each_task_receives_its_own_values() {
     with_cluster(1, async |cluster| {
         let dir = prepare(cluster, OUTPUTS).await?;
 
-        // E729 warns that an output is substituted directly into a shell script, as in `sum`.
-        let warning = ["E729", "OUTPUT_ROW"];
-        check_output(&cluster.berth(&["job", "validate", "job.yaml"])?, exit::OK, &warning)?;
-        check_output(&cluster.berth(&["job", "apply", "job.yaml"])?, exit::OK, &warning)?;
+        check_output(&cluster.berth(&["job", "apply", "job.yaml"])?, exit::OK, &[])?;
         check_output(&cluster.berth(&["job", "run", "j", "--wait"])?, exit::RUN_FAILED, &[])?;
         let log = fs::read_to_string(dir.join("log"))?;
         let mut lines: Vec<&str> = log.lines().collect();

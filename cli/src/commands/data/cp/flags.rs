@@ -72,7 +72,7 @@ fn build_arg(option: &Definition, flag: &Flag) -> Arg {
     };
 
     let arg = arg.action(ArgAction::Set).value_parser(setting_parser(option.kind));
-    if matches!(option.kind, Kind::List | Kind::Map) {
+    if matches!(option.kind, Kind::List | Kind::Patterns | Kind::Map) {
         arg.action(ArgAction::Append).help(format!("{help} (repeatable)"))
     } else if let Some(default) = option.default {
         arg.help(format!("{help} [default: {default}]"))
@@ -91,6 +91,8 @@ fn setting_parser(kind: Kind) -> ValueParser {
         }
         Kind::Size => parse_bytes.map(|bytes| bytes.to_string()).into(),
         Kind::Duration => berth_spec::parse_duration.map(|millis| millis.0.to_string()).into(),
-        Kind::Text | Kind::Template | Kind::List | Kind::Map | Kind::Lookups => ValueParser::string(),
+        Kind::Text | Kind::Template | Kind::List | Kind::Patterns | Kind::Map | Kind::Lookups => {
+            ValueParser::string()
+        }
     }
 }

@@ -46,7 +46,8 @@ const SYSTEM_COLUMNS: [&str; 6] = ["cmax", "cmin", "ctid", "tableoid", "xmax", "
 /// time zone stays the database's, because views, queries, defaults and triggers depend on it.
 const SESSION_SETTINGS: &str = "SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3; \
                         SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; SET bytea_output = 'hex'; \
-                        SET extra_float_digits = 1; SET array_nulls = on; SET gin_fuzzy_search_limit = 0; SET row_security = off";
+                        SET extra_float_digits = 1; SET array_nulls = on; SET standard_conforming_strings = on; \
+                        SET gin_fuzzy_search_limit = 0; SET row_security = off";
 
 /// A table or query with a dedicated connection.
 pub(crate) struct Postgres {

@@ -94,6 +94,7 @@ fn check_transfer(transfer: &Transfer) -> Checked {
             | Kind::Text
             | Kind::Template
             | Kind::List
+            | Kind::Patterns
             | Kind::Map
             | Kind::Lookups => continue,
         };

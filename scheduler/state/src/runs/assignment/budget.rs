@@ -72,6 +72,10 @@ impl Budget {
         if self.work.get() <= self.work_max { Ok(()) } else { Err(Error::TooMuchWork) }
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.get()
+    }
+
     /// Returns everything that has been charged, in units of work.
     pub(super) fn spent(&self) -> usize {
         self.bytes.get().saturating_add(self.work.get())

@@ -11,20 +11,20 @@
 //!
 //! Control tasks, such as approvals, run on the servers and have no attempt, but use the same templates.
 
+pub(super) mod render;
 mod upstream;
 pub(in crate::runs) mod values;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use berth_types::assignment::{
-    FileSource, Labels, Launch, LaunchFile, Limits, Part, Program, TenantKey, Volume,
-};
+use berth_substitution::{Origin, Segment, Syntax};
+use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Program, TenantKey, Volume};
 use berth_types::command::ControlInput;
 use berth_types::encoding::stored;
-use berth_types::job_spec::template::{Piece, Template, Variable};
+use berth_types::job_spec::template::{Variable, unescape_variables};
 use berth_types::job_spec::{
-    Approval, Control, FileContent, HealthCheck, PROCESSES_DEFAULT, ProgramSpec, TaskFile, TaskRole,
+    Approval, Control, FileContent, HealthCheck, PROCESSES_DEFAULT, ProgramSpec, PythonEntry, TaskRole,
     TaskSpec, Values, upload,
 };
 use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
@@ -32,8 +32,7 @@ use berth_types::reason::EndReason;
 use berth_types::resources::{CPU, MEMORY};
 
 use super::budget::Budget;
-use super::syntax::Syntax;
-use super::{DateFormatter, Error, TEXT_BYTES_MAX};
+use super::{DateFormatter, Error, TEXT_BYTES_MAX, level1, syntax};
 use crate::runs::affinity::volume_names;
 use crate::runs::images::pinned_digest;
 use crate::runs::outputs::{LoadedValues, PageLine};
@@ -44,8 +43,6 @@ use crate::{State, hooks};
 const PIECE_WORK: usize = 16;
 /// The memory of an argument apart from its text.
 const ARGUMENT_BYTES: usize = 24;
-/// Escaping scans this many bytes for one unit of work.
-const SCANNED_BYTES_PER_WORK: usize = 4;
 /// The number of characters of a run's ID in the name of an attempt.
 const RUN_ID_PREFIX_LEN: usize = 10;
 
@@ -66,9 +63,19 @@ const IDENTITY_ENV: [(&str, EnvValue); 9] = [
 /// An upper bound on the encoded size of [`IDENTITY_ENV`], whose values are names and numbers.
 const IDENTITY_ENV_BYTES: usize = 640;
 
+/// Why a launch spec is built.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// To be sent to a node, or to be shown.
+    Launch,
+    /// For `apply`, to see whether its values exist and fit.
+    Check,
+}
+
 /// The records that supply an attempt's template variables.
 pub(super) struct LaunchContext<'a> {
     pub(super) state: &'a State,
+    pub(super) purpose: Purpose,
     /// `None` for a control task.
     pub(super) attempt: Option<&'a Attempt>,
     /// The attempt number.
@@ -125,6 +132,7 @@ impl<'a> LaunchContext<'a> {
         let job = state.job(run.job);
         LaunchContext {
             state,
+            purpose: Purpose::Launch,
             attempt: None,
             number,
             index,
@@ -157,19 +165,23 @@ impl<'a> LaunchContext<'a> {
 
         match self.spec.control().ok_or(Error::NoNode)? {
             Control::Approval(approval) => {
-                let message = self.render(&approval.message)?;
+                let message = self.render(&approval.message, Syntax::Verbatim)?;
                 within("message", message.len(), Approval::MESSAGE_BYTES_MAX)?;
                 Ok(ControlInput::Message(message))
             }
             // `control::starts` turns the text into a date.
             Control::Await(awaited) => {
-                let date = awaited.date.as_ref().map(|date| self.render(date)).transpose()?;
+                let date =
+                    awaited.date.as_ref().map(|date| self.render(date, Syntax::Verbatim)).transpose()?;
                 Ok(date.map_or(ControlInput::Date(self.run.logical_date), ControlInput::Message))
             }
             Control::Delay(_) => Ok(ControlInput::Delay),
             Control::Group(_) => Err(Error::NoNode),
             Control::Job(job) => {
-                let params = job.params.iter().map(|(name, value)| Ok((name.clone(), self.render(value)?)));
+                let params = job
+                    .params
+                    .iter()
+                    .map(|(name, value)| Ok((name.clone(), self.render(value, Syntax::Verbatim)?)));
                 let params: Values = params.collect::<Result<_, Error>>()?;
                 within("params", params.values().map(String::len).sum(), TEXT_BYTES_MAX)?;
                 Ok(ControlInput::Params(params))
@@ -183,7 +195,12 @@ impl<'a> LaunchContext<'a> {
     }
 
     pub(super) fn launch(&self) -> Result<Launch, Error> {
+        let unexpanded = self.spec.unexpanded_variable().map(Error::Unexpanded);
+        self.default_if_running(unexpanded.map_or(Ok(()), Err))?;
+
         let mut launch = self.launch_without_identity()?;
+        launch.container.entrypoint = self.entrypoint();
+        launch.unescaped_command = self.default_if_running(self.unescaped_command())?;
 
         let mut env = Vec::with_capacity(IDENTITY_ENV.len() + launch.env.len());
         for (name, value) in IDENTITY_ENV {
@@ -198,8 +215,30 @@ impl<'a> LaunchContext<'a> {
         Ok(Launch { env, ..launch })
     }
 
-    /// Builds the launch spec except for [`IDENTITY_ENV`] and the image's digest. It fails exactly when
-    /// [`LaunchContext::launch`] does.
+    pub(super) fn entrypoint(&self) -> Option<Vec<String>> {
+        Some(self.spec.container.entrypoint.as_ref()?.iter().map(|word| unescape_variables(word)).collect())
+    }
+
+    /// Returns what the node needs to escape a container's command for the entrypoint of its image.
+    fn unescaped_command(&self) -> Result<Vec<Vec<Segment>>, Error> {
+        let ProgramSpec::Container { command, .. } = &self.spec.program else { return Ok(Vec::new()) };
+        if self.spec.container.entrypoint.is_some() || !command.iter().any(|argument| self.escapes(argument))
+        {
+            return Ok(Vec::new());
+        }
+
+        // The rendered command has been charged, and this one is about as large.
+        let budget = Budget::new(self.spec, self.step);
+        let arguments =
+            LaunchContext { budget, deferred: RefCell::default(), ..*self }.command_segments(command)?;
+        let may_need_escapes = |segment: &Segment| {
+            let Segment::Value(value) = segment else { return false };
+            value.origin != Origin::Berth || value.text().contains(' ')
+        };
+        Ok(if arguments.iter().flatten().any(may_need_escapes) { arguments } else { Vec::new() })
+    }
+
+    /// Builds the parts of the launch spec that `apply` checks.
     pub(super) fn launch_without_identity(&self) -> Result<Launch, Error> {
         let spec = self.spec;
         self.charge_in_advance()?;
@@ -233,6 +272,7 @@ impl<'a> LaunchContext<'a> {
             origin: Some(self.origin()),
             image_digest: None,
             needs_inputs: false,
+            unescaped_command: Vec::new(),
             service: self.spec.service.clone(),
         };
 
@@ -305,7 +345,8 @@ impl<'a> LaunchContext<'a> {
     }
 
     fn files(&self) -> Result<Vec<LaunchFile>, Error> {
-        let mut files = self.spec.files.iter().map(|file| self.file(file)).collect::<Result<Vec<_>, _>>()?;
+        let mut files =
+            (0..self.spec.files.len()).map(|position| self.file(position)).collect::<Result<Vec<_>, _>>()?;
 
         // Built-in tasks receive their options as files.
         match &self.spec.program {
@@ -322,15 +363,25 @@ impl<'a> LaunchContext<'a> {
         Ok(files)
     }
 
-    fn file(&self, file: &'a TaskFile) -> Result<LaunchFile, Error> {
+    fn file(&self, position: usize) -> Result<LaunchFile, Error> {
+        let file = &self.spec.files[position];
         let source = match &file.content {
-            FileContent::Text(text) => self.render_file(text, Syntax::Plain)?,
+            FileContent::Text(text) => {
+                let syntax = if self.escapes(text) {
+                    syntax::of_file(self.spec, position, text)
+                } else {
+                    Syntax::Verbatim
+                };
+                self.render_file(text, syntax, level1::Syntax::Plain)?
+            }
             FileContent::Output { directory, unpack, .. } => {
                 return self.output_file(file, *directory, *unpack);
             }
-            FileContent::Download { url, sha256, unpack } => {
-                FileSource::Download { url: self.render(url)?, sha256: sha256.clone(), unpack: *unpack }
-            }
+            FileContent::Download { url, sha256, unpack } => FileSource::Download {
+                url: self.render(url, Syntax::Url)?,
+                sha256: sha256.clone(),
+                unpack: *unpack,
+            },
         };
 
         Ok(LaunchFile { path: file.path.clone(), executable: file.executable, source })
@@ -371,14 +422,25 @@ impl<'a> LaunchContext<'a> {
 
     pub(super) fn program(&self) -> Result<Program, Error> {
         match &self.spec.program {
-            ProgramSpec::Exec { command } => Ok(Program::Exec { command: self.render_all(command)? }),
+            ProgramSpec::Exec { command } => {
+                Ok(Program::Exec { command: self.render_command(&[], command)? })
+            }
             ProgramSpec::Container { image, command } => {
-                Ok(Program::Container { image: self.render(image)?, command: self.render_all(command)? })
+                let image = self.render(image, Syntax::Image)?;
+                let command = self.render_command(&self.entrypoint().unwrap_or_default(), command)?;
+                Ok(Program::Container { image, command })
             }
             ProgramSpec::Python { python, args } => {
                 let requirements: usize = python.requirements.iter().map(String::len).sum();
                 self.budget.add_bytes(python.entry.field().1.len() + requirements)?;
-                Ok(Program::Python { python: python.clone(), args: self.render_all(args)? })
+
+                let mut python = python.clone();
+                if let PythonEntry::Code(code) = &mut python.entry
+                    && self.purpose == Purpose::Launch
+                {
+                    *code = unescape_variables(code);
+                }
+                Ok(Program::Python { python, args: self.render_arguments(args)? })
             }
             ProgramSpec::Fake(fake) => Ok(Program::Fake {
                 runs_for: fake.runs_for,
@@ -407,9 +469,12 @@ impl<'a> LaunchContext<'a> {
             }
 
             if template.has_secret() {
-                launch.secret_env.push((name.clone(), self.render_parts(template, Syntax::Plain)?));
+                launch.secret_env.push((
+                    name.clone(),
+                    self.render_parts(template, Syntax::Verbatim, level1::Syntax::Plain)?,
+                ));
             } else {
-                env.push((name.clone(), self.render(template)?));
+                env.push((name.clone(), self.render(template, Syntax::Verbatim)?));
             }
         }
 
@@ -466,91 +531,5 @@ impl<'a> LaunchContext<'a> {
             EndReason::Succeeded | EndReason::Cancelled(_) | EndReason::TimedOut => reason.as_str(),
             _ => "failed",
         }
-    }
-
-    /// Renders a command. An argument with a `[*]` variable is repeated for each of its values.
-    fn render_all(&self, templates: &[Template]) -> Result<Vec<String>, Error> {
-        let mut arguments = Vec::new();
-        for template in templates {
-            let Some((prefix, list, suffix)) = template.split_at_splat() else {
-                arguments.push(self.render(template)?);
-                continue;
-            };
-
-            let prefix = self.render(&prefix)?;
-            let suffix = self.render(&suffix)?;
-            for item in self.default_if_running(self.or_defer(self.items(list), Vec::new))? {
-                let argument = format!("{prefix}{item}{suffix}");
-                if argument.len() > TEXT_BYTES_MAX {
-                    return Err(Error::TextTooLong);
-                }
-
-                self.budget.add_bytes(argument.len() + ARGUMENT_BYTES)?;
-                arguments.push(argument);
-            }
-        }
-        Ok(arguments)
-    }
-
-    pub(super) fn render(&self, template: &Template) -> Result<String, Error> {
-        self.render_as(template, Syntax::Plain)
-    }
-
-    /// Renders a template that must not contain secrets.
-    pub(super) fn render_as(&self, template: &Template, syntax: Syntax) -> Result<String, Error> {
-        let text = |part| match part {
-            Part::Text(text) => Ok(text),
-            Part::Secret(name) => Err(Error::MisplacedSecret { name }),
-        };
-        self.render_parts(template, syntax)?.into_iter().map(text).collect()
-    }
-
-    pub(super) fn render_file(&self, template: &Template, syntax: Syntax) -> Result<FileSource, Error> {
-        if template.has_secret() {
-            self.render_parts(template, syntax).map(FileSource::SecretText)
-        } else {
-            self.render_as(template, syntax).map(FileSource::Text)
-        }
-    }
-
-    /// Substitutes every variable except secrets, whose values only the node receives.
-    fn render_parts(&self, template: &Template, syntax: Syntax) -> Result<Vec<Part>, Error> {
-        // The result alternates between text and secrets. Escaping a value depends on all the text before it,
-        // so `text` keeps growing across secrets, and `copied` is how much of it has been moved into `parts`.
-        let mut text = String::new();
-        let mut parts = Vec::new();
-        let mut copied = 0;
-
-        for piece in template.pieces() {
-            let before = text.len();
-            match piece {
-                Piece::Text(literal) => text.push_str(literal),
-                Piece::Variable(variable @ (Variable::Secret(_) | Variable::Connection { .. })) => {
-                    let name = variable.delivered_secret().unwrap_or_default();
-                    self.budget.add_bytes(name.len())?;
-                    parts.extend([Part::Text(text[copied..].to_owned()), Part::Secret(name)]);
-                    copied = text.len();
-                }
-                Piece::Variable(variable) => {
-                    let mut value = self.value(variable);
-                    if variable.is_data() && syntax != Syntax::Plain {
-                        // Escaping scans the text so far, several bytes at a time.
-                        self.budget.add_work(text.len() / SCANNED_BYTES_PER_WORK)?;
-                        let to_error = |problem| Error::Unsafe { variable: variable.to_string(), problem };
-                        value = value.and_then(|value| syntax.escape(&text, value).map_err(to_error));
-                    }
-                    let value = self.or_defer(value, || format!("${{{variable}}}"));
-                    text.push_str(&self.default_if_running(value)?);
-                }
-            }
-
-            if text.len() > TEXT_BYTES_MAX {
-                return Err(Error::TextTooLong);
-            }
-            self.budget.add_bytes(text.len() - before)?;
-        }
-
-        parts.push(Part::Text(text.split_off(copied)));
-        Ok(parts)
     }
 }

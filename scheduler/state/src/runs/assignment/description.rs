@@ -1,5 +1,6 @@
 //! Renders what an attempt runs for display. The state machine cannot decrypt secrets, so they stay references.
 
+use berth_substitution::Syntax;
 use berth_types::assignment::Program;
 use berth_types::id::{AttemptHandle, StepHandle};
 use berth_types::job_spec::template::{Piece, Template};
@@ -70,7 +71,7 @@ impl LaunchContext<'_> {
             (Some(retries), Some(attempt)) => retries.at > attempt.placed,
             _ => false,
         };
-        let entrypoint = self.spec.container.entrypoint.clone().unwrap_or_default();
+        let entrypoint = self.entrypoint().unwrap_or_default();
         Ok(Description { command: [entrypoint, command].concat(), settings, env, retried_since })
     }
 
@@ -140,8 +141,10 @@ impl LaunchContext<'_> {
 
     fn entry(&self, name: &str, template: &Template) -> Result<(String, String), Error> {
         let render = |piece: &Piece| match piece {
-            Piece::Variable(variable) if variable.stored_secret().is_some() => Ok(format!("${{{variable}}}")),
-            piece => self.render(&Template::from(piece.clone())),
+            Piece::Variable(variable) | Piece::Raw(variable) if variable.stored_secret().is_some() => {
+                Ok(format!("${{{variable}}}"))
+            }
+            piece => self.render(&Template::from(piece.clone()), Syntax::Verbatim),
         };
         Ok((name.to_owned(), template.pieces().iter().map(render).collect::<Result<_, _>>()?))
     }

@@ -1,214 +1,141 @@
-//! Substitutes data into strings that `berth-transfer` parses, so that a value cannot change their structure.
-//!
-//! `berth-transfer` is the helper program that copies data and calls remote APIs for a task. A template's
-//! literal text comes from the job's author, but parameters and task outputs can be any text. To prevent
-//! injection, `Syntax::escape` infers the context from the text rendered so far, and escapes or rejects the
-//! value:
-//!
-//! ```text
-//!   syntax    text before             value       result
-//!   Url       https://example.com?q=  a&b         a%26b
-//!   Url       https://example.com     .evil.org   rejected: changes the host
-//!   Body      {"name": "              a"b         a\"b
-//!   Location  (nothing)               pipe:sh     rejected: runs a command
-//! ```
+//! Says what reads each template of a task, which decides how its values are escaped (`docs/design/jobs.md#substitution`).
 
-use berth_types::job_spec::Transfer;
+use berth_substitution::{self as substitution, Origin, Segment, Shape, Syntax, Value, command};
+use berth_types::job_spec::template::{Piece, Template, Variable};
+use berth_types::job_spec::{
+    ConditionKind, FileContent, JobSpec, OptionValue, ProgramSpec, Remote, TaskSpec, Transfer,
+};
 
-/// The syntax of a rendered string.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Syntax {
-    /// Text that Berth does not parse.
-    Plain,
-    /// A transfer's source or destination, which is a command if it starts with `pipe:`.
-    Location,
-    /// One item per line, such as HTTP headers.
-    Lines,
-    /// The URL of a remote job's request.
-    Url,
-    /// The body of a remote job's request.
-    Body,
+/// A value that no syntax takes for one piece of text, unless it is quoted.
+const AWKWARD_VALUE: &str = "[a: b], \"c\"";
+
+/// Returns the syntax of the task's file at this position, which has `text`.
+pub(super) fn of_file(task: &TaskSpec, position: usize, text: &Template) -> Syntax {
+    let mut command = task.container.entrypoint.clone().unwrap_or_default();
+    match &task.program {
+        ProgramSpec::Exec { command: words } | ProgramSpec::Container { command: words, .. } => {
+            command.extend(words.iter().map(Template::to_string));
+        }
+        ProgramSpec::Transfer(transfer) => {
+            command.extend(transfer.commands().map(|location| location.replacen(':', ";", 1) + ";"));
+        }
+        ProgramSpec::Wait(wait) => {
+            let scripts = wait.conditions.iter().filter(|condition| condition.kind == ConditionKind::Command);
+            command.extend(scripts.map(|script| format!("{};", script.subject)));
+        }
+        ProgramSpec::Python { .. }
+        | ProgramSpec::Remote(_)
+        | ProgramSpec::Sql(_)
+        | ProgramSpec::Fake(_)
+        | ProgramSpec::Control(_) => {}
+    }
+
+    // The scope 0 is that of a script in the command, which can source this one.
+    let file = &task.files[position];
+    Syntax::of_file(&file.path, &text.to_string(), file.executable, &command, position + 1)
 }
 
-impl Syntax {
-    /// Returns the syntax of a remote job's setting.
-    pub(super) fn of_remote_setting(name: &str) -> Syntax {
-        match name {
-            "url" | "submit" | "status" | "find" | "cancel" => Syntax::Url,
-            "body" | "find_body" | "cancel_body" => Syntax::Body,
-            "ca" => Syntax::Plain,
-            _ => Syntax::Lines,
+pub(super) fn of_condition(kind: ConditionKind) -> Syntax {
+    match kind {
+        ConditionKind::Exists | ConditionKind::Absent | ConditionKind::New => Syntax::GlobLocation,
+        ConditionKind::Messages => Syntax::Location,
+        ConditionKind::Http => Syntax::Url,
+        ConditionKind::Command => Syntax::Shell { scope: 0 },
+        // These are parsed as one address or name, and nothing else.
+        ConditionKind::Tcp | ConditionKind::Connection => Syntax::Verbatim,
+    }
+}
+
+pub(super) fn of_remote_setting(remote: &Remote, name: &str, text: &Template) -> Syntax {
+    match name {
+        "url" | "submit" | "status" | "find" | "cancel" => Syntax::Url,
+        "body" | "find_body" | "cancel_body" => {
+            Syntax::of_body(content_type(remote).as_deref(), &text.to_string())
+        }
+        "ca" => Syntax::Verbatim,
+        _ => Syntax::Line,
+    }
+}
+
+fn content_type(remote: &Remote) -> Option<String> {
+    let headers = remote.settings.get("headers")?;
+    let headers = headers.as_list().unwrap_or(std::slice::from_ref(headers));
+    headers.iter().filter_map(OptionValue::as_text).find_map(|header| {
+        let header = header.to_string();
+        let (name, value) = header.split_once(':')?;
+        name.trim().eq_ignore_ascii_case("content-type").then(|| value.to_owned())
+    })
+}
+
+pub(super) fn of_query(transfer: &Transfer, query: &Template) -> Syntax {
+    Syntax::of_query(&transfer.from.to_string(), &query.to_string())
+}
+
+/// Returns true if the job has an unquoted variable whose value feature level 1 substitutes as code, and this release as
+/// text. The servers then record which of the two the author means, in [`JobSpec::values_are_text`].
+pub fn has_unquoted_values(job: &JobSpec) -> bool {
+    let has_variables =
+        |task: &&TaskSpec| task.templates().any(|template| template.variables().next().is_some());
+    job.tasks
+        .iter()
+        .filter(has_variables)
+        .flat_map(escaped_templates)
+        .any(|(template, syntax)| substitution::refuses_former_code(syntax, &with_awkward_values(template)))
+}
+
+/// Returns the templates of a task in which quotes make a difference.
+fn escaped_templates(task: &TaskSpec) -> Vec<(&Template, Syntax)> {
+    let mut templates = Vec::new();
+    for (position, file) in task.files.iter().enumerate() {
+        if let FileContent::Text(text) = &file.content
+            && text.variables().next().is_some()
+        {
+            templates.push((text, of_file(task, position, text)));
         }
     }
 
-    /// Returns `value` in the form in which it can follow the text `before`, or the reason why it cannot.
-    pub(super) fn escape(self, before: &str, value: String) -> Result<String, &'static str> {
-        match self {
-            Syntax::Location
-                if !Transfer::is_command(before) && may_be_command(&format!("{before}{value}")) =>
-            {
-                Err("would turn the location into a command; start the location with a directory or a scheme")
+    match &task.program {
+        ProgramSpec::Exec { command } | ProgramSpec::Container { command, .. } => {
+            let arguments = Vec::from_iter(command.iter().map(with_awkward_values));
+            let mut entrypoints = vec![task.container.entrypoint.clone().unwrap_or_default()];
+            if matches!(task.program, ProgramSpec::Container { .. }) && task.container.entrypoint.is_none() {
+                // Only the node knows whether this is the image's.
+                entrypoints.push(vec!["sh".to_owned(), "-c".to_owned()]);
             }
-            Syntax::Lines if value.contains(['\n', '\r']) => Err("contains a line break"),
-            Syntax::Url => escape_url(before, &value),
-            Syntax::Body if is_in_json_string(before) => Ok(escape_json(&value)),
-            Syntax::Body if value.contains("{key}") || value.contains("{id}") => {
-                Err("contains the placeholder `{key}` or `{id}`")
+            for entrypoint in entrypoints {
+                templates.extend(command.iter().zip(command::syntaxes(&entrypoint, &arguments)));
             }
-            Syntax::Body if is_json(before) && !is_json_scalar(&value) => Err(
-                "is not a JSON number, string, boolean or null; put the variable in double quotes to send text",
-            ),
-            Syntax::Plain | Syntax::Location | Syntax::Lines | Syntax::Body => Ok(value),
         }
-    }
-}
-
-/// Returns true if a location that starts with `prefix` is a command, or becomes one if a colon follows.
-fn may_be_command(prefix: &str) -> bool {
-    Transfer::is_command(&format!("{prefix}:"))
-}
-
-/// Escapes a value for the part of the URL in which `before` ends. `before` may start with an HTTP method.
-fn escape_url(before: &str, value: &str) -> Result<String, &'static str> {
-    if before.contains('?') {
-        return Ok(percent_encode(value, b""));
-    }
-
-    let before = before.trim_start();
-    let url = before.split_once(' ').map_or(before, |(_, url)| url.trim_start());
-    let after_scheme = url.split_once("://").map_or(url, |(_, rest)| rest);
-
-    // Until the first `/` after the scheme, the value becomes part of the host. A value at the very start of
-    // the URL is exempt, because the author then means it to supply the host.
-    if !url.is_empty() && !after_scheme.contains('/') {
-        // A dot after other text would turn `example.com` into a subdomain of another domain.
-        let starts_label = url.ends_with(['/', '.', '@']);
-        let is_allowed =
-            |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_') || (c == '.' && starts_label);
-        if !value.chars().all(is_allowed) {
-            return Err(
-                "could change the URL's host; write the port, the `/` after the host and any `.` before the variable in the spec",
-            );
+        ProgramSpec::Transfer(transfer) => {
+            templates.extend([(&transfer.from, Syntax::Location), (&transfer.to, Syntax::Location)]);
+            templates.extend(transfer.query().map(|query| (query, of_query(transfer, query))));
         }
+        ProgramSpec::Wait(wait) => {
+            templates.extend(wait.conditions.iter().map(|it| (&it.subject, of_condition(it.kind))));
+        }
+        ProgramSpec::Python { .. }
+        | ProgramSpec::Remote(_)
+        | ProgramSpec::Sql(_)
+        | ProgramSpec::Fake(_)
+        | ProgramSpec::Control(_) => {}
     }
-
-    let segment_start = url.rsplit('/').next().unwrap_or_default();
-    if format!("{segment_start}{value}").split('/').any(|segment| matches!(segment, "." | "..")) {
-        return Err("would add a `.` or `..` segment to the URL's path; pass the path without it");
-    }
-
-    Ok(percent_encode(value, b"/:"))
+    templates
 }
 
-/// Percent-encodes everything except `kept` and the unreserved characters of RFC 3986.
-fn percent_encode(value: &str, kept: &[u8]) -> String {
-    let encode = |byte: u8| {
-        let is_kept = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || kept.contains(&byte);
-        if is_kept { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+fn with_awkward_values(template: &Template) -> Vec<Segment> {
+    let segment = |piece: &Piece| {
+        let (origin, text) = match piece {
+            Piece::Text(text) => return Segment::Text(text.clone()),
+            Piece::Raw(_) => return Segment::Text("x".to_owned()),
+            Piece::Variable(variable) if variable.is_data() => (Origin::Free, AWKWARD_VALUE.to_owned()),
+            // A date is as awkward as its format, in which `%e` pads with a space.
+            Piece::Variable(variable @ (Variable::Date(_) | Variable::Window(_))) => {
+                (Origin::Berth, variable.to_string().replace("%e", " "))
+            }
+            Piece::Variable(_) => (Origin::Berth, "x".to_owned()),
+        };
+        let items = vec![text];
+        Segment::Value(Value { variable: String::new(), items, shape: Shape::Single, origin, was_code: true })
     };
-    value.bytes().map(encode).collect()
-}
-
-/// Returns true if `text` is the beginning of a JSON object or array.
-fn is_json(text: &str) -> bool {
-    text.trim_start().starts_with(['{', '['])
-}
-
-/// Returns true if `value` is a single JSON number, string, boolean or null. The escape sequences of a string
-/// are checked only as far as they decide where it ends.
-fn is_json_scalar(value: &str) -> bool {
-    if let Some(rest) = value.strip_prefix('"') {
-        return is_rest_of_json_string(rest);
-    }
-
-    is_json_number(value) || matches!(value, "true" | "false" | "null")
-}
-
-/// Returns true if `rest`, which follows an opening quote, closes the string with its last byte and no earlier.
-fn is_rest_of_json_string(rest: &str) -> bool {
-    let mut bytes = rest.bytes();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'"' => return bytes.next().is_none(),
-            b'\\' => _ = bytes.next(),
-            0..=0x1f => return false,
-            _ => {}
-        }
-    }
-    false
-}
-
-/// Returns true if `value` follows the grammar of RFC 8259, section 6.
-fn is_json_number(value: &str) -> bool {
-    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let number = value.strip_prefix('-').unwrap_or(value);
-    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
-    let exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
-
-    let has_leading_zero = whole != "0" && whole.starts_with('0');
-    [whole, fraction, exponent].into_iter().all(is_digits) && !has_leading_zero
-}
-
-/// Returns true if `text` is the beginning of a JSON object or array, and ends inside a string.
-fn is_in_json_string(text: &str) -> bool {
-    let mut in_string = false;
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'"' => in_string = !in_string,
-            b'\\' => _ = bytes.next(),
-            _ => {}
-        }
-    }
-    in_string && is_json(text)
-}
-
-/// Escapes the contents of a JSON string (RFC 8259). `{` is escaped too, because it starts a placeholder.
-fn escape_json(value: &str) -> String {
-    let escape = |character: char| match character {
-        '"' | '\\' => format!("\\{character}"),
-        '{' | '\0'..='\x1f' => format!("\\u{:04x}", u32::from(character)),
-        _ => character.to_string(),
-    };
-    value.chars().map(escape).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn data_cannot_redirect_request() {
-        for (before, value, is_valid) in [
-            ("https://", "evil.com/", false),
-            ("POST https://", "evil.com:443", false),
-            ("https://", "evil.com#", false),
-            ("https://example.com", ".evil.com", false),
-            ("https://example.com:", "1@evil.com", false),
-            ("https://h/jobs/", "../../admin", false),
-            ("https://h/jobs/.", ".", false),
-            ("https://", "eu-1.example.com", true),
-            ("https://h:", "8998", true),
-            ("", "https://h:8998/api", true),
-            ("POST ", "https://h/api", true),
-            ("https://h/", "a..b/c", true),
-            ("https://h/?q=", "..", true),
-        ] {
-            let escaped = Syntax::Url.escape(before, value.to_owned()).ok();
-            assert_eq!(escaped.as_deref(), is_valid.then_some(value), "{before}{value}");
-        }
-    }
-
-    #[test]
-    fn data_outside_json_string_is_one_scalar() {
-        let is_valid = |value: &str| Syntax::Body.escape(r#"{"n": "#, value.to_owned()).is_ok();
-        for value in ["0", "-1.5e+3", "true", "null", r#""a\", b""#] {
-            assert!(is_valid(value), "{value}");
-        }
-        for value in [r#"1, "admin": true"#, r#""a", "b": "c""#, r#""a\""#, "[1]", "1}", "01", "x", ""] {
-            assert!(!is_valid(value), "{value}");
-        }
-        assert!(Syntax::Body.escape("", r#"{"a": [1]}"#.to_owned()).is_ok());
-    }
+    template.pieces().iter().map(segment).collect()
 }

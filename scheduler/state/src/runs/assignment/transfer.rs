@@ -9,6 +9,7 @@
 //! same work: it resumes the transfer, or attaches to a remote job that is still
 //! running. A rerun after a success is new work.
 
+use berth_substitution::Syntax;
 use berth_types::assignment::document::{
     self, BackupTask, Document, RemoteAttempt, RemoteText, Shard, SqlAttempt, Subject, TransferAttempt, Tree,
     Value,
@@ -24,9 +25,9 @@ use berth_types::reason::EndReason;
 use berth_types::resources::MEMORY;
 use berth_types::time::Timestamp;
 
-use super::Error;
 use super::context::LaunchContext;
-use super::syntax::Syntax;
+use super::context::render::without_secrets;
+use super::{Error, level1, syntax};
 use crate::hooks;
 use crate::runs::remote_job::{self, OpenJob};
 use crate::runs::results::checked_step;
@@ -38,10 +39,13 @@ impl LaunchContext<'_> {
     /// Returns the files for a transfer.
     pub(super) fn transfer_files(&self, transfer: &Transfer) -> Result<Vec<LaunchFile>, Error> {
         let is_sharded = self.step.size > 1 && transfer.is_sharded(&self.spec.env);
+        let location = |template| {
+            without_secrets(self.render_parts(template, Syntax::Location, level1::Syntax::Location)?)
+        };
         let document = Document::Transfer(document::Transfer {
-            from: self.render_as(&transfer.from, Syntax::Location)?,
-            to: self.render_as(&transfer.to, Syntax::Location)?,
-            options: self.render_options(&transfer.options)?,
+            from: location(&transfer.from)?,
+            to: location(&transfer.to)?,
+            options: self.render_options(transfer, "", &transfer.options)?,
             attempt: TransferAttempt {
                 memory_bytes: self.spec.memory_max.or_else(|| self.spec.resources.get(MEMORY).copied()),
                 shard: is_sharded.then_some(Shard { index: self.index, count: self.step.size }),
@@ -93,7 +97,11 @@ impl LaunchContext<'_> {
     fn render_except(&self, template: &Template, is_kept: fn(&Variable) -> bool) -> Result<String, Error> {
         template.render(|variable| {
             let alone = Template::from(Piece::Variable(variable.clone()));
-            if self.depends_on(variable, is_kept) { Ok(alone.to_string()) } else { self.render(&alone) }
+            if self.depends_on(variable, is_kept) {
+                Ok(alone.to_string())
+            } else {
+                self.render(&alone, Syntax::Verbatim)
+            }
         })
     }
 
@@ -141,7 +149,7 @@ impl LaunchContext<'_> {
         for condition in &wait.conditions {
             let subjects = match hooks::uris_to_check(self.state, self.run, condition) {
                 Some(uris) => uris,
-                None => vec![self.render(&condition.subject)?],
+                None => vec![self.render(&condition.subject, syntax::of_condition(condition.kind))?],
             };
             for subject in subjects {
                 bytes += subject.len() + FIELD_BYTES_MIN * (1 + condition.settings.leaf_count());
@@ -209,7 +217,9 @@ impl LaunchContext<'_> {
             }
         };
 
-        let options = self.render_options(&condition.settings)?;
+        let options = condition
+            .settings
+            .replace_texts(&mut |text: &Template| self.render(text, Syntax::Verbatim).map(Value::Text))?;
         wait.conditions.push(document::Condition { subject, options });
         Ok(())
     }
@@ -218,9 +228,9 @@ impl LaunchContext<'_> {
     /// separate, so that a value is never parsed as SQL.
     pub(super) fn sql_files(&self, sql: &Sql) -> Result<Vec<LaunchFile>, Error> {
         let render = |piece: &Piece| {
-            let text = self.render(&Template::from(piece.clone()));
+            let text = self.render(&Template::from(piece.clone()), Syntax::Verbatim);
             match piece {
-                Piece::Text(_) => text.map(document::Piece::Text),
+                Piece::Text(_) | Piece::Raw(_) => text.map(document::Piece::Text),
                 Piece::Variable(_) => text.map(document::Piece::Value),
             }
         };
@@ -241,19 +251,21 @@ impl LaunchContext<'_> {
     }
 
     /// Returns the files for a remote job. Each string with a secret gets its own file, because the node inserts
-    /// secrets without escaping them.
+    /// secrets without escaping them for the document.
     pub(super) fn remote_files(&self, remote: &Remote) -> Result<Vec<LaunchFile>, Error> {
         let mut options = Tree::default();
         let mut secret_files: Vec<LaunchFile> = Vec::new();
         for (name, value) in remote.settings.iter() {
-            let syntax = Syntax::of_remote_setting(name);
             let mut render = |template: &Template| -> Result<Value, Error> {
-                if !template.has_secret() {
-                    return self.render_as(template, syntax).map(Value::Text);
-                }
+                let syntax = syntax::of_remote_setting(remote, name, template);
+                let source =
+                    match self.render_file(template, syntax, level1::Syntax::of_remote_setting(name))? {
+                        FileSource::Text(text) => return Ok(Value::Text(text)),
+                        with_secrets => with_secrets,
+                    };
 
                 let path = format!("remote/{}", secret_files.len());
-                secret_files.push(file(&path, self.render_file(template, syntax)?));
+                secret_files.push(file(&path, source));
                 Ok(RemoteText::Secret { file: path }.into())
             };
             options.merge(name, value.replace_texts(&mut render)?);
@@ -275,9 +287,44 @@ impl LaunchContext<'_> {
         Ok(files)
     }
 
-    /// Renders options that must not contain secrets.
-    fn render_options(&self, options: &OptionTree) -> Result<Tree, Error> {
-        options.replace_texts(&mut |template: &Template| self.render(template).map(Value::Text))
+    /// Renders a transfer's options, or the map at `parent` among them.
+    fn render_options(&self, transfer: &Transfer, parent: &str, options: &OptionTree) -> Result<Tree, Error> {
+        let mut rendered = Vec::new();
+        for (name, value) in options.iter() {
+            let path = if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") };
+            rendered.push((name.to_owned(), self.render_option(transfer, &path, value)?));
+        }
+        Ok(Tree(rendered))
+    }
+
+    fn render_option(&self, transfer: &Transfer, path: &str, value: &OptionValue) -> Result<Value, Error> {
+        Ok(match value {
+            OptionValue::Bool(flag) => Value::Bool(*flag),
+            OptionValue::Number(number) => Value::Number(*number),
+            OptionValue::Map(options) => Value::Map(self.render_options(transfer, path, options)?),
+            OptionValue::List(items) => {
+                let mut rendered = Vec::new();
+                for item in items {
+                    match (path, item) {
+                        ("include" | "exclude", OptionValue::Text(pattern)) => {
+                            rendered.extend(self.render_patterns(pattern)?.into_iter().map(Value::Text));
+                        }
+                        _ => rendered.push(self.render_option(transfer, path, item)?),
+                    }
+                }
+                Value::List(rendered)
+            }
+            OptionValue::Text(text) => {
+                let syntax = match path {
+                    "include" | "exclude" => Syntax::Pattern,
+                    "rows.query" => syntax::of_query(transfer, text),
+                    "rows.lookup.from" => Syntax::Location,
+                    // The transfer quotes or checks the others, such as the names and types of columns.
+                    _ => Syntax::Verbatim,
+                };
+                Value::Text(self.render(text, syntax)?)
+            }
+        })
     }
 
     /// Returns the contents of the `berth-transfer` directory: the document and one file per connection.

@@ -11,6 +11,7 @@
 //! stack, and queues what exceeds the Raft log entry's work budget for a later entry.
 
 use berth_types::command::event::StateEvent;
+use berth_types::encoding::level;
 use berth_types::id::{StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, TaskRole, TriggerDecision};
 use berth_types::model::{RunState, Step, StepState, StepTimes, WorkItem};
@@ -161,6 +162,12 @@ pub(crate) fn open_with_size(cx: &mut Change<'_>, handle: StepHandle, size: u32)
 /// to wait for gets none, so that it succeeds without running.
 fn size_of(cx: &Change<'_>, step: &Step) -> Result<u32, EndReason> {
     check_inherited_params(cx.state, step)?;
+    if cx.state.tables.header.feature_level > level::BASE
+        && let Some(unexpanded) = cx.state.task_spec(step).unexpanded_constraint()
+    {
+        return Err(assignment::Error::Unexpanded(unexpanded).end_reason());
+    }
+
     match &cx.state.task_spec(step).count {
         Count::Single if hooks::is_wait_satisfied(cx, step) => Ok(0),
         Count::Single => Ok(1),

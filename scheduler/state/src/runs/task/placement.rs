@@ -15,13 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Placement, Reserve};
+use berth_types::encoding::level;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantHandle};
 use berth_types::job_spec::{CONTROL_ARRAY_MAX, Control, GANG_MAX};
 use berth_types::model::{
     Attempt, AttemptState, FileLocation, Node, Preemption, RequestClass, ReservationKind, Step, StepState,
     TaskState,
 };
-use berth_types::reason::EndReason;
+use berth_types::reason::{EndReason, FailureSource};
 
 use super::{AttemptResult, attempt_ended, enter_attempt, may_stop, stop_attempt};
 use crate::cluster::Quota;
@@ -220,7 +221,10 @@ fn check_launch(cx: &mut Change<'_>, Placed { attempt, volume_failure }: Placed)
 
     let assignment::Trial { error, work } = assignment::try_launch(cx.state, attempt);
     if let Some(cause) = error {
-        let result = AttemptResult { at: cx.now, ..AttemptResult::from_reason(cause.end_reason()) };
+        let mut result = AttemptResult { at: cx.now, ..AttemptResult::from_reason(cause.end_reason()) };
+        if cx.state.tables.header.feature_level > level::BASE {
+            result.source = FailureSource::Values;
+        }
         attempt_ended(cx, attempt, result);
     }
     work

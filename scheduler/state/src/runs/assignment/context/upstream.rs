@@ -9,8 +9,8 @@ use berth_types::assignment::{FileSource, LaunchFile, VALUES_FILE};
 use berth_types::job_spec::template::{Element, Variable};
 use berth_types::job_spec::{Count, FileContent, TaskFile};
 
+use super::values::to_line;
 use super::{LaunchContext, PIECE_WORK};
-use crate::runs::assignment::syntax::Syntax;
 use crate::runs::assignment::{Error, TEXT_BYTES_MAX};
 use crate::runs::outputs;
 use crate::runs::outputs::{Position, Segments, Selection, StepOutput};
@@ -147,12 +147,10 @@ impl<'a> LaunchContext<'a> {
 
     /// Returns the text of a file, unless the agent has to request its values.
     fn inline_text(&self, file: &'a TaskFile, directory: bool) -> Result<Option<String>, Error> {
-        let (syntax, end) = if directory { (Syntax::Lines, "\n") } else { (Syntax::Plain, "") };
+        let end = if directory { "\n" } else { "" };
         let Some((output, selection)) = self.selection_of(file)? else {
-            let to_error = |problem| Error::Unsafe { variable: Variable::TaskValue.to_string(), problem };
             let value = self.value(&Variable::TaskValue)?;
-            let text = syntax.escape("", value).map_err(to_error)?;
-            return Ok(Some(text + end));
+            return Ok(Some(if directory { to_line(&Variable::TaskValue, value)? } else { value }));
         };
 
         if selection == Selection::All && output.tasks() > INLINE_TASKS_MAX {

@@ -13,7 +13,6 @@ use berth_types::time::window::Grid;
 
 use super::{LaunchContext, PIECE_WORK};
 use crate::State;
-use crate::runs::assignment::syntax::Syntax;
 use crate::runs::assignment::{DateFormatter, Error, TEXT_BYTES_MAX};
 
 /// The work of evaluating a date expression.
@@ -104,9 +103,7 @@ impl LaunchContext<'_> {
 
     /// Renders a `[*]` variable with a newline after each value.
     fn lines(&self, variable: &Variable) -> Result<String, Error> {
-        let to_error = |problem| Error::Unsafe { variable: variable.to_string(), problem };
-        let line = |item| Ok(Syntax::Lines.escape("", item).map_err(to_error)? + "\n");
-        self.items(variable)?.into_iter().map(line).collect()
+        self.items(variable)?.into_iter().map(|item| to_line(variable, item)).collect()
     }
 
     /// Resolves `task.value`: the element of the spec's `for_each` at this task's index.
@@ -160,6 +157,14 @@ impl LaunchContext<'_> {
             if len > TEXT_BYTES_MAX { Err(Error::TextTooLong) } else { Ok(value) }
         })
     }
+}
+
+/// Returns a value with a newline after it, unless it has one of its own.
+pub(super) fn to_line(variable: &Variable, value: String) -> Result<String, Error> {
+    if value.contains(['\n', '\r']) {
+        return Err(Error::Unsafe { variable: variable.to_string(), problem: "contains a line break" });
+    }
+    Ok(value + "\n")
 }
 
 /// Resolves a variable that has the same value for all tasks of a run.

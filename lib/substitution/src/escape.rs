@@ -1,0 +1,58 @@
+//! The escapes that work for any text, and so also for secrets.
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+/// Everything but the unreserved characters of RFC 3986.
+pub(crate) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Escape {
+    /// For the inside of a shell's single quotes.
+    Shell,
+    /// For the inside of a JSON string (RFC 8259), or of double quotes in YAML or TOML.
+    Json,
+    /// For XML or HTML text and attributes.
+    Xml,
+    /// For a URL's query, or a form.
+    Percent,
+}
+
+impl Escape {
+    pub const ALL: [Escape; 4] = [Escape::Shell, Escape::Json, Escape::Xml, Escape::Percent];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Escape::Shell => "shell",
+            Escape::Json => "json",
+            Escape::Xml => "xml",
+            Escape::Percent => "percent",
+        }
+    }
+
+    pub fn apply(self, text: &str) -> String {
+        match self {
+            Escape::Shell => text.replace('\'', r"'\''"),
+            Escape::Json => {
+                let quoted = serde_json::Value::from(text).to_string();
+                quoted[1..quoted.len() - 1].to_owned()
+            }
+            Escape::Xml => escape_xml(text),
+            Escape::Percent => utf8_percent_encode(text, RESERVED).to_string(),
+        }
+    }
+}
+
+fn escape_xml(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            '&' => escaped.push_str("&amp;"),
+            '<' => escaped.push_str("&lt;"),
+            '>' => escaped.push_str("&gt;"),
+            // A parser turns literal white space in an attribute into spaces.
+            '"' | '\'' | '\t' | '\n' | '\r' => escaped.push_str(&format!("&#{};", u32::from(character))),
+            _ => escaped.push(character),
+        }
+    }
+    escaped
+}

@@ -1,0 +1,453 @@
+//! Reads as much of a script as decides how each hole is quoted, and which simple commands there are. It accepts any text,
+//! and leaves syntax errors to the shell.
+
+use std::ops::Range;
+
+use crate::draft::HOLE_BYTE;
+
+/// How deeply expansions and here-documents can nest. It bounds the stack, and how often a byte is read.
+const DEPTH_MAX: usize = 24;
+/// The reserved words after which a command starts.
+const BEFORE_COMMAND: [&str; 10] = ["if", "then", "elif", "else", "while", "until", "do", "!", "{", "time"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Quoting {
+    None,
+    Double,
+    Single,
+    /// In `$'...'`.
+    AnsiC,
+    Heredoc,
+    /// In a here-document whose delimiter is quoted.
+    QuotedHeredoc,
+    Comment,
+    Arithmetic,
+    /// In the name or the subscript of a variable, or in the delimiter of a here-document.
+    Name,
+    /// Beyond [`DEPTH_MAX`].
+    TooDeep,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Place {
+    pub(super) quoting: Quoting,
+    /// A backslash comes right before the hole.
+    pub(super) is_escaped: bool,
+    /// In the word of an expansion such as `${name:-word}`.
+    pub(super) is_in_expansion: bool,
+    /// In an assignment, a redirection or a test, where a list cannot be several words.
+    pub(super) is_one_word: bool,
+    /// The hole is the whole first word of a command.
+    pub(super) starts_command: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Word {
+    pub(super) span: Range<usize>,
+    /// The word without its quotes and expansions, and with a hole for each of `holes`.
+    pub(super) text: Vec<u8>,
+    /// The positions among all holes of those that are not inside an expansion.
+    pub(super) holes: Vec<usize>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Command {
+    /// The words after any assignments and reserved words.
+    pub(super) words: Vec<Word>,
+    /// The here-documents and here-strings.
+    pub(super) inputs: Vec<Word>,
+    /// The names of the files that it writes to.
+    pub(super) outputs: Vec<Word>,
+    /// The position of the command before it in a pipeline.
+    pub(super) piped_from: Option<usize>,
+    /// It is a part of `[[ ... ]]`.
+    pub(super) is_test: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Heredoc {
+    pub(super) delimiter: String,
+    pub(super) strips_tabs: bool,
+    pub(super) body: Range<usize>,
+    /// The offsets at which the delimiter ends, before and after the body.
+    pub(super) opening_end: usize,
+    pub(super) closing_end: Option<usize>,
+    is_quoted: bool,
+    command: usize,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Script {
+    /// The place of each hole.
+    pub(super) places: Vec<Place>,
+    pub(super) commands: Vec<Command>,
+    pub(super) quoted_heredocs: Vec<Heredoc>,
+}
+
+struct Parser<'a> {
+    /// The script, up to the end of the part that is being read.
+    text: &'a [u8],
+    at: usize,
+    depth: usize,
+    /// Inside backquotes, where the next one ends everything.
+    is_in_backquotes: bool,
+    is_in_expansion: bool,
+    /// The here-documents whose bodies start at the next line.
+    pending: Vec<Heredoc>,
+    script: Script,
+}
+
+/// The state of a list of commands.
+#[derive(Default)]
+struct List {
+    /// The position of the command that is being read.
+    command: usize,
+    parentheses: usize,
+    /// The number of open `case` commands, in which `)` ends a pattern.
+    cases: usize,
+    is_in_test: bool,
+}
+
+/// Parses the script that starts at the offset `start`, before which there are no holes.
+pub(super) fn parse(text: &str, start: usize) -> Script {
+    let mut parser = Parser {
+        text: text.as_bytes(),
+        at: start,
+        depth: 0,
+        is_in_backquotes: false,
+        is_in_expansion: false,
+        pending: Vec::new(),
+        script: Script::default(),
+    };
+    parser.commands(false);
+    parser.script
+}
+
+fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_'
+}
+
+/// Returns true for a word such as `NAME=...`, `NAME+=...` or `NAME[...]=...`.
+fn is_assignment(word: &[u8]) -> bool {
+    let name = word.iter().take_while(|byte| is_name_byte(**byte)).count();
+    name > 0 && matches!(word[name..], [b'=', ..] | [b'+', b'=', ..] | [b'[', ..]) && word.contains(&b'=')
+}
+
+impl Parser<'_> {
+    fn peek(&self) -> Option<u8> {
+        self.text.get(self.at).copied().filter(|byte| !(self.is_in_backquotes && *byte == b'`'))
+    }
+
+    /// Skips `prefix`, if it comes next.
+    fn skip(&mut self, prefix: &str) -> bool {
+        let is_next = self.text[self.at..].starts_with(prefix.as_bytes());
+        self.at += if is_next { prefix.len() } else { 0 };
+        is_next
+    }
+
+    /// Adds the next byte to a word, and records its place if it is a hole.
+    fn take(&mut self, word: &mut Word, quoting: Quoting, is_escaped: bool) {
+        let Some(&byte) = self.text.get(self.at) else { return };
+        self.at += 1;
+        word.text.push(byte);
+
+        if byte == HOLE_BYTE {
+            word.holes.push(self.script.places.len());
+            let is_in_expansion = self.is_in_expansion;
+            let place = Place {
+                quoting,
+                is_escaped,
+                is_in_expansion,
+                is_one_word: is_in_expansion,
+                starts_command: false,
+            };
+            self.script.places.push(place);
+        }
+    }
+
+    /// Reads a nested construct, unless it is too deep.
+    fn nested(&mut self, is_in_expansion: bool, read: impl FnOnce(&mut Self)) {
+        if self.depth == DEPTH_MAX {
+            let mut ignored = Word::default();
+            while self.at < self.text.len() {
+                self.take(&mut ignored, Quoting::TooDeep, false);
+            }
+            return;
+        }
+
+        let outer = std::mem::replace(&mut self.is_in_expansion, is_in_expansion);
+        self.depth += 1;
+        read(self);
+        self.depth -= 1;
+        self.is_in_expansion = outer;
+    }
+
+    fn start_command(&mut self, list: &mut List, is_piped: bool) {
+        let piped_from = is_piped.then_some(list.command);
+        list.command = self.script.commands.len();
+        self.script.commands.push(Command { piped_from, is_test: list.is_in_test, ..Command::default() });
+    }
+
+    /// Reads commands up to the end, or up to and including the `)` of a substitution.
+    fn commands(&mut self, is_substitution: bool) {
+        let mut list = List::default();
+        self.start_command(&mut list, false);
+
+        while let Some(byte) = self.peek() {
+            match byte {
+                b' ' | b'\t' => self.at += 1,
+                b'\\' if self.skip("\\\n") => {}
+                b'#' => self.comment(),
+                b'\n' => {
+                    self.at += 1;
+                    self.heredoc_bodies();
+                    // A pipeline continues on the next line.
+                    if !self.script.commands[list.command].words.is_empty() {
+                        self.start_command(&mut list, false);
+                    }
+                }
+                b'(' if self.skip("((") => self.nested(false, |parser| parser.arithmetic(b'(', b')', 2)),
+                b'<' | b'>' if !list.is_in_test => self.redirection(list.command),
+                b')' if is_substitution && list.parentheses == 0 && list.cases == 0 => return self.at += 1,
+                b';' | b'&' | b'|' | b'(' | b')' | b'<' | b'>' => {
+                    let is_piped = byte == b'|' && !self.text[self.at..].starts_with(b"||");
+                    if !self.skip("||") && !self.skip("|&") {
+                        self.at += 1;
+                    }
+                    match byte {
+                        b'(' => list.parentheses += 1,
+                        b')' => list.parentheses = list.parentheses.saturating_sub(1),
+                        _ => {}
+                    }
+                    self.start_command(&mut list, is_piped);
+                }
+                _ => self.command_word(&mut list),
+            }
+        }
+    }
+
+    fn comment(&mut self) {
+        let mut ignored = Word::default();
+        while self.peek().is_some_and(|byte| byte != b'\n') {
+            self.take(&mut ignored, Quoting::Comment, false);
+        }
+    }
+
+    fn command_word(&mut self, list: &mut List) {
+        let word = self.word();
+        let source = &self.text[word.span.clone()];
+        let words = &self.script.commands[list.command].words;
+        let is_first = words.is_empty();
+        let program = words.first().map(|first| first.text.as_slice());
+
+        let is_declaration =
+            matches!(program, Some(b"export" | b"local" | b"readonly" | b"declare" | b"typeset"));
+        let assigns = (is_first || is_declaration) && is_assignment(source);
+        let is_one_word = assigns || list.is_in_test || program == Some(b"case");
+        let name_holes = source
+            .iter()
+            .take_while(|byte| assigns && **byte != b'=')
+            .filter(|byte| **byte == HOLE_BYTE)
+            .count();
+        for (position, hole) in word.holes.iter().enumerate() {
+            let place = &mut self.script.places[*hole];
+            place.is_one_word |= is_one_word;
+            place.starts_command = is_first && source == [HOLE_BYTE];
+            if position < name_holes {
+                place.quoting = Quoting::Name;
+            }
+        }
+
+        match source {
+            b"case" if is_first => list.cases += 1,
+            b"esac" if is_first => list.cases = list.cases.saturating_sub(1),
+            b"[[" if is_first => list.is_in_test = true,
+            b"]]" => list.is_in_test = false,
+            _ => {}
+        }
+
+        let is_descriptor = source.iter().all(u8::is_ascii_digit) && matches!(self.peek(), Some(b'<' | b'>'));
+        let is_prefix =
+            is_first && (assigns || BEFORE_COMMAND.iter().any(|reserved| reserved.as_bytes() == source));
+        let command = &mut self.script.commands[list.command];
+        command.is_test |= list.is_in_test;
+        if !is_descriptor && !is_prefix {
+            command.words.push(word);
+        }
+    }
+
+    fn redirection(&mut self, command: usize) {
+        if self.skip("<(") || self.skip(">(") {
+            return self.nested(false, |parser| parser.commands(true));
+        }
+
+        let operators = ["<<<", "<<-", "<<", "<&", "<>", "<", ">>", ">&", ">|", ">"];
+        let operator = operators.into_iter().find(|operator| self.skip(operator)).unwrap_or_default();
+        while self.skip(" ") || self.skip("\t") {}
+        let word = self.word();
+
+        let is_heredoc = matches!(operator, "<<" | "<<-");
+        for hole in &word.holes {
+            let place = &mut self.script.places[*hole];
+            place.is_one_word = true;
+            if is_heredoc {
+                place.quoting = Quoting::Name;
+            }
+        }
+
+        if is_heredoc {
+            self.pending.push(Heredoc {
+                delimiter: String::from_utf8_lossy(&word.text).into_owned(),
+                strips_tabs: operator == "<<-",
+                body: 0..0,
+                opening_end: word.span.end,
+                closing_end: None,
+                is_quoted: self.text[word.span].iter().any(|byte| b"'\"\\".contains(byte)),
+                command,
+            });
+        } else if operator == "<<<" {
+            self.script.commands[command].inputs.push(word);
+        } else if operator.starts_with('>') {
+            self.script.commands[command].outputs.push(word);
+        }
+    }
+
+    fn heredoc_bodies(&mut self) {
+        for mut heredoc in std::mem::take(&mut self.pending) {
+            let whole = self.text;
+            let (mut end, mut next) = (self.at, whole.len());
+            for line in whole[self.at..].split_inclusive(|byte| *byte == b'\n') {
+                let content = line.strip_suffix(b"\n").unwrap_or(line);
+                let tabs = content.iter().take_while(|byte| heredoc.strips_tabs && **byte == b'\t').count();
+                // A delimiter with a hole must stay in the body, so that the hole gets a place.
+                if content[tabs..] == *heredoc.delimiter.as_bytes() && !content.contains(&HOLE_BYTE) {
+                    heredoc.closing_end = Some(end + content.len());
+                    next = end + line.len();
+                    break;
+                }
+                end += line.len();
+            }
+
+            heredoc.body = self.at..end;
+            let mut body = Word { span: heredoc.body.clone(), ..Word::default() };
+            self.text = &whole[..end];
+            if !heredoc.is_quoted {
+                self.nested(false, |parser| parser.expanding(&mut body, Quoting::Heredoc));
+            }
+            while self.at < end {
+                self.take(
+                    &mut body,
+                    if heredoc.is_quoted { Quoting::QuotedHeredoc } else { Quoting::TooDeep },
+                    false,
+                );
+            }
+            (self.text, self.at) = (whole, next);
+
+            self.script.commands[heredoc.command].inputs.push(body);
+            if heredoc.is_quoted {
+                self.script.quoted_heredocs.push(heredoc);
+            }
+        }
+    }
+
+    fn word(&mut self) -> Word {
+        let mut word = Word { span: self.at..self.at, ..Word::default() };
+        while self.peek().is_some_and(|byte| !b" \t\n;&|()<>".contains(&byte)) {
+            self.unquoted_part(&mut word);
+        }
+        word.span.end = self.at;
+        word
+    }
+
+    /// Reads one character, quoted string or expansion.
+    fn unquoted_part(&mut self, word: &mut Word) {
+        if self.skip("\\\n") {
+            // The line continues.
+        } else if self.skip("\\") {
+            self.take(word, Quoting::None, true);
+        } else if self.skip("'") {
+            self.single_quoted(word, Quoting::Single);
+        } else if self.skip("$'") {
+            self.single_quoted(word, Quoting::AnsiC);
+        } else if self.skip("\"") {
+            self.nested(false, |parser| parser.expanding(word, Quoting::Double));
+        } else if !self.expansion(false) {
+            self.take(word, Quoting::None, false);
+        }
+    }
+
+    fn single_quoted(&mut self, word: &mut Word, quoting: Quoting) {
+        let outer = std::mem::replace(&mut self.is_in_expansion, false);
+        while self.peek().is_some() && !self.skip("'") {
+            let is_escaped = quoting == Quoting::AnsiC && self.skip("\\");
+            self.take(word, quoting, is_escaped);
+        }
+        self.is_in_expansion = outer;
+    }
+
+    /// Reads the rest of a string in double quotes, or a here-document.
+    fn expanding(&mut self, word: &mut Word, quoting: Quoting) {
+        while self.peek().is_some() && !(quoting == Quoting::Double && self.skip("\"")) {
+            let is_escaped = self.skip("\\");
+            if is_escaped || !self.expansion(true) {
+                self.take(word, quoting, is_escaped);
+            }
+        }
+    }
+
+    /// Reads an expansion with brackets, if one starts here.
+    fn expansion(&mut self, is_quoted: bool) -> bool {
+        if self.skip("$((") {
+            self.nested(false, |parser| parser.arithmetic(b'(', b')', 2));
+        } else if self.skip("$[") {
+            self.nested(false, |parser| parser.arithmetic(b'[', b']', 1));
+        } else if self.skip("$(") {
+            self.nested(false, |parser| parser.commands(true));
+        } else if self.skip("${") {
+            self.nested(true, |parser| parser.parameter(is_quoted));
+        } else if !self.is_in_backquotes && self.skip("`") {
+            self.is_in_backquotes = true;
+            self.nested(false, |parser| parser.commands(false));
+            self.is_in_backquotes = false;
+            self.skip("`");
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Reads up to and including the last of `open_count` closing brackets.
+    fn arithmetic(&mut self, open: u8, close: u8, mut open_count: usize) {
+        let mut ignored = Word::default();
+        while open_count > 0
+            && let Some(byte) = self.peek()
+        {
+            if !self.expansion(true) {
+                open_count = open_count + usize::from(byte == open) - usize::from(byte == close);
+                self.take(&mut ignored, Quoting::Arithmetic, false);
+            }
+        }
+    }
+
+    /// Reads the rest of `${name}`, `${name[subscript]}`, `${name:offset}` or `${name:-word}`.
+    fn parameter(&mut self, is_quoted: bool) {
+        let mut ignored = Word::default();
+        let _ = self.skip("#") || self.skip("!");
+        while self.peek().is_some_and(|byte| is_name_byte(byte) || b"\0[]@*".contains(&byte)) {
+            self.take(&mut ignored, Quoting::Name, false);
+        }
+
+        if self.skip(":") && !self.peek().is_some_and(|byte| b"-=?+".contains(&byte)) {
+            return self.arithmetic(b'{', b'}', 1);
+        }
+
+        while self.peek().is_some() && !self.skip("}") {
+            // Within double quotes, a single quote is an ordinary character.
+            if is_quoted && self.peek() == Some(b'\'') {
+                self.at += 1;
+            } else {
+                self.unquoted_part(&mut ignored);
+            }
+        }
+    }
+}
