@@ -89,6 +89,11 @@ impl Report {
         self.add(&text.to_string(), |_| {});
     }
 
+    /// Records a notice about a limit of the stores or of the input, which an `exact` transfer does not accept.
+    pub fn limitation(&self, text: impl Display) {
+        self.add(&text.to_string(), |_| {});
+    }
+
     /// Records a warning that does not concern the copied data, and therefore does not fail an `exact` transfer.
     pub fn notice(&self, text: impl Display) {
         self.entries().notices.push(printable(&text.to_string()));

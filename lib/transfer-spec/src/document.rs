@@ -12,6 +12,7 @@
 //! What the servers know about the attempt is in `attempt`, where no option can set it. The document never
 //! contains a secret. Those are separate files in its directory, such as `crm.connection`.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU8;
 
 use serde::{Deserialize, Serialize};
@@ -72,6 +73,9 @@ pub struct TransferAttempt {
     pub rerun: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupTask>,
+    /// See [`Options::run_values`]. Requires feature level 2.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub run_values: BTreeMap<String, String>,
 }
 
 impl Transfer {
@@ -82,8 +86,16 @@ impl Transfer {
 
     /// Checks the user's options, and combines them with the attempt's.
     pub fn to_options(&self) -> Result<Options, Error> {
-        let TransferAttempt { mode, data_version, memory_bytes, concurrency, shard, rerun, backup } =
-            self.attempt.clone();
+        let TransferAttempt {
+            mode,
+            data_version,
+            memory_bytes,
+            concurrency,
+            shard,
+            rerun,
+            backup,
+            run_values,
+        } = self.attempt.clone();
         if shard.is_some_and(|shard| shard.index >= shard.count) {
             return Err(Error::new("shard", "the index of a shard must be less than the number of shards"));
         }
@@ -91,7 +103,17 @@ impl Transfer {
         let options = Options::from_tree(&self.options)?;
         let memory = memory_bytes.unwrap_or(options.memory);
         let concurrency = concurrency.map_or(options.concurrency, |limit| usize::from(limit.get()));
-        Ok(Options { mode, data_version, memory, concurrency, shard, rerun, backup_task: backup, ..options })
+        Ok(Options {
+            mode,
+            data_version,
+            memory,
+            concurrency,
+            shard,
+            rerun,
+            backup_task: backup,
+            run_values,
+            ..options
+        })
     }
 }
 

@@ -5,6 +5,7 @@
 //! for the two stores is checked afterwards, in the module `rules`. Some fields, such as `mode`, `shard` and
 //! `memory`, are not in the tree: they describe one execution, and the caller fills them in.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -86,6 +87,8 @@ pub struct Options {
     pub series: Option<String>,
     /// Set if a job's `transfer` task writes a backup.
     pub backup_task: Option<BackupTask>,
+    /// The columns of `add` whose values name the run, each with its value before the run's variables are replaced.
+    pub run_values: BTreeMap<String, String>,
     /// Restore the newest backup generation that is no later than this time.
     pub restore: Option<String>,
     /// The name of the secret with the key of a backup.
@@ -246,6 +249,7 @@ impl Default for Options {
             shard: None,
             rerun: 0,
             backup_task: None,
+            run_values: BTreeMap::new(),
             memory: DEFAULT_MEMORY,
             retry_timeout: DEFAULT_RETRY_TIMEOUT,
         }

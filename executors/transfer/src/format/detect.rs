@@ -36,7 +36,7 @@ const MIN_SERIES: usize = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FirstRecord {
     Names,
-    /// Probably names, although they resemble the values below them.
+    /// Names that resemble the values below them, or such values.
     Doubtful,
     Values {
         fields: usize,

@@ -36,7 +36,7 @@ pub(super) fn complete_header(mut header: Vec<String>, report: &Report) -> Vec<S
         while !taken.insert(unique.clone()) {
             unique.push('_');
         }
-        report.warn(format_args!(
+        report.limitation(format_args!(
             "field {position} of the header {cause}, so its column is named `{unique}`; `csv.columns` sets other names"
         ));
         *name = unique;
@@ -68,7 +68,7 @@ pub(super) fn fit(mut names: Vec<&mut String>, store: Store, existing: &[Column]
             continue;
         };
 
-        report.warn(format_args!(
+        report.limitation(format_args!(
             "column `{name:.100}` is named `{replacement}`, because the database {cause}; `rename` sets another"
         ));
         *name = replacement;

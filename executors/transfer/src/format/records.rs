@@ -66,24 +66,27 @@ impl ReadOptions {
         }
     }
 
-    /// Applies what was detected about the first record of a file, and reports a guess.
-    fn assume(&mut self, path: &str, first: FirstRecord) {
-        let guess = match first {
-            FirstRecord::Names => return,
-            FirstRecord::Doubtful => "is read as the header, but may be a row",
-            FirstRecord::Values { fields } => {
-                self.csv.header = Some(false);
-                if self.csv.columns.is_empty() {
-                    self.csv.columns = (1..=fields).map(names::positional).collect();
-                }
-                "is read as a row, because it does not look like a header"
+    /// Applies what was detected about the first record of a file, and fails if that is not certain enough.
+    fn assume(&mut self, path: &str, first: FirstRecord) -> Result<(), Error> {
+        const REMEDY: &str = "set `csv.header` (`--csv-header`) to `true`, or to `false` with the names in \
+                              `csv.columns` (`--csv-columns`)";
+        let fields = match first {
+            FirstRecord::Names => return Ok(()),
+            FirstRecord::Values { fields } => fields,
+            FirstRecord::Doubtful => {
+                let cause = "its first line may be a header or a row";
+                return Err(Error::invalid(format!("cannot read {path}: {cause}; {REMEDY}")));
             }
         };
 
-        self.report.warn(format_args!(
-            "the first line of {path} {guess}; set `csv.header` (`--csv-header`) to `true`, or to `false` with the \
-             names in `csv.columns` (`--csv-columns`)"
+        self.csv.header = Some(false);
+        if self.csv.columns.is_empty() {
+            self.csv.columns = (1..=fields).map(names::positional).collect();
+        }
+        self.report.limitation(format_args!(
+            "the first line of {path} is read as a row, because it looks like the others; to choose, {REMEDY}"
         ));
+        Ok(())
     }
 }
 
@@ -137,7 +140,7 @@ impl<'a> Content<'a> {
             Format::Csv | Format::Tsv => {
                 let dialect = detect::dialect(start, &options.csv, format);
                 if options.csv.header.is_none() {
-                    options.assume(path, detect::first_record(start, &dialect));
+                    options.assume(path, detect::first_record(start, &dialect))?;
                 }
                 Ok(Content::Csv(Parser::new(text, dialect, options.max_record_bytes)))
             }

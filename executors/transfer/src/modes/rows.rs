@@ -21,7 +21,6 @@ use crate::store::rows::search::index;
 use crate::store::{Entry, Source};
 use crate::table::column::Column;
 use crate::table::{Destination, Layout, SqlTable, Table, WritableTable};
-use crate::task::progress;
 
 pub(crate) use file::refuse_unconverted;
 use source::RowSource;
@@ -31,6 +30,7 @@ pub(crate) mod load;
 pub(crate) mod source;
 
 mod canonical;
+mod clear_text;
 mod deletions;
 mod export;
 mod fields;
@@ -38,6 +38,7 @@ mod file;
 mod incremental;
 mod lookup;
 mod mapping;
+mod overlap;
 mod parquet;
 pub(crate) mod schema;
 pub(crate) mod split;
@@ -45,15 +46,6 @@ mod stream;
 mod tally;
 pub(crate) mod transform;
 mod verify;
-
-/// Warns about something that does not make the copied rows differ, and so must not fail an `exact` transfer.
-fn advise(spec: &TransferSpec, warning: &str) {
-    if spec.options.exact {
-        progress::warn(warning);
-    } else {
-        spec.report.warn(warning);
-    }
-}
 
 /// Returns the columns of a table, failing if it does not exist.
 fn columns_of(table: &mut dyn Table, location: &str) -> Result<Vec<Column>, Error> {
@@ -127,7 +119,7 @@ pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
     if draft.layout == Layout::Missing {
         let describe = |column: &Column| format!("{} {}", column.name, column.type_name());
         let columns: Vec<String> = draft.wanted.iter().map(describe).collect();
-        spec.report.warn(format_args!(
+        spec.report.limitation(format_args!(
             "{} does not exist, and would be created from: {}",
             spec.to,
             columns.join(", ")

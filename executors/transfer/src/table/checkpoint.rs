@@ -1,10 +1,12 @@
 //! The progress of row transfers, which is stored at the destination and committed with the rows.
 //!
 //! A load reads the `Checkpoint`, changes it in memory, and passes the old and new entries to the
-//! destination's commit. There are four kinds of entry:
+//! destination's commit. There are these kinds of entry:
 //!
 //! - A receipt shows that a run has appended its rows, so that a retry does not append them again.
 //! - A watermark is the newest value that an incremental load has seen in a column such as `updated_at`.
+//! - An overwrite identifies the last merge that may have replaced the rows of an incremental load.
+//! - A masked column is one in which a merge has found no clear text.
 //! - A position says how far a stream, such as a Kafka topic, has been read.
 //! - A list of fields says which ones the documents of a schemaless source have had.
 //!
@@ -21,7 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{Destination, Table};
-use crate::error::Error;
+use crate::error::{Error, Kind};
 
 /// Number of hexadecimal digits in an entry's ID.
 const ID_DIGITS: usize = 24;
@@ -67,7 +69,29 @@ pub(crate) struct Watermark {
     pub(crate) destination_rows: u64,
     #[serde(rename = "incarnation")]
     pub(crate) incarnation: Option<String>,
+    /// The last overwrite after which the destination had this load's rows.
+    #[serde(rename = "overwrite", default)]
+    pub(crate) overwrite: Option<Overwrite>,
+    /// A sample of the hashes of the keys. `None` if the load did not look out for other loads.
+    #[serde(rename = "keys", default)]
+    pub(crate) keys: Option<BTreeSet<u64>>,
+    /// The destination's columns that the load masks.
+    #[serde(rename = "masked", default)]
+    pub(crate) masked: Vec<String>,
 }
+
+/// A value that changes whenever a merge may replace rows that it has not written itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Overwrite(pub(crate) String);
+
+impl Overwrite {
+    /// A checkpoint has only this one.
+    pub(crate) const ID: &str = "last";
+}
+
+/// The name of a column that has only masked values. Its ID is that of the name.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Masked(pub(crate) String);
 
 /// How far a stream has been loaded.
 #[derive(Debug, Serialize, Deserialize)]
@@ -119,6 +143,14 @@ impl Entry for Watermark {
     const PREFIX: &str = "watermark/";
 }
 
+impl Entry for Overwrite {
+    const PREFIX: &str = "overwrite/";
+}
+
+impl Entry for Masked {
+    const PREFIX: &str = "masked/";
+}
+
 impl Entry for Position {
     const PREFIX: &str = "position/";
 }
@@ -126,6 +158,9 @@ impl Entry for Position {
 impl Entry for Fields {
     const PREFIX: &str = "fields/";
 }
+
+/// The kinds of entry that say what the destination's rows hold.
+pub(crate) const CLAIMS: [&str; 3] = [Watermark::PREFIX, Overwrite::PREFIX, Masked::PREFIX];
 
 /// The entries that a destination has stored, and the changes that the next commit makes to them.
 #[derive(Debug, Clone)]
@@ -141,8 +176,26 @@ impl Checkpoint {
         Checkpoint::new(stored, destination)
     }
 
+    /// Returns `None` if the destination or the account cannot keep checkpoints, which must not prevent an ordinary
+    /// load. `will_add` says that the load has entries of its own, which need a place.
+    pub(crate) fn read_if_permitted(
+        destination: &mut dyn Destination,
+        will_add: bool,
+    ) -> Result<Option<Checkpoint>, Error> {
+        let ready = if will_add { destination.require_checkpoints() } else { Ok(()) };
+        let stored = match ready.and_then(|()| destination.checkpoints(None)) {
+            Err(Error { kind: Kind::AccessDenied | Kind::Invalid, .. }) => return Ok(None),
+            stored => stored?,
+        };
+
+        match Checkpoint::new(stored, destination) {
+            Err(Error { kind: Kind::AccessDenied, .. }) => Ok(None),
+            checkpoint => checkpoint.map(Some),
+        }
+    }
+
     /// Keeps those of a destination's `previous` entries that are still valid.
-    pub(crate) fn new(previous: Checkpoints, destination: &mut dyn Destination) -> Result<Checkpoint, Error> {
+    fn new(previous: Checkpoints, destination: &mut dyn Destination) -> Result<Checkpoint, Error> {
         let mut checkpoint = Checkpoint(CheckpointUpdate { next: previous.clone(), previous });
 
         let current = incarnation(destination)?;
@@ -173,6 +226,10 @@ impl Checkpoint {
         self.0.next.insert(name::<E>(id), serde_json::json!(entry).to_string());
     }
 
+    pub(crate) fn remove<E: Entry>(&mut self, id: &str) {
+        self.0.next.remove(&name::<E>(id));
+    }
+
     pub(crate) fn clear<E: Entry>(&mut self) {
         self.0.next.retain(|name, _| !name.starts_with(E::PREFIX));
     }
@@ -189,27 +246,41 @@ impl Checkpoint {
         }
 
         let Some((id, oldest)) = entries.iter().min_by_key(|(_, entry)| time(entry)) else { return Ok(None) };
-        self.0.next.remove(&name::<E>(id));
+        self.remove::<E>(id);
         Ok(Some(time(oldest)))
     }
 
-    /// Commits the end of discarded watermarks, before any new rows are written.
+    /// Commits the changes to the [`CLAIMS`], before any rows are written.
     ///
-    /// Watermarks are discarded if the destination has fewer rows than they recorded. If a load then wrote
-    /// rows and crashed, the count could look right again, and the next load would trust the stale
-    /// watermarks. An SQL table needs no such step, because it commits rows and checkpoints together.
-    pub(crate) fn commit_ended_watermarks(&mut self, destination: &mut dyn Destination) -> Result<(), Error> {
+    /// If a load wrote rows and crashed, the next one would otherwise trust claims that those rows have made false. An
+    /// SQL table needs no such step, because it commits rows and checkpoints together.
+    pub(crate) fn commit_ended_claims(&mut self, destination: &mut dyn Destination) -> Result<(), Error> {
         let CheckpointUpdate { previous, next } = &mut self.0;
+        let is_claim = |name: &str| CLAIMS.iter().any(|prefix| name.starts_with(prefix));
         let mut kept = previous.clone();
-        kept.retain(|name, _| !name.starts_with(Watermark::PREFIX));
-        let watermarks = next.iter().filter(|(name, _)| name.starts_with(Watermark::PREFIX));
-        kept.extend(watermarks.map(|(name, text)| (name.clone(), text.clone())));
+        kept.retain(|name, _| !is_claim(name));
+        kept.extend(
+            next.iter().filter(|(name, _)| is_claim(name)).map(|(name, text)| (name.clone(), text.clone())),
+        );
         if kept == *previous || destination.read_back().table().and_then(Table::as_sql).is_some() {
             return Ok(());
         }
 
         let previous = std::mem::replace(previous, kept.clone());
         destination.commit(Some(CheckpointUpdate { previous, next: kept }))
+    }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        self.0.previous != self.0.next
+    }
+
+    /// Applies the changes to whatever entries the destination has by now, in a commit without rows.
+    pub(crate) fn commit_alone(self, destination: &mut dyn Destination) -> Result<(), Error> {
+        let CheckpointUpdate { previous, next } = self.0;
+        let mut current = Checkpoint::read(destination, None)?.0;
+        current.next.retain(|name, _| next.contains_key(name) || !previous.contains_key(name));
+        current.next.extend(next.into_iter().filter(|(name, text)| previous.get(name) != Some(text)));
+        destination.commit(Some(current))
     }
 
     pub(crate) fn into_update(self) -> CheckpointUpdate {

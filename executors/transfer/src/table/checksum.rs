@@ -6,7 +6,8 @@
 //!
 //! The source computes terms in SQL, and the transfer computes the same ones from text. The value is therefore
 //! written in a form that every store agrees on: as whole millionths of a number, or of a second since 1970. It is left
-//! out if it has no such form, as with NULL and infinity.
+//! out if it has no such form, as with NULL and infinity. So are the dates in a key, whose other columns are written
+//! as the source exports them.
 
 use ring::digest::{Context, SHA256};
 
@@ -24,7 +25,6 @@ const DECIMAL_PLACES: i64 = 6;
 /// The columns of a source that a checksum covers.
 #[derive(Debug)]
 pub(crate) struct Terms {
-    /// Integers, text and UUIDs, which have the same text in every store.
     pub(crate) key: Vec<Column>,
     pub(crate) value: Column,
 }
@@ -32,8 +32,8 @@ pub(crate) struct Terms {
 impl Terms {
     /// Returns the term of a row that has these values in the common row format.
     pub(crate) fn compute<'a>(&self, key: impl Iterator<Item = Option<&'a str>>, value: Option<&str>) -> u64 {
-        let key = self.key.iter().zip(key).filter_map(|(column, text)| Some(key_text(column, text?)));
-        let value = value.and_then(|text| self.millionths(text)).map(|number| number.to_string());
+        let key = self.key.iter().zip(key).filter_map(|(column, text)| key_text(column, text?));
+        let value = value.and_then(|text| millionths(&self.value, text));
 
         let mut hash = Context::new(&SHA256);
         for (index, part) in key.chain(value).enumerate() {
@@ -46,20 +46,26 @@ impl Terms {
         let first = hash.finish().as_ref().first_chunk().copied().unwrap_or_default();
         u64::from_be_bytes(first) >> (64 - 4 * TERM_DIGITS)
     }
-
-    fn millionths(&self, text: &str) -> Option<i128> {
-        if self.value.kind.is_number() {
-            return Decimal::parse(text)?.to_fixed_point(DECIMAL_PLACES);
-        }
-        Some(Moment::parse(text)?.utc() / NANOS_PER_MICRO)
-    }
 }
 
-/// Removes the leading zeros with which MySQL can display an integer.
-fn key_text(column: &Column, text: &str) -> String {
+/// Returns `true` if a column of the key is written in millionths.
+pub(crate) fn has_date(column: &Column) -> bool {
+    column.kind.is_time() || column.kind == Kind::Date
+}
+
+fn millionths(column: &Column, text: &str) -> Option<String> {
+    if column.kind.is_number() {
+        return Some(Decimal::parse(text)?.to_fixed_point(DECIMAL_PLACES)?.to_string());
+    }
+    Some((Moment::parse(text)?.utc() / NANOS_PER_MICRO).to_string())
+}
+
+fn key_text(column: &Column, text: &str) -> Option<String> {
     match (column.kind, text.parse::<i128>()) {
-        (Kind::Int(_), Ok(number)) => number.to_string(),
-        _ => text.to_owned(),
+        _ if has_date(column) => millionths(column, text),
+        // MySQL can display an integer with leading zeros.
+        (Kind::Int(_), Ok(number)) => Some(number.to_string()),
+        _ => Some(text.to_owned()),
     }
 }
 

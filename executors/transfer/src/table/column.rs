@@ -27,6 +27,18 @@ pub(crate) struct Column {
     pub(crate) restriction: Option<Restriction>,
     /// Set if the column is a field of documents, or may have been exported from one, so that it can come and go.
     pub(crate) field: Option<Field>,
+    /// Set for a PostgreSQL column whose collation is not the database's default.
+    pub(crate) collation: Option<Collation>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Collation {
+    /// The name without its schema.
+    pub(crate) name: String,
+    /// What follows the name in `CREATE COLLATION`.
+    pub(crate) definition: String,
+    /// Only identical strings are equal.
+    pub(crate) is_deterministic: bool,
 }
 
 /// Whether a field occurs in the documents that are being read.
@@ -89,6 +101,7 @@ impl Column {
             generated: None,
             restriction: None,
             field: None,
+            collation: None,
         }
     }
 

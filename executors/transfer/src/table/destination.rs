@@ -121,7 +121,16 @@ impl<'a> ReadBack<'a> {
 /// A destination whose documents are fetched by ID.
 pub(crate) trait Lookup {
     /// Compares rows with their documents. Rows that cannot become documents are rejected, and not counted.
-    fn compare(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<Difference, Error>;
+    /// The values of the `ignored` fields may differ.
+    fn compare(
+        &mut self,
+        rows: &mut Rows<'_>,
+        options: &mut Import,
+        ignored: &[String],
+    ) -> Result<Difference, Error>;
+
+    /// Calls `visit` with the value of a field in each document that has one.
+    fn visit_values(&mut self, field: &str, visit: &mut dyn FnMut(&str)) -> Result<(), Error>;
 }
 
 /// A destination whose rows can be fetched by their keys.
@@ -152,6 +161,8 @@ pub(crate) struct Import {
     pub(crate) rows: RowsMode,
     /// The columns of the rows, with the destination's names and the source's types.
     pub(crate) columns: Vec<Column>,
+    /// The columns whose cast is `round`, for what only the store can tell that it rounds.
+    pub(crate) rounded: Vec<String>,
     /// The rows that a merge deletes first.
     pub(crate) deletions: Deletions,
     /// The ID of the position, if the rows are a batch of a stream.

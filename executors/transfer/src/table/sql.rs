@@ -5,7 +5,7 @@
 
 use berth_connector::{CheckpointUpdate, Checkpoints};
 
-use super::checkpoint::{Entry as _, Fields, Position, Watermark};
+use super::checkpoint::{CLAIMS, Entry as _, Fields, Position};
 use super::checksum::Terms;
 use super::column::{self, Column};
 use super::rows::{Row, Rows};
@@ -47,6 +47,9 @@ pub(crate) trait SqlTable: Table + Destination + KeyLookup + Schema + Staging {
     /// Returns the checksum of the rows that an export since `bound` leaves out.
     fn checksum_below(&mut self, terms: &Terms, bound: &str) -> Result<u64, Error>;
 
+    /// Counts the values of a text column that do not match a POSIX regular expression.
+    fn count_mismatches(&mut self, column: &str, pattern: &str) -> Result<u64, Error>;
+
     /// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
     fn write(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error>;
 
@@ -63,8 +66,10 @@ pub(crate) trait SqlTable: Table + Destination + KeyLookup + Schema + Staging {
     /// Deletes the checkpoints that end with the table's rows.
     fn forget_progress(&mut self) -> Result<(), Error> {
         let table = self.table_name().to_owned();
-        self.delete_records(&table, Watermark::PREFIX)?;
-        self.delete_records(&table, Position::PREFIX)
+        CLAIMS
+            .into_iter()
+            .chain([Position::PREFIX])
+            .try_for_each(|prefix| self.delete_records(&table, prefix))
     }
 }
 
@@ -90,7 +95,7 @@ impl<T: SqlTable> Destination for T {
         let mut prefixes = Vec::from_iter(receipt);
         // The records outlive a table that is dropped.
         if self.columns()?.is_some() {
-            prefixes.extend([Watermark::PREFIX, Position::PREFIX, Fields::PREFIX]);
+            prefixes.extend(CLAIMS.into_iter().chain([Position::PREFIX, Fields::PREFIX]));
         }
 
         let mut checkpoints = Checkpoints::new();

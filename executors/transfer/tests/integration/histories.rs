@@ -1,13 +1,14 @@
 //! Generated histories: a transfer must be right the second time too.
 //!
 //! Between runs, a history changes the source, the options or the destination, or kills the transfer. After each
-//! run that succeeds, the destination must equal that of a small model, unless a warning named the difference.
+//! run that succeeds, the destination must equal that of a small model.
 //! `BERTH_TEST_SIZE=full` or `long` runs more seeds, and `BERTH_TEST_SEED` replays one.
 
 mod backups;
 mod files;
 mod rows;
 mod search;
+mod splits;
 
 use std::collections::BTreeMap;
 use std::env;

@@ -38,6 +38,7 @@ const CASES: &[(&str, Case<SearchServer>)] = cases![
     tables::mapping_follows_column_types,
     tables::composite_keys_stay_distinct,
     tables::incremental_load_has_a_watermark_per_source,
+    tables::incremental_load_notices_other_loads,
     existing::merge_refuses_documents_that_it_would_duplicate,
     existing::merge_accepts_documents_whose_ids_are_their_keys,
     existing::copy_reports_changed_types,

@@ -20,12 +20,14 @@ mod exports;
 mod incremental;
 mod omissions;
 mod on_mysql;
+mod other_loads;
 mod partitions;
 mod preservation;
 mod rows;
 mod schemas;
 mod settings;
 mod splits;
+mod surroundings;
 
 /// The servers, with the connections `a` and `b` to two PostgreSQL databases, `reader` to `a` as an ordinary
 /// role, and `shop` to MariaDB or MySQL.

@@ -108,6 +108,8 @@ impl Canonical for Column {
             generated,
             restriction,
             field,
+            // It has no effect on the values.
+            collation: _,
         } = self;
         record(
             "Column",

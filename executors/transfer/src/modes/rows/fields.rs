@@ -14,7 +14,7 @@ use berth_transfer_spec::Store;
 use jiff::Timestamp;
 
 use super::transform;
-use crate::error::{Error, Kind, if_visible};
+use crate::error::{Error, if_visible};
 use crate::spec::options::{Mode, RowsMode};
 use crate::spec::{TransferSpec, location};
 use crate::table::checkpoint::{self, Checkpoint, Fields};
@@ -61,10 +61,10 @@ pub(super) fn recall(
     let mut known: Vec<String> = unwritten.extract_if(.., is_declared).collect();
 
     if checkpoint.is_none() && layout.has_schema() {
-        *checkpoint = read_if_permitted(spec, destination)?;
+        *checkpoint = Checkpoint::read_if_permitted(destination, spec.options.mode == Mode::Copy)?;
     }
     let Some(checkpoint) = checkpoint else {
-        warn_of_kept(spec, &unwritten, "this account cannot record whether earlier loads had it");
+        report_kept(spec, &unwritten, "this account cannot record whether earlier loads had it");
         return Ok(known);
     };
 
@@ -81,13 +81,13 @@ pub(super) fn recall(
         checkpoint::id(&(&source, column::names(present)))
     };
 
-    // Warn about columns that only other entries have written, since those may be this feed under another
-    // name. Entries of other series cause the warning only on this source's first load. Those of the same
+    // Report the columns that only other entries have written, since those may be this feed under another
+    // name. Entries of other series cause the notice only on this source's first load. Those of the same
     // series cause it until the spec names the column.
     let others = entries.iter().filter(|(_, other)| own.is_none() || other.series == series);
     let was_written = |name: &String| others.clone().any(|(_, other)| other.names.contains(name));
     unwritten.retain(|name| !known.contains(name) && was_written(name));
-    warn_of_kept(spec, &unwritten, "only another source has written it");
+    report_kept(spec, &unwritten, "only another source has written it");
 
     let names = column::names(present).into_iter().chain(known.iter().cloned()).take(MAX_NAMES).collect();
     // Rounding the time keeps most loads from changing the record.
@@ -117,59 +117,14 @@ fn find_own_entry<'e>(
     candidates.max_by_key(|(_, fields)| (fields.loaded, fields.names.len()))
 }
 
-/// Saves the fields that [`recall`] has noted, in a separate commit after that of the rows. A failure of this
-/// commit does not fail the load.
-pub(super) fn store(
-    spec: &TransferSpec,
-    destination: &mut dyn Destination,
-    recalled: &Checkpoint,
-) -> Result<(), Error> {
-    let mut checkpoint = Checkpoint::read(destination, None)?;
-    checkpoint.clear::<Fields>();
-    for (id, fields) in &recalled.all::<Fields>()? {
-        checkpoint.put(id, fields);
-    }
-
-    let update = checkpoint.into_update();
-    if update.next == update.previous {
-        return Ok(());
-    }
-    let Err(error) = destination.commit(Some(update)) else { return Ok(()) };
-
-    // Only a merge can leave an old value behind.
-    if spec.options.rows == RowsMode::Merge {
-        spec.report.warn(format_args!(
-            "the rows were written, but a field that later documents lack will keep its values: {error}"
-        ));
-    }
-    Ok(())
-}
-
-/// Returns `None` if the destination cannot store checkpoints, which must not prevent an ordinary load.
-fn read_if_permitted(
-    spec: &TransferSpec,
-    destination: &mut dyn Destination,
-) -> Result<Option<Checkpoint>, Error> {
-    let ready = if spec.options.mode == Mode::Copy { destination.require_checkpoints() } else { Ok(()) };
-    let stored = match ready.and_then(|()| destination.checkpoints(None)) {
-        Err(Error { kind: Kind::AccessDenied | Kind::Invalid, .. }) => return Ok(None),
-        stored => stored?,
-    };
-
-    match Checkpoint::new(stored, destination) {
-        Err(Error { kind: Kind::AccessDenied, .. }) => Ok(None),
-        checkpoint => checkpoint.map(Some),
-    }
-}
-
-/// Warns that a merge leaves the old values in these columns.
-fn warn_of_kept(spec: &TransferSpec, fields: &[String], cause: &str) {
+/// Reports that a merge leaves the old values in these columns.
+fn report_kept(spec: &TransferSpec, fields: &[String], cause: &str) {
     if spec.options.rows != RowsMode::Merge {
         return;
     }
 
     for name in fields {
-        spec.report.warn(format_args!(
+        spec.report.limitation(format_args!(
             "`{name}` keeps its values, because no document has this field and {cause}; name it in `types` to clear it, or in `drop`"
         ));
     }

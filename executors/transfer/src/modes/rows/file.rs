@@ -43,6 +43,8 @@ pub(crate) fn list_files(spec: &TransferSpec, source: &dyn Source) -> Result<Vec
     }
 
     let entries = data_files(spec, &spec.options.include, entries);
+    refuse_compressed_copies(&spec.options.include, &entries)?;
+
     let mut dirs = entries.iter().flat_map(|entry| entry.path.rsplit('/').skip(1));
     if let Some(dir) = dirs.find(|dir| hive::is_transactional(dir)) {
         return Err(Error::invalid(format!(
@@ -57,22 +59,31 @@ pub(crate) fn list_files(spec: &TransferSpec, source: &dyn Source) -> Result<Vec
 /// Removes and reports the files that merely lie next to the data.
 pub(super) fn data_files(spec: &TransferSpec, include: &[String], entries: Vec<Entry>) -> Vec<Entry> {
     let entries = without_hidden(spec, include, entries);
-    let entries = without_other_extensions(include, entries, spec.options.extract.is_some(), &spec.report);
-    report_compressed_copies(&entries, &spec.report);
-    entries
+    without_other_extensions(include, entries, spec.options.extract.is_some(), &spec.report)
 }
 
-/// Warns of files such as `a.csv` and `a.csv.gz`. Both are read, because their names do not prove that they are equal.
-fn report_compressed_copies(entries: &[Entry], report: &Report) {
+/// Fails for files such as `a.csv` and `a.csv.gz`, which may or may not have the same rows, unless `include` names the
+/// extensions of both.
+fn refuse_compressed_copies(include: &[String], entries: &[Entry]) -> Result<(), Error> {
+    let is_named = |path: &str| {
+        let extension = path.rsplit('.').next().unwrap_or_default();
+        let patterns = include.iter().filter(|pattern| pattern.rsplit('.').next() == Some(extension));
+        selections(patterns.map(String::as_str)).iter().any(|pattern| pattern.names(path))
+    };
+
     let mut seen = HashMap::new();
     for path in entries.iter().map(|entry| entry.path.as_str()) {
         let uncompressed = compression::inner_name(path).unwrap_or(path);
-        if let Some(other) = seen.insert(uncompressed, path) {
-            report.warn(format_args!(
-                "both {other} and {path} are read; if they have the same rows, leave one out with `exclude`"
-            ));
+        if let Some(other) = seen.insert(uncompressed, path)
+            && !(is_named(other) && is_named(path))
+        {
+            return Err(Error::invalid(format!(
+                "cannot read both {other} and {path}: they may have the same rows; name the extension of one or of \
+                 each in `include`"
+            )));
         }
     }
+    Ok(())
 }
 
 /// Removes and reports the files whose extensions suggest that they are not data:
@@ -190,13 +201,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compressed_copies_cause_a_warning() {
-        for (paths, warnings) in
-            [(["a.csv", "a.csv.gz"], 1), (["a.csv.gz", "a.csv.zst"], 1), (["a.csv", "b/a.csv.gz"], 0)]
-        {
-            let report = Report::default();
-            report_compressed_copies(&paths.map(|path| Entry::at(path.into())), &report);
-            assert_eq!(report.totals().warnings, warnings, "{paths:?}");
+    fn compressed_copies_are_refused_unless_both_are_named() {
+        for (paths, include, is_accepted) in [
+            (["a.csv", "a.csv.gz"], "", false),
+            (["a.csv.gz", "a.csv.zst"], "a.*", false),
+            (["a.csv", "a.csv.gz"], "*.csv *.csv.gz", true),
+            (["a.csv", "b/a.csv.gz"], "", true),
+        ] {
+            let include: Vec<String> = include.split_whitespace().map(str::to_owned).collect();
+            let result = refuse_compressed_copies(&include, &paths.map(|path| Entry::at(path.into())));
+            assert_eq!(result.is_ok(), is_accepted, "{paths:?}");
         }
     }
 

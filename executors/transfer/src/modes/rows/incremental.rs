@@ -14,7 +14,7 @@
 //! After it has read all rows again, a load makes the next load's comparison itself. If even that fails, reading all
 //! rows once more would not help, so later loads do without the checksum.
 //!
-//! Where that is not possible, the load says so, and only row counts remain. They show late inserts, but no updates:
+//! Where that is not possible, only row counts remain. They show late inserts, but no updates:
 //!
 //! 1. The load has skipped more rows than expected. Say that the last load saw 1,000 rows, 990 of them before
 //!    11:50. If the source now has 1,021 rows and 30 are read, then 991 were skipped, so one arrived late.
@@ -23,22 +23,25 @@
 //! Both are needed. An update that moves an old row into the range hides a late row from the first check, and
 //! another writer to the destination hides it from the second.
 //!
+//! A load that passes its check has replaced only its own rows. For the other loads, see [`overlap`].
+//!
 //! `Window` tracks the values during one read, and `Increment` handles the stored watermark and the checks.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use berth_transfer_spec::Store;
-
-use super::advise;
 use super::load::Load;
+use super::overlap::{self, Announcement, KeySample};
 use super::tally::{Stored, Tally, Versions};
 use super::transform::Mask;
+use super::{clear_text, verify};
 use crate::canonical::Canonical as _;
 use crate::copy::Summary;
 use crate::error::{self, Error};
 use crate::spec::options::{Lookback, Options, Verify};
 use crate::spec::{Connection, TransferSpec};
-use crate::table::checkpoint::{self, Checkpoint, Watermark};
+use crate::table::checkpoint::{self, Checkpoint, Overwrite, Watermark};
 use crate::table::column::{Column, Kind};
 use crate::table::rows::Row;
 use crate::table::value::number::Decimal;
@@ -78,6 +81,32 @@ pub(super) struct Window {
     rows_above: u64,
     /// Number of rows at each of the highest positions. Rows with NULL, which every load reads, are at `i128::MAX`.
     recent: BTreeMap<i128, u64>,
+    /// If set, a read yields only the rows up to this position.
+    until: Option<i128>,
+    /// Receives the untransformed key of each row.
+    pub(super) source_key: SourceKey,
+}
+
+/// The source's own values of the columns that the key of the row read last is derived from. Clones follow the same
+/// reader.
+#[derive(Debug, Clone, Default)]
+pub(super) struct SourceKey {
+    indexes: Vec<usize>,
+    values: Rc<RefCell<Row>>,
+}
+
+impl SourceKey {
+    pub(super) fn new(indexes: Vec<usize>) -> SourceKey {
+        SourceKey { indexes, values: Rc::default() }
+    }
+
+    pub(super) fn take(&self) -> Row {
+        self.values.take()
+    }
+
+    fn set(&self, row: &Row) {
+        self.values.replace(self.indexes.iter().map(|index| row[*index].clone()).collect());
+    }
 }
 
 impl Window {
@@ -121,6 +150,8 @@ impl Window {
             rows: 0,
             rows_above: 0,
             recent: BTreeMap::new(),
+            until: None,
+            source_key: SourceKey::default(),
         }))
     }
 
@@ -157,9 +188,19 @@ impl Window {
         self.previous.is_some()
     }
 
-    /// Records the position of a row that was read.
-    pub(super) fn observe(&mut self, row: &Row) {
+    /// Returns the window of the rows that earlier loads have written, and that have not changed since.
+    fn loaded(&self) -> Window {
+        Window { previous: None, until: self.previous, ..self.clone() }
+    }
+
+    /// Records the position of a row that was read. Returns `false` if the row is not wanted.
+    pub(super) fn admit(&mut self, row: &Row) -> bool {
         let position = row[self.index].as_deref().and_then(|text| self.parse(text));
+        if let Some(until) = self.until {
+            return position.is_some_and(|position| position <= until);
+        }
+
+        self.source_key.set(row);
         let counted_at = if row[self.index].is_none() { Some(i128::MAX) } else { position };
         self.count_recent(counted_at);
         self.rows += 1;
@@ -167,6 +208,7 @@ impl Window {
 
         // A value in the future must not become the watermark.
         self.newest = self.newest.max(position.filter(|position| *position <= self.limit));
+        true
     }
 
     /// Counts a row if the next load may read it again, and forgets the lowest position once that is too old.
@@ -227,6 +269,19 @@ fn parse_number(text: &str) -> Option<i128> {
 
 /// Identifies a load by everything that decides which rows and values it writes. When any of
 /// that changes, the load has no watermark and reads all rows again.
+fn watermark_id(spec: &TransferSpec) -> Result<String, Error> {
+    let Options { transforms, run_values, .. } = &spec.options;
+    let id = load_id(spec)?;
+    if transforms.add.is_empty() {
+        return Ok(id);
+    }
+
+    // A row keeps the values that name the run which has loaded it.
+    let added = transforms.add.iter().map(|(name, value)| (name, run_values.get(name).unwrap_or(value)));
+    Ok(checkpoint::id(&(id, added.collect::<BTreeMap<_, _>>())))
+}
+
+/// Returns a digest of the source and of the options that decide its rows' values, other than `add`.
 pub(super) fn load_id(spec: &TransferSpec) -> Result<String, Error> {
     let Options { query, newer_by, transforms, casts, row_security, .. } = &spec.options;
     let (scheme, rest) = spec.from.split_once("://").unwrap_or_default();
@@ -234,7 +289,6 @@ pub(super) fn load_id(spec: &TransferSpec) -> Result<String, Error> {
     let source = (&spec.from, connection.require("endpoint").ok(), query, newer_by, row_security);
 
     let key = Mask::load(spec)?.map(|mask| mask.hash(&spec.from));
-    // The values of `add` are left out, because they often name the run.
     let values = (
         &transforms.extract,
         &transforms.lookups,
@@ -273,6 +327,10 @@ pub(super) struct Increment<'a> {
     audit: Option<Audit>,
     /// The watermark that has turned out to miss rows.
     abandoned: Option<Watermark>,
+    /// Another load may have replaced some of the rows up to the watermark.
+    is_contested: bool,
+    announcement: Option<Announcement>,
+    keys: KeySample,
 }
 
 impl<'a> Increment<'a> {
@@ -284,10 +342,7 @@ impl<'a> Increment<'a> {
         let options = &spec.options;
         let stored = checkpoint.all::<Watermark>()?;
 
-        // Do not count an append-only destination. Its records expire, and an update adds a record, so its
-        // size says nothing about missed rows.
-        let is_log = options.data_stream || Store::of(&spec.to) == Some(Store::Kafka);
-        let rows_before = if options.verify == Verify::None || is_log {
+        let rows_before = if options.verify == Verify::None || overlap::is_log(spec) {
             None
         } else if stored.is_empty() {
             Some(0)
@@ -295,20 +350,33 @@ impl<'a> Increment<'a> {
             Some(destination.count()?)
         };
 
-        // If the destination has shrunk, the lost rows may be those of any source, so no watermark can be trusted.
-        if let Some(rows) = rows_before
-            && stored.iter().any(|(_, watermark)| rows < watermark.destination_rows)
-        {
-            checkpoint.clear::<Watermark>();
+        if let Some(rows) = rows_before {
+            overlap::end_if_shrunk(checkpoint, rows)?;
         }
 
-        let id = load_id(spec)?;
+        let id = watermark_id(spec)?;
         let rows = checkpoint::id(&(&spec.from, &options.query));
         let next = Watermark { source: spec.from.clone(), rows, ..Watermark::default() };
-        end_rival_watermarks(checkpoint, &id, &next)?;
-
         let previous = checkpoint.get::<Watermark>(&id)?.filter(|watermark| !watermark.value.is_empty());
-        Ok(Increment { options, id, previous, next, rows_before, audit: None, abandoned: None })
+
+        let overwrite = checkpoint.get::<Overwrite>(Overwrite::ID)?;
+        let is_contested = !overlap::is_log(spec)
+            && previous.as_ref().is_some_and(|previous| {
+                previous.overwrite != overwrite || (previous.keys.is_none() && stored.len() > 1)
+            });
+
+        Ok(Increment {
+            options,
+            id,
+            previous,
+            next,
+            rows_before,
+            audit: None,
+            abandoned: None,
+            is_contested,
+            announcement: None,
+            keys: KeySample::default(),
+        })
     }
 
     pub(super) fn is_partial(&self) -> bool {
@@ -324,8 +392,8 @@ impl<'a> Increment<'a> {
     ///
     /// This is called before the source is opened, so the column's type is deduced from the watermark's text.
     pub(super) fn since(&self) -> Option<Since> {
-        // Reading back compares all rows.
-        if self.options.verify == Verify::ReadBack {
+        // These compare all rows.
+        if self.options.verify == Verify::ReadBack || self.is_contested {
             return None;
         }
 
@@ -432,6 +500,55 @@ impl<'a> Increment<'a> {
         Ok(None)
     }
 
+    /// Returns `true` if another load has changed some of the rows that earlier runs of this one have written.
+    pub(super) fn is_overwritten(
+        &self,
+        load: &mut Load<'_>,
+        destination: &mut dyn Destination,
+    ) -> Result<bool, Error> {
+        if !self.is_contested || !self.is_partial() {
+            return Ok(false);
+        }
+
+        progress::warn("comparing the older rows, because another load has written to the destination");
+        let of_run =
+            load.mapping.written_pairs().filter(|(from, _)| self.options.run_values.contains_key(&from.name));
+        let of_run: Vec<String> = of_run.map(|(_, to)| to.name.clone()).collect();
+
+        let loaded = load.source.window.as_ref().map(Window::loaded);
+        let window = std::mem::replace(&mut load.source.window, loaded);
+        let difference = verify::compare(load, destination, &of_run);
+        load.source.window = window;
+
+        match difference {
+            // The destination cannot be read, or not in this load's types.
+            Err(Error {
+                kind: error::Kind::AccessDenied | error::Kind::Invalid | error::Kind::Rejected,
+                ..
+            }) => Ok(true),
+            difference => Ok(difference?.missing > 0),
+        }
+    }
+
+    /// Updates what the checkpoint says about the rows of other loads, before this one writes.
+    pub(super) fn begin_writing(
+        &mut self,
+        load: &Load<'_>,
+        destination: &mut dyn Destination,
+        checkpoint: &mut Checkpoint,
+    ) -> Result<(), Error> {
+        if !self.is_partial() {
+            self.announcement = Announcement::make(load.spec, destination, checkpoint, Some(&self.id))?;
+        }
+
+        let hashes = self.previous.as_ref().and_then(|previous| previous.keys.clone()).unwrap_or_default();
+        self.keys = KeySample::new(load.mapping.written_pairs().map(|(_, to)| to), hashes);
+        self.next.masked = clear_text::masked_columns(load);
+
+        clear_text::forget_unmasked(load, checkpoint);
+        checkpoint.commit_ended_claims(destination)
+    }
+
     /// Returns the values that a checksum can cover, or why there are none.
     fn plan_audit(
         &self,
@@ -455,6 +572,7 @@ impl<'a> Increment<'a> {
 
     /// Records a converted row that is being written.
     pub(super) fn observe(&mut self, row: &Row) {
+        self.keys.add(row);
         if let Some(Audit::Checksum { versions, written, .. }) = &mut self.audit {
             written.add(versions, row);
         }
@@ -505,11 +623,10 @@ impl<'a> Increment<'a> {
         }
 
         let column = self.options.newer_by.as_deref().unwrap_or_default();
-        let warning = format!(
+        spec.report.notice(format_args!(
             "this load cannot see a change whose `{column}` is older than the lookback, because {reason}; schedule \
              a merge without `newer_by` too"
-        );
-        advise(spec, &warning);
+        ));
     }
 
     /// Computes the next watermark and its counts after the rows were written. Returns a reason if the load
@@ -588,24 +705,24 @@ impl<'a> Increment<'a> {
         Ok(None)
     }
 
-    pub(super) fn save(&self, checkpoint: &mut Checkpoint) {
-        checkpoint.put(&self.id, &self.next);
-    }
-}
-
-/// Makes other loads read all rows again if the load `id` may overwrite theirs, as between an edit and its rollback.
-///
-/// That is certain for the same rows with other options. Other queries of the same source may well select other rows,
-/// such as one region each, so they are affected only by the first load of a new query.
-fn end_rival_watermarks(checkpoint: &mut Checkpoint, id: &str, own: &Watermark) -> Result<(), Error> {
-    let is_first = checkpoint.get::<Watermark>(id)?.is_none();
-    for (other_id, other) in checkpoint.all::<Watermark>()? {
-        let is_rival = other.rows == own.rows || (is_first && other.source == own.source);
-        if is_rival && other_id != id {
-            checkpoint.put(&other_id, &Watermark { value: String::new(), ..other });
+    /// Returns the checkpoint to commit with the `written` rows.
+    pub(super) fn save(
+        &mut self,
+        destination: &mut dyn Destination,
+        checkpoint: &Checkpoint,
+        written: u64,
+    ) -> Result<Checkpoint, Error> {
+        let mut checkpoint = checkpoint.clone();
+        if let Some(announcement) = self.announcement.take() {
+            announcement.settle(destination, &mut checkpoint, written)?;
         }
+
+        self.next.overwrite = checkpoint.get(Overwrite::ID)?;
+        self.next.keys = Some(std::mem::take(&mut self.keys.hashes));
+        overlap::end_overlapping(&mut checkpoint, &self.next)?;
+        checkpoint.put(&self.id, &self.next);
+        Ok(checkpoint)
     }
-    Ok(())
 }
 
 /// Looks up the rows of the source's window. Returns `None` if the destination refuses a key; writing the rows shows
@@ -666,7 +783,7 @@ mod tests {
             let mut window =
                 Window::new(&options.unwrap(), &[Column { kind, ..Column::text("at") }]).unwrap().unwrap();
             assert_eq!(window.start(now), None);
-            values.iter().for_each(|value| window.observe(&vec![Some((*value).to_owned())]));
+            assert!(values.iter().all(|value| window.admit(&vec![Some((*value).to_owned())])));
             window.resume(Some(&window.watermark()));
             assert_eq!(window.start(now).as_deref(), start, "{values:?}");
         }

@@ -16,13 +16,15 @@
 use std::path::Path;
 
 use berth_transfer_spec::Store;
+use berth_transfer_spec::cast::Excess;
 use jiff::Timestamp;
 use tracing::debug;
 
 use super::incremental::Increment;
 use super::mapping::{self, Mapping, Purpose};
+use super::overlap::{self, Announcement};
 use super::source::{self, Input, RowSource};
-use super::{deletions, fields, verify};
+use super::{clear_text, deletions, fields, verify};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::format::hive;
@@ -30,7 +32,7 @@ use crate::modes::stream;
 use crate::spec::options::{RowsMode, Verify};
 use crate::spec::{TransferSpec, location};
 use crate::store::Source;
-use crate::table::checkpoint::{self, Checkpoint, Position, Receipt, Watermark};
+use crate::table::checkpoint::{self, Checkpoint, Masked, Position, Receipt, Watermark};
 use crate::table::column::{self, Column};
 use crate::table::rejected::RejectedRows;
 use crate::table::rows::{Row, Rows};
@@ -96,9 +98,10 @@ fn load(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summar
     }
 
     let mut increment = Increment::new(spec, destination, &mut checkpoint)?;
+    let mut checkpoint = Some(checkpoint);
     // This runs at most twice, because the second pass reads all rows.
     loop {
-        match load_increment(spec, destination, checkpoint.clone(), &mut increment)? {
+        match load_increment(spec, destination, &mut checkpoint, &mut increment)? {
             Pass::Committed(summary) => return Ok(summary),
             Pass::Incomplete(cause) => progress::warn(&format!("reading all rows, because {cause}")),
         }
@@ -120,10 +123,11 @@ fn add_receipt(spec: &TransferSpec, checkpoint: &mut Checkpoint, id: &str) -> Re
     let evicted_recent = evicted_time.is_some_and(|time| time > now - RETRY_HORIZON);
     let is_retry = task::attempt().is_some_and(|attempt| attempt > 1);
     if evicted_recent && is_retry {
-        spec.report.warn(format_args!(
-            "{} remembers only its last {MAX_RECEIPTS} appends, so an earlier attempt may have appended these rows too",
-            spec.to
-        ));
+        let cause = format!(
+            "it remembers only its last {MAX_RECEIPTS} appends, so an earlier attempt may have added these rows"
+        );
+        let remedy = "if it lacks them, run the task again with `berth run retry --from`";
+        return Err(Error::new(Kind::Rejected, format!("cannot append to {}: {cause}; {remedy}", spec.to)));
     }
 
     checkpoint.put(id, &Receipt(now));
@@ -135,22 +139,21 @@ fn load_all(
     destination: &mut dyn Destination,
     mut checkpoint: Option<Checkpoint>,
 ) -> Result<Summary, Error> {
-    // Through a connector, writing a checkpoint can conflict or be unsupported. That must not fail a load that needs
-    // no checkpoint, so such a load stores the source's field names separately, after its commit.
-    let defers_fields = checkpoint.is_none() && Store::of(&spec.to).is_some_and(Store::has_connector);
+    let is_required = checkpoint.is_some();
     let files = source::file_source(spec)?;
     let mut load =
         Draft::open(spec, files.as_deref(), destination, &mut checkpoint, None)?.prepare(destination)?;
-    let deferred = if defers_fields { checkpoint.take() } else { None };
 
     if let Some(checkpoint) = &mut checkpoint {
         if spec.options.rows == RowsMode::Replace {
             checkpoint.clear::<Watermark>();
+            checkpoint.clear::<Masked>();
             checkpoint.clear::<Position>();
         }
         stream::advance(spec, destination, checkpoint)?;
     }
 
+    let announcement = load.announce(destination, &mut checkpoint)?;
     let mut summary = load.write(destination)?;
     load.report()?;
     // Verify before the commit if the destination can show uncommitted rows, so that a mismatch is rolled
@@ -159,14 +162,32 @@ fn load_all(
         load.read_back(destination, &mut summary)?;
     }
 
+    // Through a connector, writing a checkpoint can conflict or be unsupported. That must not fail a load that needs
+    // no checkpoint, so such a load commits its rows on their own.
     debug!("committing");
-    destination.commit(checkpoint.map(Checkpoint::into_update))?;
+    let is_deferred = !is_required && Store::of(&spec.to).is_some_and(Store::has_connector);
+    if is_deferred {
+        destination.commit(None)?;
+    }
+
+    load.settle(destination, checkpoint.as_mut(), announcement, &summary)?;
+    let checkpoint = checkpoint.filter(|checkpoint| is_required || checkpoint.has_changes());
+    let (deferred, checkpoint) = if is_deferred { (checkpoint, None) } else { (None, checkpoint) };
+    if !is_deferred {
+        destination.commit(checkpoint.map(Checkpoint::into_update))?;
+    }
     if !summary.is_verified {
         load.read_back(destination, &mut summary)?;
     }
 
-    if let Some(recalled) = deferred {
-        fields::store(spec, destination, &recalled)?;
+    // Only a merge can leave an old value behind.
+    if let Some(Err(error)) = deferred.map(|checkpoint| checkpoint.commit_alone(destination))
+        && spec.options.rows == RowsMode::Merge
+        && load.source.columns().iter().any(|column| column.field.is_some())
+    {
+        spec.report.limitation(format_args!(
+            "the rows were written, but a field that later documents lack will keep its values: {error}"
+        ));
     }
     Ok(summary)
 }
@@ -181,11 +202,10 @@ enum Pass {
 fn load_increment(
     spec: &TransferSpec,
     destination: &mut dyn Destination,
-    checkpoint: Checkpoint,
+    checkpoint: &mut Option<Checkpoint>,
     increment: &mut Increment<'_>,
 ) -> Result<Pass, Error> {
-    let mut checkpoint = Some(checkpoint);
-    let mut load = match Draft::open(spec, None, destination, &mut checkpoint, increment.since()) {
+    let mut load = match Draft::open(spec, None, destination, checkpoint, increment.since()) {
         Err(error) if error.kind == Kind::Invalid && increment.is_partial() => {
             return Ok(Pass::Incomplete("the newest rows do not have the expected columns"));
         }
@@ -202,11 +222,13 @@ fn load_increment(
         return Ok(Pass::Incomplete(cause));
     }
 
-    // If watermarks were found invalid because the destination has lost rows, store that before writing.
-    // After a crash, the new rows could hide the loss, and the old watermarks would be trusted again.
-    if let Some(checkpoint) = &mut checkpoint {
-        checkpoint.commit_ended_watermarks(destination)?;
+    if increment.is_overwritten(&mut load, destination)? {
+        return Ok(Pass::Incomplete("another load has changed its rows"));
     }
+
+    let checkpoint =
+        checkpoint.as_mut().ok_or_else(|| Error::invalid("the destination has no checkpoint"))?;
+    increment.begin_writing(&load, destination, checkpoint)?;
     let mut summary = load.write_observed(destination, &mut |row| increment.observe(row))?;
     load.report()?;
     if let Some(cause) = increment.finish(&mut load, destination, &summary)? {
@@ -220,11 +242,16 @@ fn load_increment(
         result => result?,
     }
 
-    if let Some(checkpoint) = &mut checkpoint {
-        increment.save(checkpoint);
+    let mut next = increment.save(destination, checkpoint, summary.rows.unwrap_or_default())?;
+    match clear_text::ensure_none(&load, destination, Some(&mut next)) {
+        Err(error) if error.kind == Kind::Rejected && increment.is_partial() => {
+            return Ok(Pass::Incomplete("a masked column has clear text"));
+        }
+        result => result?,
     }
+
     debug!("committing");
-    destination.commit(checkpoint.map(Checkpoint::into_update))?;
+    destination.commit(Some(next.into_update()))?;
     increment.report_limits(spec);
     Ok(Pass::Committed(summary))
 }
@@ -336,6 +363,49 @@ impl<'a> Load<'a> {
         Ok(Load { spec, mapping: Mapping::new(spec, destination, source.columns(), stored)?, source })
     }
 
+    /// Updates what the checkpoint says about the rows of other loads, before one without `newer_by` writes. If
+    /// `checkpoint` is `None`, it is read where possible.
+    pub(super) fn announce(
+        &self,
+        destination: &mut dyn Destination,
+        checkpoint: &mut Option<Checkpoint>,
+    ) -> Result<Option<Announcement>, Error> {
+        // A replacement discards the checkpoint with the rows.
+        let spec = self.spec;
+        if spec.options.rows == RowsMode::Replace
+            || overlap::is_log(spec)
+            || Store::of(&spec.to).is_some_and(Store::has_files)
+        {
+            return Ok(None);
+        }
+
+        if checkpoint.is_none() {
+            let records_masks =
+                spec.options.rows == RowsMode::Merge && !spec.options.transforms.mask.is_empty();
+            *checkpoint = Checkpoint::read_if_permitted(destination, records_masks)?;
+        }
+        let Some(checkpoint) = checkpoint else { return Ok(None) };
+
+        let announcement = Announcement::make(spec, destination, checkpoint, None)?;
+        clear_text::forget_unmasked(self, checkpoint);
+        checkpoint.commit_ended_claims(destination)?;
+        Ok(announcement)
+    }
+
+    /// Completes [`Load::announce`] once the rows are written, and fails if a masked column has clear text.
+    pub(super) fn settle(
+        &self,
+        destination: &mut dyn Destination,
+        mut checkpoint: Option<&mut Checkpoint>,
+        announcement: Option<Announcement>,
+        summary: &Summary,
+    ) -> Result<(), Error> {
+        if let Some((announcement, checkpoint)) = announcement.zip(checkpoint.as_deref_mut()) {
+            announcement.settle(destination, checkpoint, summary.rows.unwrap_or_default())?;
+        }
+        clear_text::ensure_none(self, destination, checkpoint)
+    }
+
     /// Imports the rows, and compares their number with the source's own count.
     pub(super) fn write(&mut self, destination: &mut dyn Destination) -> Result<Summary, Error> {
         self.write_observed(destination, &mut |_| {})
@@ -386,7 +456,7 @@ impl<'a> Load<'a> {
     ) -> Result<(), Error> {
         if self.spec.options.verify == Verify::ReadBack {
             debug!("reading the rows back");
-            let difference = verify::compare(self, destination)?;
+            let difference = verify::compare(self, destination, &[])?;
             verify::ensure_match(self.spec, &difference, summary.rejected_rows)?;
             summary.is_verified = true;
             summary.data_version = difference.data_version;
@@ -398,9 +468,16 @@ impl<'a> Load<'a> {
         let columns = self.mapping.written_columns();
         let mut rejected = RejectedRows::new(self.spec.options.bad_rows, Path::new(""));
         rejected.set_columns(&column::names(&columns));
+
+        let options = &self.spec.options;
+        let rounded = self.mapping.written_pairs().filter(|(from, to)| {
+            let cast = options.cast(&to.name).or(options.cast(&from.name));
+            cast.is_some_and(|cast| cast.excess == Some(Excess::Round))
+        });
         Import {
-            rows: self.spec.options.rows,
+            rows: options.rows,
             columns,
+            rounded: rounded.map(|(_, to)| to.name.clone()).collect(),
             deletions: Deletions::default(),
             stream: self.spec.batch.as_ref().map(|batch| batch.id.clone()),
             origin: self.source.origin.clone(),

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 
 use super::load::{self, Load};
 use super::source::{self, Input, RowSource};
-use super::{advise, columns_of, destination_table, mapping, split, sql};
+use super::{columns_of, destination_table, mapping, split, sql};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::report::Report;
@@ -81,10 +81,9 @@ fn report_surplus_tables(spec: &TransferSpec, names: &[String], to: &mut dyn Sql
     for Object { name, kind } in objects {
         let is_selected = kind == schema::TABLE && filter.matches_path(&name) && !table::is_internal(&name);
         if is_selected && !names.contains(&name) {
-            let warning = format!(
+            spec.report.notice(format_args!(
                 "table `{name}` is kept at the destination, but the source does not have it; `exclude` it, or drop it"
-            );
-            advise(spec, &warning);
+            ));
         }
     }
     Ok(())
@@ -269,8 +268,9 @@ fn prepare(
             spec.report.skipped(format_args!("{extra} of `{name}`"), "only keys and indexes are copied");
         }
         if let Some(engine) = &definition.unversioned_engine {
-            spec.report
-                .warn(format_args!("table `{name}` is not read from the snapshot, because it uses {engine}"));
+            spec.report.limitation(format_args!(
+                "table `{name}` is not read from the snapshot, because it uses {engine}"
+            ));
         }
     }
 

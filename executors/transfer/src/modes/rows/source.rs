@@ -156,13 +156,14 @@ impl TableInput {
 
             let mut number = 0;
             consume(&mut || {
-                let Some(row) = from.next_checked().map_err(Error::from_read)? else { return Ok(None) };
-                number += 1;
-                origin.set("", number);
-                if let Some(window) = window.as_mut() {
-                    window.observe(&row);
+                while let Some(row) = from.next_checked().map_err(Error::from_read)? {
+                    number += 1;
+                    origin.set("", number);
+                    if window.as_mut().is_none_or(|window| window.admit(&row)) {
+                        return Ok(Some(row));
+                    }
                 }
-                Ok(Some(row))
+                Ok(None)
             })
         };
 
@@ -364,22 +365,21 @@ impl<'a> RowSource<'a> {
         self.count().map(Some)
     }
 
-    /// Warns if `read` differs from the result of [`RowSource::expected_rows`], unless concurrent writes explain it.
+    /// Fails if `read` differs from the result of [`RowSource::expected_rows`], unless concurrent writes explain it.
     pub(super) fn check_rows(&mut self, expected: Option<u64>, read: u64) -> Result<(), Error> {
-        let Some(before) = expected else { return Ok(()) };
-        if before == read {
+        let Some(before) = expected.filter(|before| *before != read) else { return Ok(()) };
+
+        // Not every SQL table has a snapshot, so this is not the remembered count.
+        let after = self.table()?.count()?;
+        if (before.min(after)..=before.max(after)).contains(&read) {
             return Ok(());
         }
 
-        let after = self.count()?;
-        let plausible = before.min(after)..=before.max(after);
-        if !plausible.contains(&read) {
-            self.spec.report.warn(format_args!(
-                "{read} rows were read, but {} counts {after}",
-                location::masked(&self.spec.from)
-            ));
-        }
-        Ok(())
+        let from = location::masked(&self.spec.from);
+        let remedy = "run it again while the source is not written to, or set `verify: none`";
+        let message =
+            format!("cannot read all of {from}: {read} rows were read, but it counts {after}; {remedy}");
+        Err(Error::new(Kind::Rejected, message))
     }
 
     /// Passes the rows to `consume`, and those that cannot be parsed or transformed to `rejected`.

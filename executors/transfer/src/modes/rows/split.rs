@@ -32,7 +32,7 @@ use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::options::{MAX_SPLITS, Options, Shard, Verify};
-use crate::table::column::{self, Column};
+use crate::table::checkpoint::Checkpoint;
 use crate::table::{Layout, SqlTable};
 use crate::task::{self, progress, shutdown};
 use store::{End, Marker, Plan, PlanStore, Receipt, State};
@@ -201,6 +201,8 @@ fn start<'a>(
         let layout = layout(&load.source, store.table)?;
         let tasks = identity.shard.count;
         let count = spec.options.splits.unwrap_or(tasks.saturating_mul(SPLITS_PER_TASK).min(MAX_SPLITS));
+        // Without a snapshot, concurrent writes explain any number of rows between this count and the last one.
+        let rows = if load.source.has_checksums() { None } else { load.source.expected_rows()? };
         let table = load.source.splittable()?;
         let splits = table.plan(count)?.map_or(vec![None], |splits| splits.into_iter().map(Some).collect());
 
@@ -212,6 +214,7 @@ fn start<'a>(
             time,
             tasks,
             splits,
+            rows,
             shared: table.share()?,
             has_created_table,
             absent_fields,
@@ -293,7 +296,7 @@ impl<'a, 't> Worker<'a, 't> {
         let spec = self.load.spec;
         if self.plan.splits == [None] {
             let cause = "it has no index on a suitable column, or its connector cannot split it";
-            spec.report.warn(format_args!("one task reads all of {}: {cause}", spec.from));
+            spec.report.limitation(format_args!("one task reads all of {}: {cause}", spec.from));
         }
         spec.report.ensure_exact()?;
 
@@ -381,12 +384,11 @@ impl<'a, 't> Worker<'a, 't> {
 
     /// Limits the source to a split, and returns its checksum in this task's snapshot.
     fn select(&mut self, number: usize) -> Result<Option<String>, Error> {
-        let options = &self.load.spec.options;
         let source = &mut self.load.source;
-        let columns = checked_columns(options, &source.input.columns());
+        let columns = source.input.columns();
         let table = source.splittable()?;
         table.select_split(self.plan.splits[number].as_deref())?;
-        if columns.is_empty() { Ok(None) } else { table.checksum(&columns) }
+        if is_checked(&self.load.spec.options) { table.checksum(&columns) } else { Ok(None) }
     }
 
     /// Publishes the staged rows, unless another task is doing so or has done so.
@@ -413,7 +415,7 @@ impl<'a, 't> Worker<'a, 't> {
     /// Makes a staged split consistent with this task's snapshot: reads it again if it came from another
     /// snapshot and its checksum has changed.
     ///
-    /// Otherwise, a row whose key has changed between the snapshots could be in two splits, or in none.
+    /// Otherwise, the copy could have half of a transaction, and a row whose key has changed twice or not at all.
     fn reconcile(&mut self, number: usize, marker: Marker) -> Result<Marker, Error> {
         if marker.snapshot == self.snapshot || self.select(number)? == marker.checksum {
             return Ok(marker);
@@ -425,7 +427,7 @@ impl<'a, 't> Worker<'a, 't> {
         progress::note("publishing the rows");
         let rows = markers.iter().map(|marker| marker.rows).fold(0, u64::saturating_add);
         self.load.source.splittable()?.select_split(None)?;
-        self.report_changes(rows)?;
+        self.check_source(rows)?;
 
         let Worker { load, store, identity, .. } = self;
         for (index, count) in load.counters().enumerate() {
@@ -433,10 +435,13 @@ impl<'a, 't> Worker<'a, 't> {
         }
 
         let staged: Vec<String> = (0..markers.len()).map(|number| store.staging_table(number)).collect();
+        let mut checkpoint = None;
+        let announcement = load.announce(store.table, &mut checkpoint)?;
         let mut summary = load.write_staged(store.table, &staged, rows)?;
         load.spec.report.include("", &self.plan.report);
         load.report()?;
         load.read_back(store.table, &mut summary)?;
+        load.settle(store.table, checkpoint.as_mut(), announcement, &summary)?;
 
         let bytes = markers.iter().map(|marker| marker.bytes).fold(0, u64::saturating_add);
         let receipt =
@@ -445,29 +450,27 @@ impl<'a, 't> Worker<'a, 't> {
             store.put_receipt(run, &receipt)?;
         }
         store.put_end(&End::Published)?;
-        store.table.commit_transaction()?;
+        store.table.commit(checkpoint.map(Checkpoint::into_update))?;
         Ok(receipt)
     }
 
-    /// Reports why the staged rows may differ from the source's present ones.
-    fn report_changes(&mut self, rows: u64) -> Result<(), Error> {
-        let TransferSpec { from, options, report, .. } = self.load.spec;
+    /// Fails unless the number of staged rows is that of the source, and reports if they may be old.
+    fn check_source(&mut self, rows: u64) -> Result<(), Error> {
+        let TransferSpec { options, report, .. } = self.load.spec;
         let source = &mut self.load.source;
-        if options.verify != Verify::None {
-            let count = source.count()?;
-            if count != rows {
-                report.warn(format_args!(
-                    "{from} has changed during the load, and has {count} rows instead of {rows}"
-                ));
-            }
-        }
+        let expected = match self.plan.rows {
+            Some(planned) => Some(planned),
+            None => source.expected_rows()?,
+        };
+        source.check_rows(expected, rows)?;
 
-        // Outside a job, the user may resume a load much later, whereas a run's retries follow closely. Warn
-        // that the earlier splits may be outdated, unless reconciling has compared all of their values.
-        let is_current = checks_values(options) && self.snapshot.is_some();
+        // Outside a job, the user may resume a load much later, whereas a run's retries follow closely.
+        let is_current = is_checked(options) && self.snapshot.is_some();
         if self.identity.run.is_none() && self.has_resumed && !is_current {
             let time = &self.plan.time;
-            report.warn(format_args!("this continues a load of {time}, so later updates may be missing"));
+            report.limitation(format_args!(
+                "this continues a load of {time}, whose finished splits are not read again"
+            ));
         }
         Ok(())
     }
@@ -507,21 +510,7 @@ impl<'a, 't> Worker<'a, 't> {
     }
 }
 
-/// Returns `true` if all values must be from one snapshot, and not only the keys.
-fn checks_values(options: &Options) -> bool {
-    options.verify == Verify::ReadBack || options.exact
-}
-
-/// Returns the columns in which the published rows must equal one snapshot of the source.
-fn checked_columns(options: &Options, columns: &[Column]) -> Vec<Column> {
-    if checks_values(options) {
-        return columns.to_vec();
-    }
-    if options.verify == Verify::None {
-        return Vec::new();
-    }
-
-    // Without a primary key, only all of its values identify a row.
-    let has_key = !column::primary_key(columns).is_empty();
-    columns.iter().filter(|column| !has_key || column.key_position.is_some()).cloned().collect()
+/// Returns `true` if the published rows must equal one snapshot of the source.
+fn is_checked(options: &Options) -> bool {
+    options.verify != Verify::None || options.exact
 }

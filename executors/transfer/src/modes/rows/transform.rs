@@ -40,6 +40,13 @@ const MASK_BYTES: usize = 16;
 pub(super) struct Mask(hmac::Key);
 
 impl Mask {
+    /// A regular expression for the values that are no clear text.
+    pub(super) const HASH_OR_EMPTY: &str = "^([0-9a-f]{32})?$";
+
+    pub(super) fn is_hash(value: &str) -> bool {
+        value.len() == 2 * MASK_BYTES && value.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+    }
+
     /// Reads the key. Returns `None` if the spec masks nothing.
     pub(super) fn load(spec: &TransferSpec) -> Result<Option<Mask>, Error> {
         if spec.options.transforms.mask.is_empty() {
@@ -161,6 +168,24 @@ impl<'a> Transformer<'a> {
             Some(_) | None => return,
         }
         self.is_identity = false;
+    }
+
+    /// Returns the index of the source's column from which an output column is derived, unless that is a constant.
+    pub(super) fn source_of(&self, name: &str) -> Option<usize> {
+        let position = self.columns.iter().position(|column| column.name == name)?;
+        let (Origin::Column(mut index) | Origin::Masked(mut index)) = self.origins[position] else {
+            return None;
+        };
+
+        // A lookup may be by a column of an earlier one.
+        let mut start = self.inputs.len();
+        for (table, by) in self.lookups.iter().rev() {
+            start -= table.columns.len();
+            if index >= start {
+                index = *by;
+            }
+        }
+        Some(index)
     }
 
     pub(super) fn absent_fields(&self) -> Vec<String> {

@@ -97,7 +97,7 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
         return Ok(count);
     }
 
-    let difference = compare(&mut load, destination)?;
+    let difference = compare(&mut load, destination, &[])?;
     ensure_match(spec, &difference, spec.options.bad_rows)?;
     let Difference { matching, missing, .. } = difference;
     spec.report.skipped_many(
@@ -109,16 +109,23 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
     Ok(matching)
 }
 
-/// Reads the source and the destination, and compares them.
-pub(super) fn compare(load: &mut Load<'_>, destination: &mut dyn Destination) -> Result<Difference, Error> {
+/// Reads the source and the destination, and compares all columns but the `ignored` ones.
+pub(super) fn compare(
+    load: &mut Load<'_>,
+    destination: &mut dyn Destination,
+    ignored: &[String],
+) -> Result<Difference, Error> {
     let rejected = RejectedRows::unlimited();
     let mut difference = if let ReadBack::Lookup(index) = destination.read_back() {
         let mut import = Import { rejected: rejected.clone(), ..load.import() };
         // Convert the rows exactly as for writing. A document's ID may be a digest of its text, so any other
         // spelling of a value would look up the wrong document.
-        load.with_rows(Purpose::Write, rejected.clone(), |next| index.compare(next, &mut import))?
+        load.with_rows(Purpose::Write, rejected.clone(), |next| index.compare(next, &mut import, ignored))?
     } else {
-        let columns = stored_columns(load, destination)?;
+        let mut columns = stored_columns(load, destination)?;
+        for column in &mut columns {
+            column.take_if(|column| ignored.contains(&column.name));
+        }
         let prepared = load.mapping.columns();
         let spec = load.spec;
         let mut digests = Digests::new()?;

@@ -32,6 +32,7 @@ mod checksum;
 mod connect;
 mod import;
 mod json;
+mod replace;
 mod schema;
 mod session;
 mod split;
@@ -70,6 +71,10 @@ const IS_JSON: &str = "EXISTS (SELECT 1 FROM information_schema.CHECK_CONSTRAINT
 const SYSTEM_VERSIONED: &str = "SELECT TABLE_NAME FROM information_schema.TABLES \
     WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND TABLE_TYPE = 'SYSTEM VERSIONED'";
 
+/// A query that finds a privilege if the account has it for all databases.
+const GLOBAL_PRIVILEGE: &str = "SELECT 1 FROM information_schema.USER_PRIVILEGES \
+    WHERE PRIVILEGE_TYPE = ? AND replace(GRANTEE, '''', '') = current_user()";
+
 /// Column metadata: name, type, collation, NOT NULL, position in the primary key (from 1), and whether the
 /// column is generated.
 type ColumnInfo = (String, String, Option<String>, bool, Option<u16>, bool);
@@ -105,6 +110,21 @@ pub(crate) fn is_column_name(name: &str) -> bool {
 
 fn quoted(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
+}
+
+fn has_timestamp(columns: &[Column]) -> bool {
+    columns.iter().any(|column| matches!(column.kind, column::Kind::TimestampTz(_)))
+}
+
+/// Fails for a column whose equal values a new one with a binary collation would tell apart.
+fn ensure_deterministic(column: &Column) -> Result<(), Error> {
+    let Some(collation) = column.collation.as_ref().filter(|collation| !collation.is_deterministic) else {
+        return Ok(());
+    };
+    Err(Error::invalid(format!(
+        "cannot keep the collation `{}` of `{}` in MySQL; create the table first, or choose a type in `types`",
+        collation.name, column.name
+    )))
 }
 
 /// Returns the condition for the rows of an incremental export.
@@ -229,6 +249,29 @@ impl Mysql {
 
         let is_derived = self.query.is_some() || import::find_in_catalog(self, import::VIEW)?.is_some();
         Ok(if is_derived { Timestamps::LocalTimes } else { Timestamps::Instants })
+    }
+
+    /// Runs statements that have literals for these columns. The session is in UTC meanwhile if one is a `timestamp`,
+    /// which can only be written in the session's zone, whose times are ambiguous when the clocks go back.
+    fn in_zone_of<T>(
+        &mut self,
+        columns: &[Column],
+        statements: impl FnOnce(&mut Mysql) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let Some(zone) = self.local_zone.clone().filter(|_| has_timestamp(columns)) else {
+            return statements(self);
+        };
+
+        self.execute("SET time_zone = '+00:00'")?;
+        let result = statements(self);
+        let restored = self.conn.exec_drop("SET time_zone = ?", (zone,)).map_err(|error| self.failed(&error));
+        result.and_then(|value| restored.map(|()| value))
+    }
+
+    /// Returns `true` if the account has a privilege everywhere, so that the catalog hides nothing that it covers.
+    fn has_global_privilege(&mut self, privilege: &str) -> Result<bool, Error> {
+        let found = self.conn.exec_first::<u8, _, _>(GLOBAL_PRIVILEGE, (privilege,));
+        Ok(found.map_err(|error| self.failed(&error))?.is_some())
     }
 
     /// Fails unless the account can read all columns. The catalog hides the others.
@@ -444,11 +487,13 @@ impl SqlTable for Mysql {
     }
 
     fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
+        columns.iter().try_for_each(ensure_deterministic)?;
         let declared = column::table_definition(columns, quoted, |column| self.column_definition(column));
         self.execute(&format!("CREATE TABLE {} ({declared}) {}", self.name(), self.table_options()))
     }
 
     fn add_column(&mut self, column: &Column) -> Result<(), Error> {
+        ensure_deterministic(column)?;
         let name = quoted(&column.name);
         let sql_type = types::to_sql(column, self.has_uuid);
         self.execute(&format!("ALTER TABLE {} ADD COLUMN {name} {sql_type} NULL", self.name()))
@@ -470,6 +515,15 @@ impl SqlTable for Mysql {
         checksum::below(self, terms, bound)
     }
 
+    fn count_mismatches(&mut self, column: &str, pattern: &str) -> Result<u64, Error> {
+        let text = format!("convert({} USING utf8mb4) COLLATE utf8mb4_bin", quoted(column));
+        let query = format!("SELECT count(*) FROM {} WHERE {text} NOT REGEXP ?", self.name());
+        self.conn
+            .exec_first(query, (pattern,))
+            .map(Option::unwrap_or_default)
+            .map_err(|error| self.failed(&error))
+    }
+
     fn write(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
         import::import(self, rows, options)
     }
@@ -480,7 +534,8 @@ impl SqlTable for Mysql {
         mut rows: Vec<Row>,
         report: &Report,
     ) -> Result<Vec<Row>, Error> {
-        for change in json::find_changes(self, columns, &rows, report)? {
+        for change in json::find_changes(self, columns, &rows)? {
+            json::report(&columns[change.column], report);
             rows[change.row][change.column] = Some(change.stored);
         }
         Ok(rows)

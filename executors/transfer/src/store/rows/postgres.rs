@@ -6,6 +6,7 @@
 //! rows from a given value on. An omission is something that the exported rows do not carry, such as large
 //! objects, and is reported to the user.
 
+use std::collections::HashMap;
 use std::io::{self, BufRead, Read, Write};
 
 use berth_transfer_spec::Store;
@@ -27,6 +28,7 @@ pub(crate) use session::Session;
 
 mod catalog;
 mod checksum;
+mod collation;
 mod connect;
 mod import;
 mod merge;
@@ -275,6 +277,12 @@ impl Postgres {
         Ok(messages.saturating_sub(1))
     }
 
+    /// Checks the name of a new column, and returns its type with its collation.
+    fn declare(&mut self, column: &Column) -> Result<String, Error> {
+        check_name(&column.name)?;
+        Ok(types::to_sql(column) + &collation::clause(self, column)?)
+    }
+
     fn ensure_table(&mut self, name: &str, columns: &str) -> Result<(), Error> {
         catalog::ensure_table(&mut self.client, name, columns).map_err(|error| self.failed(&error))
     }
@@ -400,17 +408,20 @@ impl SqlTable for Postgres {
     }
 
     fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
-        columns.iter().try_for_each(|column| check_name(&column.name))?;
+        let mut sql_types = HashMap::new();
+        for column in columns {
+            sql_types.insert(&column.name, self.declare(column)?);
+        }
+
         let declared = column::table_definition(columns, quoted, |column| {
-            types::to_sql(column) + if column.is_required { " NOT NULL" } else { "" }
+            format!("{}{}", sql_types[&column.name], if column.is_required { " NOT NULL" } else { "" })
         });
         self.execute(&format!("CREATE TABLE {} ({declared})", self.name))
     }
 
     fn add_column(&mut self, column: &Column) -> Result<(), Error> {
-        check_name(&column.name)?;
         let name = quoted(&column.name);
-        let sql_type = types::to_sql(column);
+        let sql_type = self.declare(column)?;
         self.execute(&format!("ALTER TABLE {} ADD COLUMN {name} {sql_type}", self.name))
     }
 
@@ -426,6 +437,11 @@ impl SqlTable for Postgres {
 
     fn checksum_below(&mut self, terms: &Terms, bound: &str) -> Result<u64, Error> {
         checksum::below(self, terms, bound)
+    }
+
+    fn count_mismatches(&mut self, column: &str, pattern: &str) -> Result<u64, Error> {
+        let condition = format!("{}::text COLLATE \"C\" !~ {}", quoted(column), literal(pattern));
+        self.query_count(&format!("SELECT count(*) FROM {} WHERE {condition}", self.name))
     }
 
     fn write(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {

@@ -589,7 +589,8 @@ fn inapplicable_rule(cast: &Cast, column: &Column) -> Option<&'static str> {
     let is_text = matches!(kind, Kind::Text(_) | Kind::Char(_));
     let has_date = kind.is_time() || kind == Kind::Date;
     let has_clock = kind.is_time() || matches!(kind, Kind::Time(_));
-    let rounds = kind.is_number() || has_clock || kind == Kind::Native;
+    let is_mysql_json = kind == Kind::Json && column.native_type_in("mysql").is_some();
+    let rounds = kind.is_number() || has_clock || kind == Kind::Native || is_mysql_json;
     let is_exact_number = matches!(kind, Kind::Int(_) | Kind::Decimal(_));
     let truncates = is_exact_number || has_date || has_clock || is_text || kind == Kind::Bytes;
 

@@ -475,3 +475,39 @@ fn merge_refuses_documents_that_it_would_duplicate() -> Result<()> {
     merge()?.expect(exit::INVALID, "a generated `_id`")?;
     fixture.python("assert db.t.count_documents({}) == 3 and db.t.find_one(1)['note'] == 'new'").map(drop)
 }
+
+#[test]
+fn incremental_load_notices_other_loads() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.workspace.write("spec/mask_key", "secret")?;
+    fixture.sql(
+        "CREATE TABLE people (id int PRIMARY KEY, mail text, at int); \
+         INSERT INTO people SELECT n, 'clear', n FROM generate_series(1, 50) n",
+    )?;
+    let merge = |options: &str| {
+        fixture.copy("pg://crm/people", "mongodb://docs/people", &format!("rows merge\n{options}"))
+    };
+    let masked = || merge("newer_by at\nlookback 0\nmask mail\nmask_key key");
+    let ensure_masked = || fixture.python("assert db.people.count_documents({'mail': 'clear'}) == 0");
+
+    masked()?.expect(exit::OK, "")?;
+    merge("id id\nquery SELECT * FROM people WHERE id = 7")?.expect(exit::OK, "")?;
+    masked()?.expect(exit::OK, "")?;
+    ensure_masked()?;
+
+    // Neither the same values nor other keys cause a full load.
+    merge("mask mail\nmask_key key")?.expect(exit::OK, "")?;
+    masked()?.expect_output("rows", 1)?;
+    for rows in [50, 1] {
+        merge("id id\nnewer_by at\nlookback 0\nquery SELECT -id AS id, at FROM people")?
+            .expect_output("rows", rows)?;
+        masked()?.expect_output("rows", 1)?;
+    }
+
+    merge("")?.expect(exit::OK, "")?;
+    fixture.sql("DELETE FROM people WHERE id = 1")?;
+    masked()?.expect(exit::REJECTED, "1 rows that this merge does not write")?;
+    fixture.python("db.people.delete_many({'mail': 'clear'})")?;
+    masked()?.expect(exit::OK, "")?;
+    ensure_masked().map(drop)
+}

@@ -4,6 +4,8 @@
 //! destination's map equal to the source's, and every other mode extends it with the source's. In particular, an
 //! incremental load must have the same result as a full merge.
 //!
+//! Another [`Writer`] merges rows with other notes into the same destination, under the same keys or under its own.
+//!
 //! The column `at` counts ticks, each of which is longer than the default lookback. The column `n` is text at the
 //! source and an integer at the destination, which rejects a row with other text and keeps its earlier version.
 
@@ -32,7 +34,7 @@ const COLUMN_TYPES: [(&str, &str); 5] = [
     ("bigint", "1700000000000 + 15000::bigint *"),
     ("numeric", "-500000.25 + 15000.5 *"),
 ];
-pub(super) const OUTCOMES: [&str; 7] = [
+pub(super) const OUTCOMES: [&str; 10] = [
     "replaced",
     "merged",
     "appended",
@@ -40,7 +42,12 @@ pub(super) const OUTCOMES: [&str; 7] = [
     "read only the changes",
     "found a late change",
     "rejected a row",
+    "another load overwrote rows",
+    "another load wrote its own keys",
+    "stayed incremental beside another load",
 ];
+/// The other writer's own keys are above this one.
+const OTHER_KEYS: i32 = 100_000;
 
 /// A store with the columns `id`, `at` and `note`, and its own client.
 pub(super) trait Destination {
@@ -75,7 +82,7 @@ impl Database {
         Ok(Some(Database(server)))
     }
 
-    fn connect(&self) -> Result<Client> {
+    pub(super) fn connect(&self) -> Result<Client> {
         let config = format!("host=127.0.0.1 port={} user=postgres", self.0.port);
         wait_for("PostgreSQL", || Client::connect(&config, NoTls).ok())
     }
@@ -135,6 +142,16 @@ pub(super) fn run(
          INSERT INTO source SELECT n, {from_tick} n, 'first' FROM generate_series(1, {FIRST_ROWS}) n"
     ))?;
 
+    let writer = Writer {
+        selection: history.random.pick(&[
+            Selection::All,
+            Selection::One,
+            Selection::Separate,
+            Selection::Separate,
+        ]),
+        is_incremental: !history.random.one_in(4),
+    };
+
     let mut world = World {
         history,
         workspace,
@@ -154,9 +171,14 @@ pub(super) fn run(
         has_misplaced_row: false,
         rejected: None,
         is_filtered: false,
+        writer,
+        has_separate_rows: false,
     };
     for _ in 0..RUNS {
         world.transfer()?;
+        if world.history.random.one_in(3) {
+            world.write_as_other()?;
+        }
         for _ in 0..world.history.random.below(4) {
             world.change_source()?;
         }
@@ -173,6 +195,22 @@ enum Mode {
     Append,
     Merge,
     Incremental,
+}
+
+/// A second load, which writes the source's notes in upper case.
+#[derive(Debug, Clone, Copy)]
+struct Writer {
+    selection: Selection,
+    is_incremental: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Selection {
+    All,
+    /// All rows under keys of its own, but row 50 under its usual one.
+    One,
+    /// All rows under keys of its own.
+    Separate,
 }
 
 struct World<'a> {
@@ -201,6 +239,9 @@ struct World<'a> {
     rejected: Option<i32>,
     /// Incremental loads leave out every seventh row.
     is_filtered: bool,
+    writer: Writer,
+    /// The other writer has loaded only its own keys since the last run.
+    has_separate_rows: bool,
 }
 
 impl World<'_> {
@@ -306,6 +347,44 @@ impl World<'_> {
         Ok(())
     }
 
+    /// Runs the other writer, and compares the destination with the model.
+    fn write_as_other(&mut self) -> Result<()> {
+        if self.has_misplaced_row {
+            return Ok(());
+        }
+
+        let Writer { selection, is_incremental } = self.writer;
+        let key = match selection {
+            Selection::All => "id".to_owned(),
+            Selection::One => format!("CASE id WHEN 50 THEN id ELSE id + {OTHER_KEYS} END"),
+            Selection::Separate => format!("id + {OTHER_KEYS}"),
+        };
+        let spec = format!(
+            "from pg://crm/source\nto {}\nrows merge\nid id\n{}\
+             query SELECT {key} AS id, at, upper(note) AS note, 0 AS n FROM source\n",
+            self.destination.url(),
+            if is_incremental { "newer_by at\n" } else { "" }
+        );
+        self.history.step(spec.replace('\n', ", "));
+        if self.history.random.one_in(6) {
+            self.kill(&spec)?;
+        }
+        self.workspace.run(&spec)?.expect(exit::OK, "")?.expect_output("warnings", "")?;
+
+        for (&id, note) in &self.source {
+            let is_shared = selection == Selection::All || (selection == Selection::One && id == 50);
+            self.copy.insert(if is_shared { id } else { id + OTHER_KEYS }, note.to_uppercase());
+        }
+        if selection == Selection::Separate {
+            self.history.count("another load wrote its own keys");
+            self.has_separate_rows = true;
+        } else {
+            self.history.count("another load overwrote rows");
+            self.may_read_all = true;
+        }
+        self.compare()
+    }
+
     /// Runs a transfer in some mode, and compares the destination with the model.
     fn transfer(&mut self) -> Result<()> {
         let mode = match self.history.random.below(12) {
@@ -336,7 +415,8 @@ impl World<'_> {
         }
 
         let run = run.expect(exit::OK, "")?;
-        ensure!(!run.stderr.contains("cannot see"), "{run:?}");
+        let warnings = run.output("warnings");
+        ensure!(warnings.is_empty() || warnings == "skipped 1 rows: see bad-rows.csv", "{run:?}");
         self.apply(mode);
         self.compare()?;
 
@@ -348,6 +428,7 @@ impl World<'_> {
         let may_lack_watermark = self.rejected.is_some() && (self.may_read_all || self.has_had_bad_value);
         self.may_read_all = !self.was_incremental || may_lack_watermark;
         self.has_late_change = false;
+        self.has_separate_rows = false;
         self.has_bad_watermark |= std::mem::take(&mut self.has_new_bad_value);
         Ok(())
     }
@@ -435,6 +516,9 @@ impl World<'_> {
     fn check_rows_read(&mut self, rows: usize) -> Result<()> {
         if rows < self.source.len() / 2 {
             self.history.count("read only the changes");
+            if self.has_separate_rows {
+                self.history.count("stayed incremental beside another load");
+            }
             // A killed attempt may have read all rows.
             self.has_bad_watermark |= self.may_read_all && self.has_had_bad_value;
             return Ok(());

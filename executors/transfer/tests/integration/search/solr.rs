@@ -26,6 +26,7 @@ const CASES: &[(&str, Case<SolrServer>)] = cases![
     rejected_batches_are_bisected,
     unique_key_is_never_overwritten,
     merge_refuses_documents_that_it_would_duplicate,
+    new_mask_is_refused_while_clear_text_remains,
     killed_loads_leave_nothing_missing_or_duplicated,
     errors_name_a_remedy,
     pages_are_joined_and_searchable,
@@ -284,5 +285,22 @@ fn merge_refuses_documents_that_it_would_duplicate(server: &SolrServer) -> Resul
     server.post("/foreign/update?commit=true", &json!([{ "id": "generated", "sku_i": 2 }]))?;
     merge()?.expect(exit::INVALID, "its document `generated` has the `sku_i` `2`")?;
     ensure!(server.count("foreign", "*:*")? == 3);
+    Ok(())
+}
+
+fn new_mask_is_refused_while_clear_text_remains(server: &SolrServer) -> Result<()> {
+    let workspace = server.workspace(&["masked"])?;
+    workspace.write("spec/mask_key", "secret")?;
+    workspace.write("both.csv", "id,mail_s\na,clear\nb,clear\n")?;
+    workspace.write("one.csv", "id,mail_s\na,clear\n")?;
+    let merge = |from: &str, options: &str| {
+        workspace.run(&format!("from {from}\nto solr://solr/masked\nrows merge\n{options}"))
+    };
+
+    merge("both.csv", "")?.expect(exit::OK, "")?;
+    merge("one.csv", "mask mail_s\nmask_key key\n")?
+        .expect(exit::REJECTED, "1 rows that this merge does not write")?;
+    merge("both.csv", "mask mail_s\nmask_key key\n")?.expect(exit::OK, "")?;
+    ensure!(server.count("masked", "mail_s:clear")? == 0);
     Ok(())
 }

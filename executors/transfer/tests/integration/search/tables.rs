@@ -165,3 +165,36 @@ pub(super) fn incremental_load_has_a_watermark_per_source(server: &SearchServer)
     workspace.run(spec)?.expect_output("rows", 2)?;
     Ok(())
 }
+
+pub(super) fn incremental_load_notices_other_loads(server: &SearchServer) -> Result<()> {
+    let Source { workspace, database } = Source::start(
+        server.workspace()?,
+        "CREATE TABLE people (id int PRIMARY KEY, mail text, at int);
+         INSERT INTO people SELECT n, 'clear', n FROM generate_series(1, 50) n",
+    )?;
+    workspace.write("spec/mask_key", "secret")?;
+    let merge = |options: &str| {
+        workspace.run(&format!("from pg://crm/people\nto es://search/people\nrows merge\n{options}"))
+    };
+    let masked = |day: u32| {
+        let run_values = r#"run_values {"day": "${run.date}"}"#;
+        merge(&format!("newer_by at\nlookback 0\nmask mail\nmask_key key\nadd day={day}\n{run_values}\n"))
+    };
+
+    masked(1)?.expect(exit::OK, "")?;
+    merge("id id\nquery SELECT * FROM people WHERE id = 7\n")?.expect(exit::OK, "")?;
+    masked(2)?.expect(exit::OK, "")?;
+    ensure!(server.count("people", "mail:clear")? == 0);
+
+    // A merge that writes the same values causes no full load.
+    merge("mask mail\nmask_key key\nadd day=3\n")?.expect(exit::OK, "")?;
+    masked(4)?.expect_output("rows", 1)?;
+
+    merge("")?.expect(exit::OK, "")?;
+    database.sql("DELETE FROM people WHERE id = 1")?;
+    masked(5)?.expect(exit::REJECTED, "1 rows that this merge does not write")?;
+    server.call("DELETE", "/people/_doc/1?refresh", &Value::Null)?;
+    masked(6)?.expect(exit::OK, "")?;
+    ensure!(server.count("people", "mail:clear")? == 0);
+    Ok(())
+}

@@ -36,6 +36,7 @@ pub(crate) fn transfer(lines: &str) -> Result<Document> {
             ("at_once", _) => transfer.attempt.concurrency = Some(text.parse()?),
             ("rerun", _) => transfer.attempt.rerun = text.parse()?,
             ("task", _) => transfer.attempt.backup = Some(serde_json::from_str(&text)?),
+            ("run_values", _) => transfer.attempt.run_values = serde_json::from_str(&text)?,
             ("share", _) => {
                 let (index, count) = text.split_once('/').context("a share has the form INDEX/COUNT")?;
                 transfer.attempt.shard = Some(Shard { index: index.parse()?, count: count.parse()? });

@@ -122,7 +122,8 @@ fn changes_to_documents_are_reported(servers: &Servers) -> Result<()> {
     }
 
     copy(repeated, "", exit::REJECTED, "several members with the same name")?;
-    copy(long, "exact true", exit::REJECTED, "altered column `doc`")?;
+    copy(long, "", exit::REJECTED, "cast: {doc: round}")?;
+    copy(long, "cast doc=round; exact true", exit::REJECTED, "altered column `doc`")?;
     servers.expect("shop", "SELECT json_length(doc) FROM amounts", "3")?;
-    copy(long, "verify read_back", exit::OK, "altered column `doc`").map(drop)
+    copy(long, "cast doc=round; verify read_back", exit::OK, "altered column `doc`").map(drop)
 }

@@ -390,11 +390,10 @@ fn rolled_back_edit_causes_a_full_load(servers: &Servers) -> Result<()> {
     query("id, at, n FROM edit", 2)?;
     servers.expect("b", "SELECT n FROM edit ORDER BY id", "1;2")?;
 
-    // Queries that take turns do not make each other read all rows for good.
+    // A query for other keys does not.
     query("id + 10 AS id, at, n FROM edit", 2)?;
-    query("id, at, n FROM edit", 2)?;
-    query("id + 10 AS id, at, n FROM edit", 1)?;
     query("id, at, n FROM edit", 1)?;
+    query("id + 10 AS id, at, n FROM edit", 1)?;
     Ok(())
 }
 

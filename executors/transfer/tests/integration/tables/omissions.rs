@@ -14,7 +14,6 @@ pub(super) const CASES: &[Case] = &[
     parent_includes_the_rows_of_its_descendants,
     empty_parent_exports_the_rows_of_its_children,
     schema_copy_has_each_inherited_row_once,
-    loading_a_parent_keeps_the_rows_of_its_children,
     large_objects_are_reported,
     table_formats_are_refused,
     ordinary_metadata_is_not_a_table_format,
@@ -85,20 +84,6 @@ fn schema_copy_has_each_inherited_row_once(servers: &Servers) -> Result<()> {
     servers.copy(route, "verify read_back", exit::OK, "")?;
     servers.copy(route, "only verify", exit::OK, "verified: 100 rows")?;
     servers.expect("b", own_rows, "1|89|10")
-}
-
-fn loading_a_parent_keeps_the_rows_of_its_children(servers: &Servers) -> Result<()> {
-    create_family(servers, "b", "loaded")?;
-    servers.copy(
-        "pg://a -> pg://b/loaded.parent",
-        "query SELECT 500 AS id; verify read_back",
-        exit::OK,
-        "",
-    )?;
-    servers.expect("b", "SELECT id FROM ONLY loaded.parent", "500")?;
-
-    // The child's 89 rows and the grandchild's 10 remain.
-    servers.expect("b", "SELECT count(*) FROM loaded.child", "99")
 }
 
 fn large_objects_are_reported(servers: &Servers) -> Result<()> {

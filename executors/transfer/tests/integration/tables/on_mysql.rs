@@ -36,6 +36,16 @@ fn incremental_loads_miss_no_rows() -> Result<()> {
 }
 
 #[test]
+fn incremental_load_notices_other_loads() -> Result<()> {
+    run_cases(super::other_loads::CASES)
+}
+
+#[test]
+fn load_respects_its_surroundings() -> Result<()> {
+    run_cases(super::surroundings::CASES)
+}
+
+#[test]
 fn nothing_is_omitted_silently() -> Result<()> {
     run_cases(super::omissions::CASES)
 }

@@ -218,12 +218,8 @@ fn inherited_rows_stay_in_their_table(servers: &Servers) -> Result<()> {
     for table in ["kid", "parted"] {
         servers.copy(&format!("pg://a/{table} -> pg://b/{table}"), "verify read_back", exit::OK, "1 rows")?;
     }
-    servers.copy(
-        "pg://a/par -> pg://b/par",
-        "query TABLE ONLY par; verify read_back",
-        exit::OK,
-        "keep their rows",
-    )?;
+    servers.copy("pg://a/par -> pg://b/par", "", exit::REJECTED, "copy the whole schema")?;
+    servers.copy("pg://a/public.* -> pg://b/public.*", "include par; include kid", exit::OK, "2 rows")?;
     servers.copy("pg://a/parted -> pg://b/parted", "rows merge", exit::OK, "1 rows")?;
     servers.expect(
         "b",

@@ -15,7 +15,7 @@ use super::Servers;
 use crate::support::exit;
 
 /// Puts `a` and MariaDB in New York, and `b` in Tokyo. In MariaDB, the clocks change once, on 2025-11-02.
-fn leave_utc(servers: &Servers) -> Result<()> {
+pub(super) fn leave_utc(servers: &Servers) -> Result<()> {
     servers.sql(
         "a",
         "ALTER DATABASE a SET TimeZone = 'America/New_York'; ALTER DATABASE b SET TimeZone = 'Asia/Tokyo'",
@@ -79,12 +79,7 @@ pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
         ensure!(found.contains(expected), "{query}: {found}");
     }
 
-    servers.copy(
-        "pg://a/z -> mysql://shop/zd",
-        "verify read_back",
-        exit::OK,
-        "column `loaded` is evaluated in UTC",
-    )?;
+    servers.copy("pg://a/z -> mysql://shop/zd", "verify read_back; exact true", exit::OK, "")?;
     servers.expect("shop", "SELECT count(DISTINCT at) FROM zd JOIN z USING (at)", "3")?;
     servers.sql("shop", "SET sql_mode = ''; INSERT INTO z VALUES (0)")?;
     servers.copy("mysql://shop/z -> pg://b/z", "", exit::REJECTED, "is a zero date")?;

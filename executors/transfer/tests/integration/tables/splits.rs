@@ -297,12 +297,9 @@ fn twenty_kills_lose_no_finished_split(servers: &Servers) -> Result<()> {
             drop(task);
             ensure!(load.destination("SELECT count(*) FROM $T")? == "1");
         }
-        // The splits are read in order, so the first 2,000 rows are staged. Reading them again would see this change.
-        load.source("UPDATE $T SET n = -n WHERE n <= 2000")?;
-        load.run("run", "rows append; splits 64; share 0/2")?
-            .expect(exit::OK, "")?
-            .expect_output("rows", 6400)?;
-        load.source("UPDATE $T SET n = abs(n); INSERT INTO $T VALUES (0, 0, '')")?;
+        let run = load.run("run", "rows append; splits 64; share 0/2")?.expect_output("rows", 6400)?;
+        ensure!((0..=44).any(|count| run.stderr.contains(&format!(", {count} splits read"))), "{run:?}");
+        load.source("INSERT INTO $T VALUES (0, 0, '')")?;
         load.ensure_copied()?;
     }
     Ok(())
@@ -320,15 +317,19 @@ fn row_whose_key_moves_between_attempts_is_kept(servers: &Servers) -> Result<()>
         load.ensure_copied()?;
         load.run("run", "splits 8")?.expect(exit::OK, ", 0 splits read")?;
 
-        // With `read_back`, a changed value in a staged split is picked up too.
-        load.interrupt("", "splits 8; verify read_back")?;
-        load.source("UPDATE $T SET n = -1 WHERE id = 10")?;
-        load.run("", "splits 8; verify read_back")?.expect(exit::OK, "and read back")?;
-        load.ensure_copied()?;
+        // A transaction that changes a staged split and another one arrives as a whole.
+        for run in ["transaction", ""] {
+            load.interrupt(run, "splits 8")?;
+            load.source(
+                "UPDATE $T SET n = n + CASE id WHEN 10 THEN 50 ELSE -50 END WHERE id IN (10, 99999)",
+            )?;
+            load.run(run, "splits 8")?.expect(exit::OK, "")?.expect_output("warnings", "")?;
+            load.ensure_copied()?;
+        }
 
-        // A load without a run ID says that it continues an earlier one.
-        load.interrupt("", "splits 8")?;
-        load.run("", "splits 8")?.expect(exit::OK, "this continues a load of")?;
+        // Without checksums, a load that belongs to no run says that it continues an earlier one.
+        load.interrupt("", "splits 8; verify none")?;
+        load.run("", "splits 8; verify none")?.expect(exit::OK, "this continues a load of")?;
 
         // A column that is added between attempts reaches all 4,000 rows, including those already staged.
         load.interrupt("altered", "splits 8; new_columns add")?;

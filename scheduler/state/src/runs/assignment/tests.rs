@@ -9,6 +9,7 @@ use berth_types::assignment::document::{self, Document, Shard, Value};
 use berth_types::assignment::{FileSource, Launch, Limits, Part, Program};
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptUpdate, Command, DrainRequest, Placement, Registration, RetryRun};
+use berth_types::encoding::level;
 use berth_types::fixtures::{test_job, test_node, test_options, test_task};
 use berth_types::id::{RunHandle, RunId, TaskHandle};
 use berth_types::job_spec::template::Template;
@@ -224,6 +225,30 @@ fn backup_gets_its_templates_and_the_name_of_the_original_job() {
 
     let trial = backup_of("/out/", Some("nightly"));
     assert_eq!((trial.job.as_str(), trial.is_trial, trial.shares_destination), ("nightly", true, true));
+}
+
+#[test]
+fn incremental_load_gets_the_added_values_that_name_the_run() {
+    let run_values_on = |node_level: u32| {
+        let location = |text: &str| Template::parse(text).unwrap();
+        let options = test_options(
+            r#"{"rows": {"mode": "merge", "newer_by": "at",
+                "add": {"region": "eu-${task.index}", "batch": "${task.index}/${run.id}"}}}"#,
+        );
+        let transfer = Transfer { options, ..Transfer::new(location("pg://a/t"), location("pg://b/t")) };
+        let mut scenario = Scenario::of(vec![TaskSpec {
+            program: ProgramSpec::Transfer(transfer),
+            ..test_task("copy", &[])
+        }]);
+
+        let mut node = node();
+        node.facts.attributes.insert(level::ATTRIBUTE.to_owned(), node_level.to_string());
+        scenario.cluster.execute(Command::RegisterNode(node));
+        transfer_of(&launch_of(scenario.assignment(0, 0).unwrap())).attempt.run_values
+    };
+
+    assert_eq!(Vec::from_iter(run_values_on(2)), [("batch".to_owned(), "0/${run.id}".to_owned())]);
+    assert!(run_values_on(1).is_empty());
 }
 
 #[test]

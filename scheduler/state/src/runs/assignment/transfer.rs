@@ -9,6 +9,8 @@
 //! same work: it resumes the transfer, or attaches to a remote job that is still
 //! running. A rerun after a success is new work.
 
+use std::collections::BTreeMap;
+
 use berth_substitution::Syntax;
 use berth_types::assignment::document::{
     self, BackupTask, Document, RemoteAttempt, RemoteText, Shard, SqlAttempt, Subject, TransferAttempt, Tree,
@@ -34,6 +36,8 @@ use crate::runs::results::checked_step;
 
 /// A lower bound on the JSON around each value of a condition, which is charged before the document is complete.
 const FIELD_BYTES_MIN: usize = 12;
+/// The feature level from which `berth-transfer` accepts [`TransferAttempt::run_values`].
+const RUN_VALUES_LEVEL: u32 = 2;
 
 impl LaunchContext<'_> {
     /// Returns the files for a transfer.
@@ -51,6 +55,7 @@ impl LaunchContext<'_> {
                 shard: is_sharded.then_some(Shard { index: self.index, count: self.step.size }),
                 rerun: self.reruns(),
                 backup: self.backup_task(transfer)?,
+                run_values: self.run_values(transfer)?,
                 ..transfer.base_attempt()
             },
         });
@@ -91,6 +96,26 @@ impl LaunchContext<'_> {
             include: patterns("include")?,
             exclude: patterns("exclude")?,
         }))
+    }
+
+    /// Returns the values of an incremental load's `add` that name the run, with those variables as they are written.
+    fn run_values(&self, transfer: &Transfer) -> Result<BTreeMap<String, String>, Error> {
+        let tables = self.state.tables();
+        let node = self.attempt.and_then(|attempt| tables.nodes().get(attempt.node));
+        let is_supported = tables.header.feature_level >= RUN_VALUES_LEVEL
+            && node.is_none_or(|node| node.facts.level() >= RUN_VALUES_LEVEL);
+        let rows = transfer.options.get("rows").filter(|rows| is_supported && rows.get("newer_by").is_some());
+        let Some(added) = rows.and_then(|rows| rows.get("add")?.as_map()) else { return Ok(BTreeMap::new()) };
+
+        let mut values = BTreeMap::new();
+        for (column, value) in added.iter() {
+            if let Some(template) = value.as_text()
+                && template.variables().any(|used| self.depends_on(used, Variable::identifies_run))
+            {
+                values.insert(column.to_owned(), self.render_except(template, Variable::identifies_run)?);
+            }
+        }
+        Ok(values)
     }
 
     /// Renders a template, but leaves the variables that `is_kept` selects as they are written.

@@ -47,6 +47,9 @@ pub(super) struct Plan {
     /// `None` stands for all rows of a source that cannot be split.
     #[serde(rename = "splits")]
     pub(super) splits: Vec<Option<String>>,
+    /// The number of rows when the plan was made, if the source has no snapshots.
+    #[serde(rename = "rows", default)]
+    pub(super) rows: Option<u64>,
     /// The result of [`crate::table::split::Splittable::share`].
     #[serde(rename = "shared")]
     pub(super) shared: String,

@@ -4,26 +4,22 @@
 //! deletes all rows first. `merge` inserts each batch into a temporary staging table, then updates the rows
 //! with the same keys and inserts the rest. The caller commits.
 //!
+//! A `timestamp` is written in UTC, whereas defaults and triggers must see the server's zone. If both matter, the rows
+//! of the other modes pass through the staging table too, because a copy between columns keeps the instant.
+//!
 //! Each batch runs under a savepoint. If the database rejects it, it is rolled back and halved until the bad
 //! rows are found. Those are skipped, up to the limit that the user has set with `bad_rows`.
 
 use mysql::prelude::Queryable;
 
-use super::{Mysql, json, quoted, values};
+use super::{Mysql, has_timestamp, json, quoted, replace, values};
 use crate::error::{Error, Kind};
+use crate::report::Report;
 use crate::spec::options::RowsMode;
 use crate::table::column::{self, Column};
 use crate::table::rows::{self, Row, Rows};
-use crate::table::{self, Deletions, Import, STAGING_TABLE, SqlTable as _, Table, rejected};
+use crate::table::{self, Deletions, Import, STAGING_TABLE, Table, rejected};
 
-/// A query that finds another table with a cascading foreign key to this one. It sees only tables that the
-/// account can read.
-const CASCADING_TABLE: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME) \
-                    FROM information_schema.REFERENTIAL_CONSTRAINTS \
-                    WHERE UNIQUE_CONSTRAINT_SCHEMA = ? AND REFERENCED_TABLE_NAME = ? \
-                    AND DELETE_RULE IN ('CASCADE', 'SET NULL', 'SET DEFAULT') \
-                    AND NOT (CONSTRAINT_SCHEMA = UNIQUE_CONSTRAINT_SCHEMA AND TABLE_NAME = REFERENCED_TABLE_NAME) \
-                    LIMIT 1";
 /// A query that returns the table's storage engine if that engine is not transactional.
 pub(super) const NON_TRANSACTIONAL_ENGINE: &str = "SELECT t.ENGINE \
                       FROM information_schema.TABLES t \
@@ -37,8 +33,8 @@ pub(super) const VIEW: &str = "SELECT TABLE_NAME \
 const ZONE_DEPENDENTS: &str = "SELECT 'column', COLUMN_NAME \
                     FROM information_schema.COLUMNS \
                     WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? \
-                    AND DATA_TYPE <> 'timestamp' AND lower(concat_ws(' ', COLUMN_DEFAULT, EXTRA, GENERATION_EXPRESSION)) \
-                    REGEXP 'time|date|now|hour|day|week|month|quarter|year' \
+                    AND (GENERATION_EXPRESSION <> '' OR DATA_TYPE <> 'timestamp' \
+                    AND lower(concat_ws(' ', COLUMN_DEFAULT, EXTRA)) REGEXP 'time|date|now|`') \
                     UNION ALL \
                     SELECT 'trigger', TRIGGER_NAME \
                     FROM information_schema.TRIGGERS \
@@ -53,23 +49,39 @@ const HARMLESS_WARNINGS: [u16; 3] = [1287, 1592, 1681];
 /// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
 pub(super) fn import(table: &mut Mysql, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
     with_writer(table, options, |writer, options| {
-        rows::in_batches(rows, |rows| {
-            let count =
-                rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))?;
-
-            // With the option `exact`, a JSON number that the server rounds is an error. Check that now: in a
-            // parallel load, another task may move these rows to the final table without seeing this report.
-            if !json::find_changes(writer.table, &writer.columns, rows, &options.report)?.is_empty() {
-                options.report.ensure_exact()?;
+        let mut spooled = None;
+        if options.rows == RowsMode::Replace {
+            if let Some(keys) = replace::plan(writer.table, &writer.columns)? {
+                spooled = Some(keys.delete_returning(writer.table, &writer.columns, rows)?);
             }
-            Ok(count)
+            replace::delete_all(writer.table)?;
+        }
+
+        let mut next = || match &mut spooled {
+            Some(reader) => reader.next().map_err(Error::from_read),
+            None => rows(),
+        };
+        let Import { rejected, rounded, report, .. } = options;
+        rows::in_batches(&mut next, |rows| {
+            rejected::insert_bisecting(rows, rejected, &mut |rows| {
+                writer.check_json(rows, rounded, report)?;
+                writer.try_write(rows)
+            })
         })
     })
 }
 
 /// Like [`import`], for the rows of staging tables.
 pub(super) fn import_staged(table: &mut Mysql, names: &[String], options: &mut Import) -> Result<u64, Error> {
-    with_writer(table, options, |writer, _| names.iter().map(|name| writer.copy(name)).sum())
+    with_writer(table, options, |writer, options| {
+        if options.rows == RowsMode::Replace {
+            if let Some(keys) = replace::plan(writer.table, &writer.columns)? {
+                names.iter().try_for_each(|name| keys.delete_staged(writer.table, name))?;
+            }
+            replace::delete_all(writer.table)?;
+        }
+        names.iter().map(|name| writer.copy(name)).sum()
+    })
 }
 
 /// Opens a transaction, and calls `write`.
@@ -82,8 +94,10 @@ fn with_writer(
     ensure_transactional(table)?;
 
     // Some servers forbid creating a temporary table inside a transaction.
-    let merge =
-        if options.rows == RowsMode::Merge { Some(Merge::prepare(table, &columns, options)?) } else { None };
+    let stage = match options.rows {
+        RowsMode::Merge => Some(Stage::for_merge(table, &columns, options)?),
+        RowsMode::Replace | RowsMode::Append => Stage::for_local_zone(table, &columns)?,
+    };
     let max_packet =
         table.conn.query_first("SELECT @@max_allowed_packet").map_err(|error| table.failed(&error))?;
 
@@ -91,27 +105,23 @@ fn with_writer(
     if !table.is_reloading {
         table.begin_transaction()?;
     }
-    if options.rows == RowsMode::Replace {
-        delete_all(table)?;
-        table.forget_progress()?;
-    }
+    delete(table, &options.deletions)?;
 
     let max_packet = max_packet.unwrap_or(STATEMENT_SIZE);
-    let has_timestamps = columns.iter().any(|column| matches!(column.kind, column::Kind::TimestampTz(_)));
-    let local_zone = if has_timestamps { table.local_zone.clone() } else { None };
-    if local_zone.is_some() {
-        switch_to_utc(table, options)?;
-    }
-
-    delete(table, &options.deletions)?;
-    let mut writer = Writer { table, columns, merge, max_packet, batch: 0, written: 0 };
+    let mut writer = Writer {
+        table,
+        columns,
+        stage,
+        is_merge: options.rows == RowsMode::Merge,
+        max_packet,
+        batch: 0,
+        written: 0,
+    };
     let count = write(&mut writer, options);
 
-    if let Some(zone) = local_zone
-        && count.is_ok()
-    {
-        let restored = writer.table.conn.exec_drop("SET time_zone = ?", (zone,));
-        restored.map_err(|error| writer.table.failed(&error))?;
+    // In a parallel load, another task may publish these rows without seeing this report.
+    if count.is_ok() && !options.rounded.is_empty() {
+        options.report.ensure_exact()?;
     }
 
     count.map_err(|error| match error.kind {
@@ -144,56 +154,24 @@ fn ensure_transactional(table: &mut Mysql) -> Result<(), Error> {
     Ok(())
 }
 
-/// Puts the session in UTC, and reports what else that affects. A `timestamp` can only be written in the session's
-/// zone, and a local time is ambiguous when the clocks go back.
-fn switch_to_utc(table: &mut Mysql, options: &Import) -> Result<(), Error> {
-    let names = (&table.schema, &table.table, &table.schema, &table.table);
-    let dependents = table.conn.exec::<(String, String), _, _>(ZONE_DEPENDENTS, names);
-    for (what, name) in dependents.map_err(|error| table.failed(&error))? {
-        if what == "trigger" || options.columns.iter().all(|column| column.name != name) {
-            options.report.warn(format_args!(
-                "{what} `{name}` is evaluated in UTC instead of the server's time zone, because the rows have a `timestamp`"
-            ));
-        }
-    }
-
-    table.execute("SET time_zone = '+00:00'")
-}
-
 /// Runs a query whose parameters are the table's database and name.
 pub(super) fn find_in_catalog(table: &mut Mysql, query: &str) -> Result<Option<String>, Error> {
     table.conn.exec_first(query, (&table.schema, &table.table)).map_err(|error| table.failed(&error))
 }
 
-fn delete_all(table: &mut Mysql) -> Result<(), Error> {
-    if !table.is_reloading
-        && let Some(other) = find_in_catalog(table, CASCADING_TABLE)?
-    {
-        let why = format!(
-            "cannot replace the rows of {}: a cascading foreign key would delete or modify rows in {other}",
-            table.display_name
-        );
-        return Err(Error::new(Kind::Rejected, why));
-    }
-
-    table.execute(&format!("DELETE FROM {}", table.name()))
-}
-
 fn delete(table: &mut Mysql, Deletions { columns, keys }: &Deletions) -> Result<(), Error> {
     for keys in keys.chunks(Deletions::STATEMENT_KEYS) {
-        let condition = key_condition(columns, keys).map_err(|reason| {
-            Error::new(Kind::Rejected, format!("cannot delete from {}: {reason}", table.display_name))
-        })?;
-        table.execute(&format!("DELETE FROM {} WHERE {condition}", table.name()))?;
+        let statement = format!("DELETE FROM {} WHERE {}", table.name(), key_condition(columns, keys)?);
+        table.in_zone_of(columns, |table| table.execute(&statement))?;
     }
     Ok(())
 }
 
 /// Returns the condition for the rows that have one of these keys.
-pub(super) fn key_condition(columns: &[Column], keys: &[Row]) -> Result<String, String> {
+pub(super) fn key_condition(columns: &[Column], keys: &[Row]) -> Result<String, Error> {
     let mut text = format!("({}) IN (", list(columns, |name| name));
     for key in keys {
-        write_values(columns, key, &mut text)?;
+        write_values(columns, key, &mut text).map_err(|reason| Error::new(Kind::Rejected, reason))?;
         text.push_str("),");
     }
     Ok(format!("{})", text.trim_end_matches(',')))
@@ -209,7 +187,10 @@ fn write_values(columns: &[Column], row: &Row, text: &mut String) -> Result<(), 
 }
 
 /// Formats one expression per column, separated by commas. `format` receives the quoted name.
-fn list<'c>(columns: impl IntoIterator<Item = &'c Column>, format: impl Fn(String) -> String) -> String {
+pub(super) fn list<'c>(
+    columns: impl IntoIterator<Item = &'c Column>,
+    format: impl Fn(String) -> String,
+) -> String {
     columns.into_iter().map(|column| format(quoted(&column.name))).collect::<Vec<_>>().join(", ")
 }
 
@@ -225,24 +206,67 @@ fn key_spelling(alias: &str, columns: &[Column]) -> String {
     )
 }
 
-/// The statements that merge one batch from the staging table. Each takes the number of the batch. A single
-/// upsert is not used, because it would also match rows on other unique indexes.
-struct Merge {
+/// The statements that move one batch from the staging table. Each takes the number of the batch. A merge is not a
+/// single upsert, because that would also match rows on other unique indexes.
+struct Stage {
     /// Finds a staged row that would overwrite a row whose key is equal only under the collation.
     find_collision: Option<String>,
-    update: String,
-    insert: String,
+    statements: Vec<String>,
 }
 
-impl Merge {
-    /// Creates the staging table. It has the table's key and collations, so it rejects a key that comes twice.
-    fn prepare(table: &mut Mysql, columns: &[Column], options: &Import) -> Result<Merge, Error> {
+impl Stage {
+    fn create_table(table: &mut Mysql, columns: &[Column]) -> Result<(), Error> {
         let declared = column::table_definition(columns, quoted, |column| table.column_definition(column));
         table.execute(&format!("DROP TEMPORARY TABLE IF EXISTS {STAGING_TABLE}"))?;
         table.execute(&format!(
             "CREATE TEMPORARY TABLE {STAGING_TABLE} ({BATCH_COLUMN} bigint, {declared}, KEY ({BATCH_COLUMN})) {}",
             table.table_options()
-        ))?;
+        ))
+    }
+
+    /// Returns `None` if the rows can be inserted directly, because nothing depends on the session's zone.
+    fn for_local_zone(table: &mut Mysql, columns: &[Column]) -> Result<Option<Stage>, Error> {
+        if table.local_zone.is_none() || !has_timestamp(columns) || table::is_internal(&table.table) {
+            return Ok(None);
+        }
+
+        let names = (&table.schema, &table.table, &table.schema, &table.table);
+        let dependents = table.conn.exec::<(String, String), _, _>(ZONE_DEPENDENTS, names);
+        let dependent = dependents
+            .map_err(|error| table.failed(&error))?
+            .into_iter()
+            .find(|(what, name)| what == "trigger" || columns.iter().all(|column| column.name != *name));
+        // The catalog may hide triggers from an account that cannot change them.
+        if dependent.is_none() && table.has_global_privilege("TRIGGER")? {
+            return Ok(None);
+        }
+
+        // The rows may have only a part of the table's key.
+        let keyless: Vec<Column> =
+            columns.iter().map(|own| Column { key_position: None, ..own.clone() }).collect();
+        match (Stage::create_table(table, &keyless), dependent) {
+            (Ok(()), _) => {}
+            (Err(Error { kind: Kind::AccessDenied, .. }), None) => return Ok(None),
+            (Err(error @ Error { kind: Kind::AccessDenied, .. }), Some((what, name))) => {
+                let remedy = "grant CREATE TEMPORARY TABLES";
+                let message =
+                    format!("cannot evaluate {what} `{name}` in the server's time zone: {error}; {remedy}");
+                return Err(Error::new(error.kind, message));
+            }
+            (Err(error), _) => return Err(error),
+        }
+
+        let names = list(columns, |name| name);
+        let insert = format!(
+            "INSERT INTO {} ({names}) SELECT {names} FROM {STAGING_TABLE} WHERE {BATCH_COLUMN} = ?",
+            table.name()
+        );
+        Ok(Some(Stage { find_collision: None, statements: vec![insert] }))
+    }
+
+    /// The staging table of a merge has the table's key and collations, so it rejects a key that comes twice.
+    fn for_merge(table: &mut Mysql, columns: &[Column], options: &Import) -> Result<Stage, Error> {
+        Stage::create_table(table, columns)?;
 
         let name = table.name();
         let names = list(columns, |name| name);
@@ -264,21 +288,23 @@ impl Merge {
 
         // After the left join, a key column of the table `t` is NULL only if the staged row `a` has no match.
         let is_new = list(key_of(columns).take(1), |name| format!("t.{name} IS NULL"));
-        Ok(Merge {
+        Ok(Stage {
             find_collision: is_ambiguous.then(|| {
                 format!(
                     "SELECT {new}, {old} FROM {staged} JOIN {name} AS t USING ({key}) \
                      WHERE {in_batch} AND cast({new} AS binary) <> cast({old} AS binary) LIMIT 1"
                 )
             }),
-            update: format!("UPDATE {name} AS t JOIN {staged} USING ({key}) SET {set} WHERE {in_batch}"),
-            insert: format!(
-                "INSERT INTO {name} ({names}) \
+            statements: vec![
+                format!("UPDATE {name} AS t JOIN {staged} USING ({key}) SET {set} WHERE {in_batch}"),
+                format!(
+                    "INSERT INTO {name} ({names}) \
                  SELECT {} \
                  FROM {staged} LEFT JOIN {name} AS t USING ({key}) \
                  WHERE {in_batch} AND {is_new}",
-                list(columns, |name| format!("a.{name}"))
-            ),
+                    list(columns, |name| format!("a.{name}"))
+                ),
+            ],
         })
     }
 
@@ -290,18 +316,19 @@ impl Merge {
             }
         }
 
-        for statement in [&self.update, &self.insert] {
+        for statement in &self.statements {
             table.conn.exec_drop(statement, (batch,)).map_err(|error| table.failed(&error))?;
         }
         Ok(())
     }
 }
 
-/// Writes batches of rows with multi-row `INSERT` statements, directly or through a merge.
+/// Writes batches of rows with multi-row `INSERT` statements, directly or through the staging table.
 struct Writer<'a> {
     table: &'a mut Mysql,
     columns: Vec<Column>,
-    merge: Option<Merge>,
+    stage: Option<Stage>,
+    is_merge: bool,
     /// The server's `max_allowed_packet`.
     max_packet: usize,
     /// The number of the current batch.
@@ -310,6 +337,18 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
+    /// Rejects the rows if the server would round a number in a JSON column that is not among the `rounded` ones.
+    fn check_json(&mut self, rows: &[Row], rounded: &[String], report: &Report) -> Result<(), Error> {
+        for change in json::find_changes(self.table, &self.columns, rows)? {
+            let column = &self.columns[change.column];
+            if !rounded.contains(&column.name) {
+                return Err(self.rejection(&json::refusal(column)));
+            }
+            json::report(column, report);
+        }
+        Ok(())
+    }
+
     /// Writes the rows under a savepoint, so that earlier rows are kept if the database rejects these.
     fn try_write(&mut self, rows: &[Row]) -> Result<u64, Error> {
         self.batch += 1;
@@ -329,7 +368,7 @@ impl Writer<'_> {
 
     /// Returns the table that receives the `INSERT` statements.
     fn target(&self) -> String {
-        if self.merge.is_some() { STAGING_TABLE.to_owned() } else { self.table.name() }
+        if self.stage.is_some() { STAGING_TABLE.to_owned() } else { self.table.name() }
     }
 
     fn rejection(&self, reason: &str) -> Error {
@@ -338,7 +377,7 @@ impl Writer<'_> {
 
     /// Returns the start of an `INSERT` statement, and what follows the values of each row in it.
     fn insert_into(&self) -> (String, String) {
-        let (batch_column, batch) = match self.merge {
+        let (batch_column, batch) = match self.stage {
             Some(_) => (format!(", {BATCH_COLUMN}"), format!(",{}", self.batch)),
             None => (String::new(), String::new()),
         };
@@ -352,14 +391,14 @@ impl Writer<'_> {
         let names = list(&self.columns, |name| name);
         let count =
             self.insert(&format!("{insert} SELECT {names}{batch} FROM {}", self.table.qualified(staging)))?;
-        self.merge_batch()?;
+        self.apply_batch()?;
         Ok(count)
     }
 
-    /// Applies the staged batch to the table, if this is a merge.
-    fn merge_batch(&mut self) -> Result<(), Error> {
-        let Some(merge) = &self.merge else { return Ok(()) };
-        merge.apply(self.table, self.batch)
+    /// Applies the batch to the table, if it was staged.
+    fn apply_batch(&mut self) -> Result<(), Error> {
+        let Some(stage) = &self.stage else { return Ok(()) };
+        stage.apply(self.table, self.batch)
     }
 
     fn write(&mut self, rows: &[Row]) -> Result<u64, Error> {
@@ -390,20 +429,21 @@ impl Writer<'_> {
         }
 
         count += self.insert(&text)?;
-        self.merge_batch()?;
+        self.apply_batch()?;
         Ok(count)
     }
 
     /// Executes an `INSERT` statement, and returns the number of rows. Even in strict mode, the database makes
     /// some changes to values with only a warning.
     fn insert(&mut self, statement: &str) -> Result<u64, Error> {
-        self.table.execute(statement.trim_end_matches(','))?;
-        let count = self.table.conn.affected_rows();
-        if self.table.conn.warnings() == 0 {
-            return Ok(count);
-        }
+        let (count, warnings) = self.table.in_zone_of(&self.columns, |table| {
+            table.execute(statement.trim_end_matches(','))?;
+            let count = table.conn.affected_rows();
+            let has_warnings = table.conn.warnings() > 0;
+            Ok((count, has_warnings.then(|| table.warnings()).transpose()?))
+        })?;
 
-        let warnings = self.table.warnings()?;
+        let Some(warnings) = warnings else { return Ok(count) };
         match warnings.iter().find(|(code, _)| !HARMLESS_WARNINGS.contains(code)) {
             Some((_, message)) => Err(self.rejection(message)),
             None if warnings.is_empty() => {
@@ -429,8 +469,8 @@ impl Writer<'_> {
         // Without a primary key, no rows can collide.
         key_of(&self.columns).next()?;
 
-        let mut query =
-            format!("SELECT {} FROM {} AS t WHERE TRUE", key_spelling("t", &self.columns), self.target());
+        let target = if self.is_merge { self.target() } else { self.table.name() };
+        let mut query = format!("SELECT {} FROM {target} AS t WHERE TRUE", key_spelling("t", &self.columns));
         for (column, value) in
             self.columns.iter().zip(row).filter(|(column, _)| column.key_position.is_some())
         {
@@ -439,7 +479,10 @@ impl Writer<'_> {
         }
 
         // If the query fails, the caller reports the database's original error.
-        let key: Vec<u8> = self.table.conn.query_first(query + " LIMIT 1").ok()??;
+        let find = |table: &mut Mysql| {
+            table.conn.query_first(query + " LIMIT 1").map_err(|error| table.failed(&error))
+        };
+        let key: Vec<u8> = self.table.in_zone_of(&self.columns, find).ok()??;
         Some(String::from_utf8_lossy(&key).into_owned())
     }
 }

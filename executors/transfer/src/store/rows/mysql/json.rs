@@ -3,7 +3,7 @@
 //! MySQL stores a number as a double unless it is a 64-bit integer. Its parser does not always choose the nearest
 //! double, so only the server can tell what a number becomes.
 //!
-//! The import calls `find_changes` to report such rounding, and verification calls it to learn which values
+//! The import calls `find_changes` to refuse such rounding unless a cast permits it, and verification calls it to learn which values
 //! to expect. A cheap scan picks the documents with long numbers. Only those are sent to the server in
 //! `SELECT cast(... AS json)`, and compared with the result.
 
@@ -20,8 +20,7 @@ use crate::table::value::json::is_equivalent;
 /// The most documents and bytes in one query, unless a single document is larger.
 const QUERY_DOCUMENTS: usize = 500;
 const QUERY_BYTES: usize = 1 << 20;
-const ROUNDED: &str =
-    "MySQL's `json` type rounds some of its numbers to doubles; use `longtext` to keep all digits";
+const ROUNDED: &str = "MySQL's `json` type rounds some of its numbers to doubles";
 
 /// A document that the server does not store as it is.
 pub(super) struct Change {
@@ -30,20 +29,31 @@ pub(super) struct Change {
     pub(super) stored: String,
 }
 
-/// Returns the documents that the server changes, and reports their columns as altered.
+/// Reports that a cast has let the server round numbers in this column.
+pub(super) fn report(column: &Column, report: &Report) {
+    report.altered(format_args!("column `{}`", column.name), ROUNDED);
+}
+
+/// Returns the reason for rejecting a row with a change in this column.
+pub(super) fn refusal(column: &Column) -> String {
+    let name = &column.name;
+    format!(
+        "column `{name}`: {ROUNDED}; make it `longtext` to keep all digits, or add `cast: {{{name}: round}}`"
+    )
+}
+
+/// Returns the documents that the server changes.
 pub(super) fn find_changes(
     table: &mut Mysql,
     columns: &[Column],
     rows: &[Row],
-    report: &Report,
 ) -> Result<Vec<Change>, Error> {
     let mut changes = Vec::new();
     if table.is_mariadb {
         return Ok(changes);
     }
 
-    for (index, column) in columns.iter().enumerate().filter(|(_, column)| column.kind == column::Kind::Json)
-    {
+    for (index, _) in columns.iter().enumerate().filter(|(_, column)| column.kind == column::Kind::Json) {
         let present =
             rows.iter().enumerate().filter_map(|(number, row)| Some((number, row[index].as_deref()?)));
         let (numbers, documents): (Vec<usize>, Vec<&str>) =
@@ -54,7 +64,6 @@ pub(super) fn find_changes(
 
         for (position, stored) in parse(table, &documents)?.into_iter().enumerate() {
             if !is_equivalent(documents[position], &stored) {
-                report.altered(format_args!("column `{}`", column.name), ROUNDED);
                 changes.push(Change { row: numbers[position], column: index, stored });
             }
         }

@@ -6,13 +6,13 @@
 
 use postgres::{Client, Error, Row};
 
-use super::types;
+use super::{collation, types};
 use crate::table::column::{Column, Generated, Restriction};
 
-/// The columns of a table: name, type, type modifier, whether it is required, computed or always an identity, and its
-/// position in the primary key. The columns of an index after the first `indnkeyatts` are `INCLUDE`d, not keys.
+/// The columns of a table: name, type, type modifier, whether it is required, computed or always an identity, its
+/// position in the primary key, and its origin. The columns of an index after the first `indnkeyatts` are `INCLUDE`d, not keys.
 const COLUMNS: &str = "SELECT attname::text, atttypid, atttypmod, attnotnull, attgenerated <> '', attidentity = 'a', \
-    array_position((indkey::int2[])[0:indnkeyatts - 1], attnum) \
+    array_position((indkey::int2[])[0:indnkeyatts - 1], attnum), attrelid, attnum \
     FROM pg_attribute \
     LEFT JOIN pg_index ON indrelid = attrelid AND indisprimary \
     WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped \
@@ -110,6 +110,8 @@ struct Declared<'a> {
     name: &'a str,
     type_id: u32,
     modifier: i32,
+    /// The OID of the table and the number of the column, unless it is an expression.
+    origin: Option<(u32, i16)>,
 }
 
 pub(super) fn exists(client: &mut Client, table: &str) -> Result<bool, Error> {
@@ -135,8 +137,12 @@ pub(super) fn describe_table(client: &mut Client, table: &str) -> Result<Option<
         return Ok(None);
     }
 
-    let declared =
-        rows.iter().map(|row| Declared { name: row.get(0), type_id: row.get(1), modifier: row.get(2) });
+    let declared = rows.iter().map(|row| Declared {
+        name: row.get(0),
+        type_id: row.get(1),
+        modifier: row.get(2),
+        origin: Some((row.get(7), row.get(8))),
+    });
     let mut description = resolve(client, &declared.collect::<Vec<_>>())?;
 
     for (column, row) in description.columns.iter_mut().zip(&rows) {
@@ -162,6 +168,7 @@ pub(super) fn describe_query(client: &mut Client, query: &str) -> Result<Descrip
         name: column.name(),
         type_id: column.type_().oid(),
         modifier: column.type_modifier(),
+        origin: column.table_oid().zip(column.column_id()),
     });
     resolve(client, &declared.collect::<Vec<_>>())
 }
@@ -172,9 +179,12 @@ fn resolve(client: &mut Client, declared: &[Declared<'_>]) -> Result<Description
         declared.iter().map(|column| (column.type_id, column.modifier)).unzip();
     let rows = client.query(BASE_TYPES, &[&type_ids, &modifiers])?;
 
+    let collations = collation::of_columns(client, declared.iter().filter_map(|column| column.origin))?;
+
     let mut columns = Vec::new();
     for (declared, row) in declared.iter().zip(&rows) {
         let mut column = types::column(declared.name, row.get(0));
+        column.collation = declared.origin.and_then(|origin| collations.get(&origin).cloned());
         if let Some(type_id) = row.get::<_, Option<u32>>(2) {
             let parts = client.query_one(PARTS, &[&type_id])?.try_get(0)?;
             column.restriction = Some(Restriction::Parts(parts));

@@ -7,20 +7,29 @@ use crate::table::checksum::{self, TERM_DIGITS, Terms};
 use crate::table::column::Column;
 use crate::table::rows::{Reader, Row};
 
-pub(super) fn below(table: &mut Postgres, terms: &Terms, bound: &str) -> Result<u64, Error> {
-    let name = quoted(&terms.value.name);
-    let millionths = if terms.value.kind.is_number() {
+/// Returns an expression for a number or a time in whole millionths.
+fn millionths(column: &Column) -> String {
+    let name = quoted(&column.name);
+    if column.kind.is_number() {
         // A direct cast would keep only 15 digits of a floating-point number.
-        format!("trunc(nullif({name}::text, '-Infinity')::numeric * 1000000)")
-    } else {
-        // Without an offset, an instant would be in the session's zone. The other types ignore it.
-        format!(
-            "CASE WHEN {name} >= '0001-01-01 00:00:00+00' THEN (extract(epoch FROM {name}) * 1000000)::bigint END"
-        )
-    };
+        return format!("trunc(nullif({name}::text, '-Infinity')::numeric * 1000000)");
+    }
 
-    let parts: Vec<String> =
-        terms.key.iter().map(|column| quoted(&column.name)).chain([millionths]).collect();
+    // Without an offset, an instant would be in the session's zone. The other types ignore it.
+    format!(
+        "CASE WHEN {name} >= '0001-01-01 00:00:00+00' AND isfinite({name}) \
+         THEN (extract(epoch FROM {name}) * 1000000)::bigint END"
+    )
+}
+
+pub(super) fn below(table: &mut Postgres, terms: &Terms, bound: &str) -> Result<u64, Error> {
+    // The collations of two columns can conflict, and have no effect here.
+    let key_text = |column: &Column| match column.collation {
+        Some(_) => format!("{} COLLATE \"C\"", quoted(&column.name)),
+        None if checksum::has_date(column) => millionths(column),
+        None => quoted(&column.name),
+    };
+    let parts: Vec<String> = terms.key.iter().map(key_text).chain([millionths(&terms.value)]).collect();
     let hash = format!("encode(sha256(convert_to(concat_ws('/', {}), 'UTF8')), 'hex')", parts.join(", "));
     let sum = table.query_text(&format!(
         "SELECT coalesce(sum(('x' || left({hash}, {TERM_DIGITS}))::bit({})::bigint), 0)::text FROM {} WHERE NOT ({})",

@@ -79,22 +79,35 @@ pub(super) fn import_staged(table: &mut Postgres, names: &[String], options: &Im
 
 /// Does what the mode requires before the first row is written.
 fn prepare(table: &mut Postgres, options: &Import) -> Result<Option<Merge>, Error> {
-    let has_children = |table: &mut Postgres| {
-        let children = catalog::children(&mut table.client, &table.name);
-        children.map(|children| !children.is_empty()).map_err(|error| table.failed(&error))
-    };
-    if options.rows != RowsMode::Append && table.after_reload.is_none() && has_children(table)? {
-        let name = &table.display_name;
-        options
-            .report
-            .warn(format_args!("the child tables of {name} keep their rows, so it may show some twice"));
+    if options.rows == RowsMode::Append {
+        return Ok(None);
     }
 
-    match options.rows {
-        RowsMode::Replace => delete_all(table).map(|()| None),
-        RowsMode::Append => Ok(None),
-        RowsMode::Merge => Merge::prepare(table, options).map(Some),
+    let children = catalog::children(&mut table.client, &table.name).map_err(|error| table.failed(&error))?;
+    if options.rows == RowsMode::Merge {
+        return Merge::prepare(table, options, !children.is_empty()).map(Some);
     }
+
+    // A reload of the schema replaces the rows of each child by itself.
+    if table.after_reload.is_none() {
+        children.iter().try_for_each(|child| ensure_empty_child(table, &child.name))?;
+    }
+    delete_all(table).map(|()| None)
+}
+
+/// Fails if a child table has rows. The table would show them beside the new ones, but they are not its own to delete.
+fn ensure_empty_child(table: &mut Postgres, child: &str) -> Result<(), Error> {
+    let own = format!("SELECT FROM {} WHERE tableoid = {}::regclass LIMIT 1", table.name, literal(child));
+    if table.query_count(&format!("SELECT count(*) FROM ({own}) AS one"))? == 0 {
+        return Ok(());
+    }
+
+    let cause = format!("it also shows those of its child table {child}");
+    let remedy = "empty that table first, or copy the whole schema";
+    Err(Error::new(
+        Kind::Rejected,
+        format!("cannot replace the rows of {}: {cause}; {remedy}", table.display_name),
+    ))
 }
 
 /// Deletes all rows. Readers see them until the commit.

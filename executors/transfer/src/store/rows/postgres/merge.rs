@@ -7,8 +7,8 @@
 //! - A collision is a staged row that matches a stored row but may not be the same one, such as the keys
 //!   `abc` and `ABC` in a destination that ignores case.
 
-use super::{Postgres, SCHEME, name_list, quoted};
-use crate::error::Error;
+use super::{Postgres, SCHEME, literal, name_list, quoted};
+use crate::error::{Error, Kind};
 use crate::table::column::{Column, Generated};
 use crate::table::{self, Import, STAGING_TABLE, Table};
 
@@ -21,6 +21,8 @@ pub(super) struct Merge {
     find_duplicate: String,
     /// Finds a staged row that would overwrite a row with another identity.
     find_collision: Option<String>,
+    /// Finds a staged row whose key is in a table that inherits from this one, where an upsert does not look.
+    find_in_child: Option<String>,
     upsert: String,
     /// Counts the staged rows that the table contains.
     count_present: String,
@@ -30,7 +32,11 @@ pub(super) struct Merge {
 
 impl Merge {
     /// Creates the temporary tables. They are dropped when the transaction ends.
-    pub(super) fn prepare(table: &mut Postgres, options: &Import) -> Result<Merge, Error> {
+    pub(super) fn prepare(
+        table: &mut Postgres,
+        options: &Import,
+        has_children: bool,
+    ) -> Result<Merge, Error> {
         let columns =
             options.destination_columns(&table.columns()?.unwrap_or_default(), &table.display_name)?;
         let (key, others): (Vec<&Column>, Vec<&Column>) =
@@ -70,6 +76,14 @@ impl Merge {
                  LIMIT 1"
             ),
             find_collision: collision_query(&key, &others, &options.columns, &join),
+            find_in_child: has_children.then(|| {
+                format!(
+                    "SELECT {staged}, t.tableoid::regclass::text \
+                     FROM {STAGING_TABLE} AS a JOIN {name} AS t USING ({key_list}) \
+                     WHERE t.tableoid <> {}::regclass LIMIT 1",
+                    literal(&name)
+                )
+            }),
             upsert: format!(
                 "INSERT INTO {name} ({list}) OVERRIDING SYSTEM VALUE \
                  SELECT {list} FROM {STAGING_TABLE} \
@@ -94,6 +108,21 @@ impl Merge {
             }
         }
 
+        if let Some(query) = &self.find_in_child
+            && let Some(row) = table.client.query_opt(query, &[]).map_err(|error| table.failed(&error))?
+        {
+            let cause = format!(
+                "the key `{}` is in its child table {}",
+                row.get::<_, &str>(0),
+                row.get::<_, &str>(1)
+            );
+            let remedy = "merge into that table, or delete the row there";
+            return Err(Error::new(
+                Kind::Rejected,
+                format!("cannot merge into {}: {cause}; {remedy}", table.display_name),
+            ));
+        }
+
         let mut count = table.client.execute(&self.upsert, &[]).map_err(|error| table.failed(&error))?;
         if count < staged {
             // A trigger may skip an update that would change nothing. Such a row is not lost, so count the
@@ -113,7 +142,10 @@ impl Merge {
 fn collision_query(key: &[&Column], others: &[&Column], source: &[Column], join: &str) -> Option<String> {
     // If the source ignores case too, another spelling of a key is the same row.
     let ignores_case = |column: &Column| {
-        source.iter().any(|from| from.name == column.name && from.native_type_in(SCHEME) == Some("citext"))
+        source.iter().filter(|from| from.name == column.name).any(|from| {
+            let is_loose = from.collation.as_ref().is_some_and(|collation| !collation.is_deterministic);
+            from.native_type_in(SCHEME) == Some("citext") || (is_loose && from.collation == column.collation)
+        })
     };
     let is_ambiguous = key.iter().any(|column| column.kind.is_text() && !ignores_case(column));
 

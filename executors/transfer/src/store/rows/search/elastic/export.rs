@@ -112,6 +112,29 @@ impl Search {
     }
 }
 
+impl Search {
+    /// Calls `visit` with the ID and one field of each document.
+    pub(crate) fn export_field(
+        &self,
+        name: &str,
+        field: &str,
+        mut visit: impl FnMut(Object) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut visit_hit = |hit: Hit| {
+            let mut document = hit.source.unwrap_or(Object { members: Vec::new() });
+            document.members.push((ID_FIELD.to_owned(), hit.id));
+            visit(document)
+        };
+
+        let mut snapshot = Snapshot::open(self, name)?;
+        for mut request in snapshot.requests(&parse_query(None)?) {
+            request["_source"] = json!([field]);
+            snapshot.read(request, &mut visit_hit)?;
+        }
+        Ok(())
+    }
+}
+
 fn parse_query(query: Option<&str>) -> Result<Value, Error> {
     match query {
         None => Ok(json!({ "match_all": {} })),

@@ -24,7 +24,7 @@ use serde_json::{Map, json};
 use super::builder::{Builder, SAMPLED_IDS};
 use super::documents::{Checked, Documents, Loss, Losses};
 use super::fit::{self, Fields};
-use super::json::Json;
+use super::json::{self, Json};
 use super::mapping::{self, Wanted};
 use crate::error::{Error, Kind};
 use crate::spec::options::{Options, RowsMode, Verify};
@@ -169,14 +169,34 @@ impl Destination for Elastic<'_> {
 }
 
 impl Lookup for Elastic<'_> {
-    fn compare(&mut self, rows: &mut Rows<'_>, import: &mut Import) -> Result<Difference, Error> {
+    fn compare(
+        &mut self,
+        rows: &mut Rows<'_>,
+        import: &mut Import,
+        ignored: &[String],
+    ) -> Result<Difference, Error> {
         let count = self.count()?;
         let name = self.written_name();
         let index = self.search.existing_target(&name)?.index;
         let (_, mut documents) = self.builder.spool(rows, import)?;
         documents.compare(&Fields::new(&index, &self.builder.columns), count, import, |batch| {
             let hits = fetch_stored(&self.search, &name, &Vec::from_iter(batch))?;
-            Ok(batch.iter().map(|document| Some(matches(hits.get(&document.id)?, document))).collect())
+            Ok(batch
+                .iter()
+                .map(|document| Some(matches(hits.get(&document.id)?, document, ignored)))
+                .collect())
+        })
+    }
+
+    fn visit_values(&mut self, field: &str, visit: &mut dyn FnMut(&str)) -> Result<(), Error> {
+        if !self.stores_documents {
+            return Ok(());
+        }
+
+        self.search.refresh(self.name)?;
+        self.search.export_field(self.name, field, |document| {
+            json::visit_member(&document, field, visit);
+            Ok(())
         })
     }
 }
@@ -528,7 +548,7 @@ impl Writer<'_> {
 
         // Without a key, the ID is a hash of the content, so an existing document needs no comparison.
         let outcome = |document: &Checked| match existing.get(&document.id) {
-            Some(hit) if !document.has_key || matches(hit, document) => Outcome::Written,
+            Some(hit) if !document.has_key || matches(hit, document, &[]) => Outcome::Written,
             _ => outcomes.remove(document.id.as_str()).unwrap_or(Outcome::Exists),
         };
         Ok(batch.iter().map(outcome).collect())
@@ -541,8 +561,19 @@ fn fetch_stored(search: &Search, name: &str, documents: &[&Checked]) -> Result<H
     Ok(search.find(name, &ids)?.into_iter().map(|hit| (hit.id.clone(), hit)).collect())
 }
 
-fn matches(hit: &Hit, document: &Checked) -> bool {
-    hit.source.as_ref().is_some_and(|stored| is_equivalent(stored.get(), &document.source))
+/// Returns `true` if the stored document equals the new one, apart from the `ignored` fields.
+fn matches(hit: &Hit, document: &Checked, ignored: &[String]) -> bool {
+    let Some(stored) = &hit.source else { return false };
+    if ignored.is_empty() {
+        return is_equivalent(stored.get(), &document.source);
+    }
+
+    let compared = |text: &str| {
+        let Ok(Json::Object(mut members)) = Json::parse(text) else { return text.to_owned() };
+        members.retain(|(name, _)| !ignored.contains(name));
+        Json::Object(members).to_string()
+    };
+    is_equivalent(&compared(stored.get()), &compared(&document.source))
 }
 
 /// Returns the number of documents to ask an index for in one search.

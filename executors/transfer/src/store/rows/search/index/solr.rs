@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use berth_connector::CheckpointUpdate;
 
 use super::documents::{Checked, Documents, MAX_BATCH_DOCUMENTS};
-use super::json::Json;
+use super::json::{self, Json};
 use crate::table::column::{self, Column};
 use crate::table::rows::Rows;
 use crate::table::{Count, Destination, Difference, Import, Layout, Lookup, ReadBack};
@@ -98,16 +98,31 @@ impl Destination for Collection<'_> {
 }
 
 impl Lookup for Collection<'_> {
-    fn compare(&mut self, rows: &mut Rows<'_>, import: &mut Import) -> Result<Difference, Error> {
+    fn compare(
+        &mut self,
+        rows: &mut Rows<'_>,
+        import: &mut Import,
+        ignored: &[String],
+    ) -> Result<Difference, Error> {
         let (_, mut documents) = self.builder.spool(rows, import)?;
         documents.compare(&self.schema, self.solr.count()?, import, |batch| {
             let found = find(&self.solr, &self.schema, batch)?;
             let is_equal = |document: &Checked| {
-                let sent = Json::parse(&document.source).ok()?;
+                let mut sent = Json::parse(&document.source).ok()?;
+                if let Json::Object(members) = &mut sent {
+                    members.retain(|(name, _)| !ignored.contains(name));
+                }
                 let stored = found.get(&document.id)?;
                 Some(fit::is_stored(&self.schema, &sent, stored))
             };
             Ok(batch.iter().map(is_equal).collect())
+        })
+    }
+
+    fn visit_values(&mut self, field: &str, visit: &mut dyn FnMut(&str)) -> Result<(), Error> {
+        self.solr.scan_field(&self.schema, field, |document| {
+            json::visit_member(&document, field, visit);
+            Ok(())
         })
     }
 }

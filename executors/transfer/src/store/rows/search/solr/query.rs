@@ -136,6 +136,16 @@ impl Solr {
         self.scan(schema, &[("q", ALL_DOCUMENTS), ("fl", &schema.unique_key)], visit).map(drop)
     }
 
+    /// Calls `visit` with one field of each document.
+    pub(crate) fn scan_field(
+        &self,
+        schema: &Schema,
+        field: &str,
+        visit: impl FnMut(Object) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.scan(schema, &[("q", ALL_DOCUMENTS), ("fl", field)], visit).map(drop)
+    }
+
     /// Calls `visit` with each selected document in the order of the unique key. A cursor has no snapshot, so
     /// this returns whether the number of matches was the same throughout.
     fn scan(

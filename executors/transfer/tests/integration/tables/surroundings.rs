@@ -1,0 +1,215 @@
+//! A load respects what surrounds its rows: other tables, collations, defaults and the source's own count.
+//!
+//! The connection `narrow` is an account of MariaDB or MySQL that has rights on single tables only.
+
+use anyhow::{Result, ensure};
+
+use super::{Case, Servers, run_cases, settings};
+use crate::support::exit;
+
+pub(super) const CASES: &[Case] = &[
+    replace_keeps_the_rows_of_a_hidden_table,
+    hidden_foreign_keys_still_apply,
+    child_tables_never_show_a_row_twice,
+    created_columns_keep_their_collations,
+    short_read_is_not_committed,
+    // This changes the servers, so it comes last.
+    defaults_and_triggers_see_the_local_zone,
+];
+
+#[test]
+fn load_respects_its_surroundings() -> Result<()> {
+    run_cases(CASES)
+}
+
+fn grant(servers: &Servers, privileges: &str, table: &str) -> Result<()> {
+    let endpoint = format!("127.0.0.1:{}/shop", servers.0.mariadb.port);
+    servers.write(
+        "order/narrow.connection",
+        &format!("kind=mysql\nendpoint={endpoint}\naccount=narrow\n\nsecret\n"),
+    )?;
+    let user = "CREATE USER IF NOT EXISTS narrow IDENTIFIED BY 'secret'";
+    servers.sql("shop", &format!("{user}; GRANT {privileges} ON {table} TO narrow")).map(drop)
+}
+
+fn replace_keeps_the_rows_of_a_hidden_table(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "shop",
+        "CREATE DATABASE crm; CREATE DATABASE sales; \
+         CREATE TABLE crm.customers (id int PRIMARY KEY, mail varchar(20) UNIQUE, note text); \
+         CREATE TABLE sales.orders (customer int, FOREIGN KEY (customer) REFERENCES crm.customers (id) ON DELETE CASCADE)",
+    )?;
+    // Customer 3 is gone, 4 takes over its address, and the other two swap theirs.
+    servers.sql(
+        "a",
+        "CREATE TABLE customers (id int PRIMARY KEY, mail text); \
+         INSERT INTO customers VALUES (1, 'b'), (2, 'a'), (4, 'c'); \
+         INSERT INTO customers SELECT n, n FROM generate_series(10, 1200) n",
+    )?;
+
+    for (privileges, on, options) in [
+        ("SELECT, INSERT, UPDATE, DELETE", "crm.customers", "verify read_back"),
+        ("ALL", "crm.*", "splits 3"),
+    ] {
+        servers.sql(
+            "shop",
+            "DELETE FROM crm.customers; \
+             INSERT INTO crm.customers VALUES (1, 'a', 'old'), (2, 'b', 'old'), (3, 'c', 'old'), (1200, '1200', 'old'); \
+             INSERT INTO sales.orders VALUES (1), (2), (3), (1200)",
+        )?;
+        grant(servers, "SELECT", "shop.*")?;
+        grant(servers, privileges, on)?;
+
+        servers.copy("pg://a/customers -> mysql://narrow/crm.customers", options, exit::OK, "1194 rows")?;
+        servers.expect("shop", "SELECT customer FROM sales.orders ORDER BY 1", "1;2;1200")?;
+        servers.expect(
+            "shop",
+            "SELECT * FROM crm.customers WHERE id < 10 ORDER BY id",
+            "1|b|NULL;2|a|NULL;4|c|NULL",
+        )?;
+    }
+    Ok(())
+}
+
+fn hidden_foreign_keys_still_apply(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "shop",
+        "CREATE DATABASE vault; CREATE TABLE parts (id int PRIMARY KEY, code varchar(9) UNIQUE); \
+         CREATE TABLE vault.uses (id int, code varchar(9), FOREIGN KEY (id) REFERENCES shop.parts (id), \
+             FOREIGN KEY (code) REFERENCES shop.parts (code) ON UPDATE CASCADE ON DELETE CASCADE); \
+         INSERT INTO parts VALUES (1, 'a'); INSERT INTO vault.uses VALUES (1, 'a')",
+    )?;
+    grant(servers, "SELECT, INSERT, UPDATE, DELETE", "parts")?;
+
+    let route = "pg://a -> mysql://narrow/parts";
+    servers.copy(route, "query SELECT 1 AS id, 'b' AS code", exit::OK, "")?;
+    servers.expect("shop", "SELECT * FROM vault.uses", "1|b")?;
+
+    servers.sql("shop", "INSERT INTO vault.uses VALUES (1, NULL)")?;
+    servers.copy(route, "query SELECT 2 AS id, 'c' AS code", exit::REJECTED, "foreign key")?;
+    servers.expect("shop", "SELECT * FROM parts", "1|b")
+}
+
+fn child_tables_never_show_a_row_twice(servers: &Servers) -> Result<()> {
+    servers.sql("a", "CREATE TABLE events (id int PRIMARY KEY); INSERT INTO events VALUES (1), (2)")?;
+    servers.sql(
+        "b",
+        "CREATE TABLE events (id int PRIMARY KEY); CREATE TABLE old_events () INHERITS (events); \
+         CREATE TABLE oldest_events () INHERITS (old_events); INSERT INTO oldest_events VALUES (2)",
+    )?;
+    let route = "pg://a/events -> pg://b/events";
+    for options in ["", "splits 2", "rows merge", "rows merge; splits 2"] {
+        servers.copy(route, options, exit::REJECTED, "child table oldest_events")?;
+        servers.expect("b", "TABLE events", "2")?;
+    }
+
+    servers.sql("b", "UPDATE events SET id = 3")?;
+    servers.copy(route, "rows merge; exact true", exit::OK, "")?;
+    servers.sql("b", "TRUNCATE old_events")?;
+    servers.copy(route, "exact true", exit::OK, "")?;
+    servers.expect("b", "TABLE events ORDER BY id", "1;2")
+}
+
+fn created_columns_keep_their_collations(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        r#"CREATE SCHEMA club; SET search_path = club;
+           CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+           CREATE TABLE members (mail text COLLATE loose PRIMARY KEY, name varchar(9) COLLATE "sv-x-icu", at int);
+           INSERT INTO members VALUES ('Ann@x.org', 'ä', 1), ('bob@x.org', 'z', 2), ('eve@x.org', 'A', 3)"#,
+    )?;
+    servers.sql("b", "CREATE TABLE widened (at int)")?;
+
+    for (route, options, table) in [
+        ("pg://a/club.* -> pg://b/club.*", "", "club.members"),
+        ("pg://a/club.members -> pg://b/members", "rows merge; newer_by at", "members"),
+        ("pg://a -> pg://b/selected", "query SELECT * FROM club.members", "selected"),
+        ("pg://a/club.members -> pg://b/widened", "new_columns add", "widened"),
+    ] {
+        for _again in 0..2 {
+            servers.copy(route, &format!("exact true; {options}"), exit::OK, "")?;
+        }
+        servers.expect("b", &format!("SELECT at FROM {table} WHERE mail = 'ann@x.org'"), "1")?;
+        servers.expect("b", &format!("SELECT name FROM {table} ORDER BY name"), "A;z;ä")?;
+    }
+
+    // Another spelling of a key is the same row on both sides.
+    servers.sql("a", "UPDATE club.members SET mail = 'ANN@x.org' WHERE at = 1")?;
+    servers.copy("pg://a/club.members -> pg://b/members", "rows merge", exit::OK, "")?;
+    servers.expect("b", "SELECT mail FROM members WHERE at = 1", "ANN@x.org")?;
+
+    servers.sql("b", "CREATE DATABASE namesake")?;
+    servers.sql("namesake", r#"CREATE COLLATION loose FROM "C""#)?;
+    let endpoint = format!("127.0.0.1:{}/namesake", servers.0.postgres.port);
+    servers
+        .write("order/namesake.connection", &format!("kind=pg\nendpoint={endpoint}\naccount=postgres\n\n"))?;
+    for to in ["pg://namesake/members", "mysql://shop/members"] {
+        let route = format!("pg://a/club.members -> {to}");
+        servers.copy(&route, "", exit::INVALID, "cannot keep the collation")?;
+        servers.copy(&route, "types mail=varchar(50)", exit::OK, "3 rows")?;
+    }
+    Ok(())
+}
+
+/// The view has three rows when it is counted, and two when it is read.
+fn short_read_is_not_committed(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE VIEW fickle AS SELECT n FROM generate_series(1, 3) n WHERE n < 3 OR current_query() NOT LIKE 'COPY%'",
+    )?;
+    servers.sql("b", "CREATE TABLE fickle AS SELECT 9 AS n")?;
+    for (to, options) in [("pg://b/fickle", ""), ("pg://b/fickle", "splits 2"), ("fickle.csv", "")] {
+        servers.copy(
+            &format!("pg://a/fickle -> {to}"),
+            options,
+            exit::REJECTED,
+            "2 rows were read, but it counts 3",
+        )?;
+    }
+    ensure!(servers.read("fickle.csv").is_err());
+    servers.expect("b", "TABLE fickle", "9")
+}
+
+fn defaults_and_triggers_see_the_local_zone(servers: &Servers) -> Result<()> {
+    settings::leave_utc(servers)?;
+    // The first is the evening before in New York, and the others are both 01:30 there.
+    servers.sql(
+        "a",
+        "CREATE TABLE visits (id int PRIMARY KEY, at timestamptz); \
+         INSERT INTO visits VALUES (1, '2025-11-02 02:00'), (2, '2025-11-02 05:30'), (3, '2025-11-02 06:30')",
+    )?;
+    servers.sql(
+        "shop",
+        "CREATE TABLE visits (id int PRIMARY KEY, at timestamp(6) NULL, day int, \
+             loaded datetime DEFAULT now(), instant timestamp DEFAULT now()); \
+         CREATE TRIGGER dated BEFORE INSERT ON visits FOR EACH ROW SET NEW.day = day(NEW.at)",
+    )?;
+
+    for options in ["rows replace", "rows append", "rows merge", "splits 2"] {
+        servers.sql("shop", "DELETE FROM visits")?;
+        servers.copy(
+            "pg://a/visits -> mysql://shop/visits",
+            &format!("{options}; exact true"),
+            exit::OK,
+            "3 rows",
+        )?;
+        servers.expect(
+            "shop",
+            "SELECT time(at), day, timestampdiff(HOUR, loaded, instant) FROM visits ORDER BY id",
+            "02:00:00.000000|1|5;05:30:00.000000|2|5;06:30:00.000000|2|5",
+        )?;
+    }
+
+    grant(servers, "SELECT, INSERT, DELETE", "visits")?;
+    servers.copy(
+        "pg://a/visits -> mysql://narrow/visits",
+        "",
+        exit::ACCESS_DENIED,
+        "grant CREATE TEMPORARY TABLES",
+    )?;
+    servers.sql("shop", "CREATE TABLE plain_visits (id int, at timestamp NULL)")?;
+    grant(servers, "SELECT, INSERT, DELETE", "plain_visits")?;
+    servers
+        .copy("pg://a/visits -> mysql://narrow/plain_visits", "verify read_back", exit::OK, "3 rows")
+        .map(drop)
+}
