@@ -31,6 +31,8 @@ use metadata::RangeIndex;
 
 /// Number of rows that are decoded at a time.
 const BATCH_ROWS: usize = 512;
+/// The types that are stored as well-known binary or text, which is also how databases exchange them.
+const SPATIAL_TYPES: [&str; 4] = ["GEOMETRY", "GEOGRAPHY", "geoarrow.wkb", "geoarrow.wkt"];
 
 type Reader = ParquetRecordBatchReaderBuilder<File>;
 
@@ -156,7 +158,9 @@ impl Connector for Parquet {
             let file = reader.metadata().file_metadata();
             for (name, kind) in metadata::opaque_columns(file) {
                 let reason = "only its internal representation is read; write it as a plain type";
-                found.insert(Omission::of_column(&name, &format!("the type {kind}"), reason));
+                let omission = Omission::of_column(&name, &format!("the type {kind}"), reason);
+                found
+                    .insert(Omission { changes_values: !SPATIAL_TYPES.contains(&kind.as_str()), ..omission });
             }
 
             if let Some(RangeIndex { name, .. }) = RangeIndex::of(file).filter(|index| !index.fits(file))

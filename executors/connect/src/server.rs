@@ -106,6 +106,11 @@ pub(crate) trait Load {
         Vec::new()
     }
 
+    /// Returns the columns in which they only change the type of a stored number.
+    fn resized(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Only for [`Capability::Delete`].
     fn delete(&mut self, _keys: &[Row]) -> Result<()> {
         Err(unsupported("delete"))
@@ -280,7 +285,11 @@ impl Session {
             }
             Frame::Rows(rows) => {
                 let load = load.as_mut().ok_or_else(misplaced)?;
-                Reply::Written { rejected: load.add(&rows)?, retyped: load.retyped() }
+                Reply::Written {
+                    rejected: load.add(&rows)?,
+                    retyped: load.retyped(),
+                    resized: load.resized(),
+                }
             }
             Frame::Control(Request::Delete { keys }) => {
                 load.as_mut().ok_or_else(misplaced)?.delete(&keys)?;

@@ -89,14 +89,26 @@ impl Report {
         self.add(&text.to_string(), |_| {});
     }
 
-    /// Records a notice about a limit of the stores or of the input, which an `exact` transfer does not accept.
-    pub fn limitation(&self, text: impl Display) {
-        self.add(&text.to_string(), |_| {});
-    }
-
     /// Records a warning that does not concern the copied data, and therefore does not fail an `exact` transfer.
     pub fn notice(&self, text: impl Display) {
         self.entries().notices.push(printable(&text.to_string()));
+    }
+
+    /// Records, once, a notice about something that the transfer cannot check, such as what an ingest pipeline does.
+    ///
+    /// # Errors
+    /// Returns an error instead if the spec is `exact`.
+    pub fn notice_unless_exact(&self, text: impl Display) -> Result<(), Error> {
+        let text = printable(&text.to_string());
+        if self.is_exact {
+            return Err(Error::new(Kind::Rejected, format!("cannot make an exact copy: {text}")));
+        }
+
+        let is_new = !self.entries().notices.contains(&text);
+        if is_new {
+            self.notice(text);
+        }
+        Ok(())
     }
 
     /// Adds the content of another report, with a prefix before each message.

@@ -172,7 +172,7 @@ pub struct Batch {
     pub deleted: Vec<Row>,
     /// For each record that cannot be made into a row, where it is and why not.
     pub rejected: Vec<String>,
-    /// What the transfer reports about the batch as a whole.
+    /// Notices about the batch as a whole. A batch that may be incomplete is an error instead.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
@@ -262,6 +262,9 @@ pub enum Reply {
         /// The columns in which a merge replaces a stored value with a plainer type, such as a date with its text.
         #[serde(default)]
         retyped: Vec<String>,
+        /// The columns in which it only changes the type of a number, such as 64 bits to 32.
+        #[serde(default)]
+        resized: Vec<String>,
     },
 }
 
@@ -277,12 +280,21 @@ pub struct Omission {
     pub is_definition: bool,
     /// The only column that it concerns. A transfer that drops the column does not report it.
     pub column: Option<String>,
+    /// Without it, the column's values are read as others, such as a month as its number since 1970.
+    #[serde(default)]
+    pub changes_values: bool,
 }
 
 impl Omission {
     /// Creates an omission of data, which is reported for every destination.
     pub fn data(subject: impl Into<String>, reason: impl Into<String>) -> Omission {
-        Omission { subject: subject.into(), reason: reason.into(), is_definition: false, column: None }
+        Omission {
+            subject: subject.into(),
+            reason: reason.into(),
+            is_definition: false,
+            column: None,
+            changes_values: false,
+        }
     }
 
     /// Creates an omission of data that concerns only one column.
@@ -293,8 +305,8 @@ impl Omission {
 
     /// Creates an omission of a part of the table's definition, such as an index.
     pub fn definition(subject: impl Into<String>) -> Omission {
-        let reason = "only the data is copied; define it at the destination first".to_owned();
-        Omission { subject: subject.into(), reason, is_definition: true, column: None }
+        let reason = "only the data is copied; define it at the destination first";
+        Omission { is_definition: true, ..Omission::data(subject, reason) }
     }
 }
 

@@ -161,7 +161,7 @@ const RULES: &[Rule] = &[
     rule("mask", |o| !o.transforms.mask.is_empty(), |t| t.options.mask_key.is_some(),
         "`mask_key`, the name of a secret, because anyone could confirm a guessed value against an unkeyed hash"),
     rule("mask_key", |o| o.mask_key.is_some(), |t| !t.options.transforms.mask.is_empty(), "`mask`"),
-    rule("drop", |o| !o.transforms.drop.is_empty(), |t| t.has_rows(), ROWS),
+    rule("drop", |o| !o.transforms.drop.is_empty(), |t| t.has_rows() || t.from.is_index(), ROWS),
     rule("rename", |o| !o.transforms.rename.is_empty(), |t| t.has_rows(), ROWS),
     rule("add", |o| !o.transforms.add.is_empty(), |t| t.has_rows(), ROWS),
     rule("cast", |o| !o.casts.is_empty(), |t| t.loads_rows() || t.writes_parquet,
@@ -418,7 +418,7 @@ mod tests {
             ("es://a/i", "/out/", "generations", "3"),
             ("/in/", "/out/", "keep_weekly", "3"),
             ("/in/", "/out/", "series", "files"),
-            ("solr://a/c", "/out.ndjson", "drop", "a"),
+            ("solr://a/c", "/out.ndjson", "rename", "a=b"),
             ("solr://a/c", "pg://b/t", "include", "*.csv"),
         ] {
             assert_eq!(rejected(from, to, &[]), None, "{from} {to}");

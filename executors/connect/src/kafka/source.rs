@@ -35,8 +35,8 @@ const MAX_BATCH_BYTES: usize = 128 << 20;
 /// Leaves room for about this much text in the reason why a record is rejected.
 const REASON_BYTES: usize = 256;
 const MOVED_KEYS: &str = "some keys are in several partitions, so their records were ordered by timestamp";
-const EXPIRED_TOMBSTONES: &str = "the last transfer was longer ago than the topic's `delete.retention.ms`, so compaction \
-    may have removed tombstones, and their rows stay; drop the destination to start over, and run more often";
+const EXPIRED_TOMBSTONES: &str = "the last transfer was longer ago than the topic's `delete.retention.ms`, so \
+    compaction may have removed tombstones unread; raise that setting, or run more often";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Position {
@@ -52,7 +52,7 @@ pub(super) struct Position {
     /// The time at which these offsets were the end of the topic. Batches before the last one of a merge keep
     /// the time of the position that the merge started from.
     ///
-    /// Only a merge of a compacted topic stores it, to warn if tombstones may have expired unread.
+    /// Only a merge of a compacted topic stores it, to fail if tombstones may have expired unread.
     #[serde(rename = "as_of", default, skip_serializing_if = "Option::is_none")]
     as_of: Option<SystemTime>,
 }
@@ -172,7 +172,7 @@ pub(super) fn batch(
         // Compaction has removed nothing if every offset still has its record.
         let offsets: i64 = end.offsets.iter().zip(first_offsets).map(|(end, start)| end - start).sum();
         if is_overdue && collector.records < offsets {
-            collector.warnings.insert(EXPIRED_TOMBSTONES);
+            return Err(stream::lost(EXPIRED_TOMBSTONES));
         }
         end.as_of = if is_last { to.as_of } else { previous.or(to.as_of) };
     }

@@ -12,7 +12,7 @@
 //! Of two concurrent loads, the later one wins: it drops the staging collection of the earlier one, whose
 //! commit then fails.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use berth_connector::{Column, Commit, Error, ErrorKind, Mode, Rejection, Row, Type};
 use bson::oid::ObjectId;
@@ -24,6 +24,7 @@ use super::catalog;
 use super::checkpoints::CheckpointStore;
 use super::client::{Databases, failure};
 use super::schema::{CANONICAL, OBJECT_ID};
+use super::value::Loss;
 use super::{ID, drain, json, value};
 use crate::server::{self, Load, Result};
 
@@ -48,7 +49,7 @@ pub(super) struct Staging {
     /// The IDs of the documents that a merge deletes.
     deleted: Vec<Bson>,
     /// The fields in which a merge replaces a value with a plainer type, such as a date with its text.
-    retyped: BTreeSet<String>,
+    lost_types: BTreeMap<String, Loss>,
     /// True if the staging collection may be dropped with this value. False once it may hold a committed
     /// append.
     is_disposable: bool,
@@ -96,7 +97,7 @@ impl Staging {
             mode,
             rows: 0,
             deleted: Vec::new(),
-            retyped: BTreeSet::new(),
+            lost_types: BTreeMap::new(),
             is_disposable: true,
         };
         staging.define(existing.as_ref())?;
@@ -192,13 +193,13 @@ impl Staging {
     }
 
     /// Compares the documents with those that a merge would replace, and adds the fields that would lose
-    /// their BSON type to `retyped`.
+    /// their BSON type to `lost_types`.
     fn note_lost_types(&mut self, documents: &[RawDocumentBuf]) -> Result<()> {
         let is_plain = |column: &&Column| {
             matches!(column.kind, Type::Text | Type::Json) && !value::is_native(column, CANONICAL)
         };
         let names = self.encoder.columns.iter().filter(is_plain).map(|column| &column.name);
-        let names: Vec<&String> = names.filter(|name| *name != ID && !self.retyped.contains(*name)).collect();
+        let names: Vec<&String> = names.filter(|name| *name != ID).collect();
         if self.mode != Mode::Merge || names.is_empty() {
             return Ok(());
         }
@@ -214,13 +215,66 @@ impl Staging {
             let Some(new) = by_id.get(&key(stored)) else { return Ok(()) };
             for &name in &names {
                 if let Some((stored, new)) = field(stored, name).zip(field(new, name))
-                    && value::loses_type(&stored, &new)
+                    && let Some(loss) = value::lost_type(&stored, &new)
                 {
-                    self.retyped.insert(name.clone());
+                    let worst = self.lost_types.entry(name.clone()).or_insert(loss);
+                    *worst = loss.max(*worst);
                 }
             }
             Ok(())
         })
+    }
+
+    fn fields_with(&self, loss: Loss) -> Vec<String> {
+        self.lost_types.iter().filter(|(_, found)| **found == loss).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Fails if the destination has the key of a staged document under another `_id`. A merge makes the key the
+    /// `_id`, so it would add that row a second time.
+    fn ensure_keys_are_ids(&self) -> Result<()> {
+        let Encoder { columns, key } = &self.encoder;
+        let names: Vec<&str> = key.iter().map(|index| columns[*index].name.as_str()).collect();
+        // An expression would interpret a dot or a dollar sign in a name.
+        if self.rows == 0 || names.iter().any(|name| *name == ID || name.contains(['.', '$'])) {
+            return Ok(());
+        }
+
+        let field = |name: &str| Bson::String(format!("${name}"));
+        let (id, forms) = if let [only] = names[..] {
+            // The key may be stored as a number and staged as its text, or the other way round.
+            let convert = |to: &str| {
+                Bson::Document(
+                    doc! { "$convert": { "input": field(only), "to": to, "onError": field(only) } },
+                )
+            };
+            (field(only), vec![field(only), convert("string"), convert("decimal")])
+        } else {
+            let parts: Document = names.iter().map(|&name| (name.to_owned(), field(name))).collect();
+            (Bson::Document(parts.clone()), vec![Bson::Document(parts)])
+        };
+
+        let mut is_misplaced = doc! { "$expr": { "$ne": ["$_id", id] } };
+        for &name in &names {
+            is_misplaced.insert(name, doc! { "$exists": true });
+        }
+
+        let staging = self.collection.name();
+        let pipeline = [
+            doc! { "$match": is_misplaced },
+            doc! { "$project": { "forms": forms } },
+            doc! { "$lookup": { "from": staging, "localField": "forms", "foreignField": ID, "as": "new" } },
+            doc! { "$match": { "new": { "$ne": [] } } },
+            doc! { "$project": { ID: 1 } },
+            doc! { "$limit": 1 },
+        ];
+        let destination = self.databases.own.collection::<Document>(&self.destination);
+        let found = destination.aggregate(pipeline).run().and_then(|mut cursor| cursor.next().transpose());
+        let Some(document) = found.map_err(failure)? else { return Ok(()) };
+        Err(Error::invalid(format!(
+            "its document {document} has the `{}` of a row, so that row would be added a second time; load it once \
+             with `rows.mode: replace`",
+            names.join(",")
+        )))
     }
 
     /// Inserts documents, and returns those that the server rejects, by their index in `documents`.
@@ -277,7 +331,11 @@ impl Load for Staging {
     }
 
     fn retyped(&self) -> Vec<String> {
-        self.retyped.iter().cloned().collect()
+        self.fields_with(Loss::Meaning)
+    }
+
+    fn resized(&self) -> Vec<String> {
+        self.fields_with(Loss::Width)
     }
 
     fn delete(&mut self, keys: &[Row]) -> Result<()> {
@@ -317,7 +375,10 @@ impl Load for Staging {
                 run(&self.databases.admin, rename)
             }
             Mode::Merge => {
+                self.ensure_keys_are_ids()?;
                 for ids in self.deleted.chunks(DELETE_IDS) {
+                    // A later load may have written these documents again.
+                    self.ensure_intact()?;
                     let documents = database.collection::<Document>(destination);
                     documents.delete_many(doc! { ID: { "$in": ids } }).run().map_err(failure)?;
                 }

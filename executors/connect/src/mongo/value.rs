@@ -4,7 +4,7 @@
 //! that stands for an `ObjectId`, and `CANONICAL` marks Extended JSON that keeps every BSON type.
 //!
 //! Data that is exported to a text file and loaded again loses its types, so the number `7` may return as the
-//! string `"7"`. A load detects that with `lookalikes` for IDs, and with `loses_type` for other fields.
+//! string `"7"`. A load detects that with `lookalikes` for IDs, and with `lost_type` for other fields.
 
 use std::ops::Range;
 
@@ -116,32 +116,48 @@ fn ids_written_as(text: &str) -> Vec<Bson> {
     parsed.into_iter().flatten().collect()
 }
 
-/// Returns `true` if `new` seems to have lost the type of `stored` by passing through a text file.
+/// What a value has lost of its type, from the least to the most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Loss {
+    /// A number is the same to every query, but has another type.
+    Width,
+    /// Queries that match the stored value do not match the new one.
+    Meaning,
+}
+
+/// Returns what `new` seems to have lost of the type of `stored` by passing through a text file.
 ///
 /// An example is a stored date that is replaced by the string `2024-05-01T00:00:00Z`. Documents and arrays
 /// are compared member by member.
-pub(super) fn loses_type(stored: &Bson, new: &Bson) -> bool {
+pub(super) fn lost_type(stored: &Bson, new: &Bson) -> Option<Loss> {
     let is_number = |value: &Bson| {
         matches!(value, Bson::Int32(_) | Bson::Int64(_) | Bson::Double(_) | Bson::Decimal128(_))
     };
+    let is_like_stored =
+        |meant: &Bson| meant.element_type() == stored.element_type() || is_number(meant) && is_number(stored);
+
     match (stored, new) {
         (Bson::Document(stored), Bson::Document(new)) => {
-            stored.iter().any(|(name, stored)| new.get(name).is_some_and(|new| loses_type(stored, new)))
+            stored.iter().filter_map(|(name, stored)| lost_type(stored, new.get(name)?)).max()
         }
         (Bson::Array(stored), Bson::Array(new)) => {
-            stored.iter().zip(new).any(|(stored, new)| loses_type(stored, new))
+            stored.iter().zip(new).filter_map(|(stored, new)| lost_type(stored, new)).max()
         }
-        _ if stored.element_type() == new.element_type() => false,
-        (Bson::Boolean(_), Bson::String(new)) => ["t", "f", "true", "false"].contains(&new.as_str()),
-        (_, Bson::String(_)) => lookalikes(new).iter().any(|meant| {
-            meant.element_type() == stored.element_type() || is_number(meant) && is_number(stored)
-        }),
+        _ if stored.element_type() == new.element_type() => None,
+        (Bson::Boolean(_), Bson::String(new)) => {
+            ["t", "f", "true", "false"].contains(&new.as_str()).then_some(Loss::Meaning)
+        }
+        (_, Bson::String(_)) => lookalikes(new).iter().any(is_like_stored).then_some(Loss::Meaning),
+        // The double 0.1 is not the decimal 0.1.
+        (Bson::Decimal128(_), Bson::Double(_)) => Some(Loss::Meaning),
+        (Bson::Decimal128(_), _) => is_number(new).then_some(Loss::Width),
         // A JSON number gets its BSON type from its value. Report a loss only if the stored number itself
         // would come back in the other type, like the 64-bit integer 5 or the double 2.0.
-        (Bson::Int64(stored), Bson::Int32(_)) => i32::try_from(*stored).is_ok(),
-        (Bson::Double(stored), Bson::Int32(_) | Bson::Int64(_)) => stored.fract() == 0.0,
-        (Bson::Decimal128(_), _) => is_number(new),
-        _ => false,
+        (Bson::Int64(stored), Bson::Int32(_)) => i32::try_from(*stored).is_ok().then_some(Loss::Width),
+        (Bson::Double(stored), Bson::Int32(_) | Bson::Int64(_)) => {
+            (stored.fract() == 0.0).then_some(Loss::Width)
+        }
+        _ => None,
     }
 }
 

@@ -36,9 +36,10 @@ pub(super) fn complete_header(mut header: Vec<String>, report: &Report) -> Vec<S
         while !taken.insert(unique.clone()) {
             unique.push('_');
         }
-        report.limitation(format_args!(
-            "field {position} of the header {cause}, so its column is named `{unique}`; `csv.columns` sets other names"
-        ));
+        report.altered(
+            format_args!("field {position} of the header"),
+            format_args!("it {cause}, so its column is named `{unique}`; `csv.columns` sets other names"),
+        );
         *name = unique;
     }
 
@@ -68,9 +69,10 @@ pub(super) fn fit(mut names: Vec<&mut String>, store: Store, existing: &[Column]
             continue;
         };
 
-        report.limitation(format_args!(
-            "column `{name:.100}` is named `{replacement}`, because the database {cause}; `rename` sets another"
-        ));
+        report.altered(
+            format_args!("column `{name:.100}`"),
+            format_args!("it is named `{replacement}`, because the database {cause}; `rename` sets another"),
+        );
         *name = replacement;
     }
 }

@@ -83,9 +83,9 @@ impl ReadOptions {
         if self.csv.columns.is_empty() {
             self.csv.columns = (1..=fields).map(names::positional).collect();
         }
-        self.report.limitation(format_args!(
+        self.report.notice_unless_exact(format_args!(
             "the first line of {path} is read as a row, because it looks like the others; to choose, {REMEDY}"
-        ));
+        ))?;
         Ok(())
     }
 }

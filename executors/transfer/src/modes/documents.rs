@@ -3,6 +3,7 @@
 //! The documents are written to a temporary NDJSON file, which then takes the place of the source. Every
 //! destination therefore treats them as it treats JSON files, and sees none of them unless all could be read.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
@@ -19,7 +20,7 @@ use crate::format::{Format, ReadOptions, compression, html};
 use crate::privacy;
 use crate::spec::options::{Limits, Options};
 use crate::spec::{Connection, TransferSpec, location};
-use crate::store::rows::search::elastic::{self, Search};
+use crate::store::rows::search::elastic::{self, ROUTING_FIELD, Search};
 use crate::store::rows::search::solr::Solr;
 use crate::table::rejected::RejectedRows;
 use crate::task::{RateLimiter, progress, shutdown};
@@ -40,7 +41,7 @@ pub(super) fn stage(
     let dir = privacy::temp_dir("berth-documents-").map_err(failed)?;
     let mut path = dir.path().join(&name);
     let plain = compression::inner_name(&name).map_or_else(|| path.clone(), |inner| dir.path().join(inner));
-    let staged = Staging::create(spec, &plain)?.fill(work)?;
+    let staged = Staging::create(spec, &plain, work)?.fill(work)?;
 
     if plain != path {
         compress(&plain, &path)?;
@@ -53,7 +54,7 @@ pub(super) fn stage(
 
     privacy::protect_output(spec, &path)?;
     let from = path.display().to_string();
-    let options = remaining_options(spec, staged.key.as_deref());
+    let options = remaining_options(spec, &staged);
     let outcome = next(&TransferSpec {
         from,
         options,
@@ -95,16 +96,17 @@ fn compress(from: &Path, to: &Path) -> Result<(), Error> {
     File::create(to).and_then(|mut file| io::copy(&mut content, &mut file)).map(drop).map_err(failed)
 }
 
-/// Returns the options that apply to the staged file. `key` is the field that identifies a document.
+/// Returns the options that apply to the staged file.
 ///
 /// The options that select from the original source have been applied by now, and are cleared so that they do
 /// not filter the staged file too.
-fn remaining_options(spec: &TransferSpec, key: Option<&str>) -> Options {
-    let options = spec.options.clone();
+fn remaining_options(spec: &TransferSpec, staged: &Staged) -> Options {
+    let mut options = spec.options.clone();
+    options.transforms.drop.retain(|name| staged.to_drop.contains(name));
 
     // Unless the spec has an `id`, documents keep their IDs in another search index.
     let is_index = Store::of(&spec.to).is_some_and(Store::is_index);
-    let kept_id = match key {
+    let kept_id = match staged.key.as_deref() {
         Some(key) if is_index => options.transforms.name_after(key).map(str::to_owned),
         _ => None,
     };
@@ -127,6 +129,8 @@ struct Staged {
     rejected: u64,
     /// The field that has the IDs of a search index.
     key: Option<String>,
+    /// The names in `drop` that are left for the load to apply.
+    to_drop: Vec<String>,
 }
 
 struct Staging<'a> {
@@ -134,21 +138,33 @@ struct Staging<'a> {
     file: BufWriter<File>,
     rate: RateLimiter,
     staged: Staged,
+    /// The names in `drop` that some document has.
+    seen: BTreeSet<String>,
+    /// Fields are dropped here, because no load follows.
+    drops_fields: bool,
 }
 
 impl<'a> Staging<'a> {
-    fn create(spec: &'a TransferSpec, path: &Path) -> Result<Staging<'a>, Error> {
+    fn create(spec: &'a TransferSpec, path: &Path, work: Work) -> Result<Staging<'a>, Error> {
         let file = BufWriter::new(File::create(path).map_err(failed)?);
-        Ok(Staging { spec, file, rate: RateLimiter::new(spec.options.rate), staged: Staged::default() })
+        Ok(Staging {
+            spec,
+            file,
+            rate: RateLimiter::new(spec.options.rate),
+            staged: Staged::default(),
+            seen: BTreeSet::new(),
+            drops_fields: !work.has_rows(),
+        })
     }
 
     fn fill(mut self, work: Work) -> Result<Staged, Error> {
         let spec = self.spec;
-        match Store::of(&spec.from) {
+        let unreadable = match Store::of(&spec.from) {
             Some(Store::Search) => self.read_search()?,
             Some(Store::Solr) => self.read_solr()?,
-            _ => self.read_pages()?,
-        }
+            _ => self.read_pages().map(|()| Vec::new())?,
+        };
+        self.resolve_drops(&unreadable)?;
 
         // Tables and indexes have their own rule for a source without rows.
         if self.staged.documents == 0 && !spec.options.allow_empty && !work.has_rows() {
@@ -161,20 +177,88 @@ impl<'a> Staging<'a> {
         Ok(self.staged)
     }
 
-    fn read_search(&mut self) -> Result<(), Error> {
-        let TransferSpec { from, dir, options, report, .. } = self.spec;
+    /// Stages an index, and returns the names of what it has but does not return.
+    fn read_search(&mut self) -> Result<Vec<String>, Error> {
+        let TransferSpec { from, to, dir, options, report, .. } = self.spec;
         let (connection, name) = Connection::of_location(dir, from)?;
         self.staged.key = Some(elastic::ID_FIELD.to_owned());
         let search = Search::new(from, &connection, options)?;
-        search.export(name, options.query.as_deref(), report, |document| self.push(&document))
+        let query = options.query.as_deref();
+
+        let mut unreadable = search.unreadable_fields(name)?;
+        self.refuse_unreadable(&unreadable, |path| search.has_values(name, query, path))?;
+
+        let routed = search.export(name, query, |document| self.push(document))?;
+        if routed > 0 && !options.transforms.drop.iter().any(|name| name == ROUTING_FIELD) {
+            // In another index, a request with the routing value would not find the document.
+            if Store::of(to) == Some(Store::Search) {
+                let cause = format!("{routed} documents have custom routing, which is not copied");
+                let remedy = format!("`drop` `{ROUTING_FIELD}` to copy them without it");
+                return Err(Error::new(Kind::Rejected, format!("cannot copy {from}: {cause}; {remedy}")));
+            }
+            report.altered_many(routed, format_args!("{routed} documents"), "custom routing is not copied");
+        }
+
+        unreadable.push(ROUTING_FIELD.to_owned());
+        Ok(unreadable)
     }
 
-    fn read_solr(&mut self) -> Result<(), Error> {
-        let spec @ TransferSpec { from, options, report, .. } = self.spec;
+    /// Stages a collection, and returns the names of the fields that it has but does not return.
+    fn read_solr(&mut self) -> Result<Vec<String>, Error> {
+        let spec @ TransferSpec { from, options, .. } = self.spec;
         let solr = Solr::open(spec, from)?;
         let schema = solr.schema()?;
         self.staged.key = Some(schema.unique_key.clone());
-        solr.export(&schema, options.query.as_deref(), report, |document| self.push(&document))
+        let query = options.query.as_deref();
+
+        let unreadable = solr.unreadable_fields(&schema)?;
+        self.refuse_unreadable(&unreadable, |name| solr.has_values(query, name))?;
+        solr.export(&schema, query, |document| self.push(document))?;
+        Ok(unreadable)
+    }
+
+    /// Fails if a document has a value in a field that the server does not return, unless the spec drops it.
+    fn refuse_unreadable(
+        &self,
+        paths: &[String],
+        has_values: impl Fn(&str) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let TransferSpec { from, options, report, .. } = self.spec;
+        for path in paths {
+            if options.transforms.drop.iter().any(|name| is_within(path, name)) {
+                continue;
+            }
+
+            let cause = format!("the field `{path}` of {from} is not stored");
+            if has_values(path)? {
+                let remedy = "`drop` it to copy the other fields";
+                return Err(Error::new(
+                    Kind::Rejected,
+                    format!("cannot copy whole documents: {cause}; {remedy}"),
+                ));
+            }
+            report.notice_unless_exact(format_args!("{cause}, but no document is found by it"))?;
+        }
+        Ok(())
+    }
+
+    /// Finds the names in `drop` that are still to be applied. One that only names an `unreadable` field is not.
+    fn resolve_drops(&mut self, unreadable: &[String]) -> Result<(), Error> {
+        let spec = self.spec;
+        for name in &spec.options.transforms.drop {
+            let is_seen = self.seen.contains(name);
+            if !is_seen && unreadable.iter().any(|path| is_within(path, name)) {
+                continue;
+            }
+
+            if !self.drops_fields {
+                self.staged.to_drop.push(name.clone());
+            } else if !is_seen && self.staged.documents > 0 {
+                let cause = "no document has a top-level field with this name";
+                return Err(Error::invalid(format!("cannot drop `{name}`: {cause}")));
+            }
+        }
+        Ok(())
     }
 
     fn read_pages(&mut self) -> Result<(), Error> {
@@ -186,7 +270,7 @@ impl<'a> Staging<'a> {
 
         for entry in list_files(spec, &*source)? {
             match html::read(&*source, &entry, &options)? {
-                Ok(page) => self.push(&page)?,
+                Ok(page) => self.push(page)?,
                 Err(error) => rejected.skip(&vec![Some(entry.path)], &error.message)?,
             }
         }
@@ -200,10 +284,19 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    fn push(&mut self, document: &Object) -> Result<(), Error> {
+    fn push(&mut self, mut document: Object) -> Result<(), Error> {
         if shutdown::is_requested() {
             return Err(Error::stopped());
         }
+
+        let dropped = &self.spec.options.transforms.drop;
+        document.members.retain(|(name, _)| {
+            let is_dropped = dropped.contains(name);
+            if is_dropped {
+                self.seen.insert(name.clone());
+            }
+            !(is_dropped && self.drops_fields)
+        });
 
         let line = format!("{document}\n");
         self.rate.acquire(line.len() as u64)?;
@@ -213,6 +306,11 @@ impl<'a> Staging<'a> {
         }
         self.file.write_all(line.as_bytes()).map_err(failed)
     }
+}
+
+/// Returns `true` if `path` is the field `name`, or is nested in it.
+fn is_within(path: &str, name: &str) -> bool {
+    path.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 fn failed(error: io::Error) -> Error {

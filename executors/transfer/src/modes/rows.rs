@@ -119,11 +119,11 @@ pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
     if draft.layout == Layout::Missing {
         let describe = |column: &Column| format!("{} {}", column.name, column.type_name());
         let columns: Vec<String> = draft.wanted.iter().map(describe).collect();
-        spec.report.limitation(format_args!(
+        spec.report.notice_unless_exact(format_args!(
             "{} does not exist, and would be created from: {}",
             spec.to,
             columns.join(", ")
-        ));
+        ))?;
     }
 
     draft.source.count()

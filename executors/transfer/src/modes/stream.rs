@@ -18,14 +18,16 @@ use berth_transfer_spec::Store;
 use super::rows::{self, transform};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
-use crate::spec::options::{NewColumns, Options, RowsMode};
+use crate::spec::options::{Options, RowsMode};
 use crate::spec::{Connection, TransferSpec};
 use crate::store::rows::connector::{Batch, Connector};
-use crate::table::checkpoint::{self, Checkpoint, Position, Settings};
-use crate::table::{self, Table, rejected};
+use crate::table::checkpoint::{self, Checkpoint, Position};
+use crate::table::{self, rejected};
 
+pub(super) use continuity::count_rows;
 use files::Directory;
 
+mod continuity;
 mod files;
 
 /// Copies what is new.
@@ -42,20 +44,23 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     for number in 1.. {
         let mut destination = Destination::open(spec)?;
         let (id, stored) = destination.position(&new_id)?;
-        if number == 1 {
-            destination.check(spec, stored.as_ref())?;
-        }
-
-        let from = stored.map(|stored| stored.value);
+        let from = stored.as_ref().map(|stored| stored.value.clone());
         // A destination of files records a batch's range before it writes the data. If an earlier attempt
         // stopped in between, repeat exactly that range first.
         let unfinished = destination.unfinished_end();
         let to = unfinished.unwrap_or(&end).to_owned();
         let range = Range { from, to, latest: spec.options.rows == RowsMode::Merge };
-        let batch = Batch::collect(&source, &id, range)?;
+        let mut batch = Batch::collect(&source, &id, range)?;
         let is_last = batch.is_last() && unfinished.is_none();
         for warning in batch.warnings() {
-            spec.report.warn(format_args!("{}: {warning}", spec.from));
+            spec.report.notice_unless_exact(format_args!("{}: {warning}", spec.from))?;
+        }
+
+        if number == 1 {
+            destination.check(spec, stored.as_ref(), batch.deleted_count())?;
+        }
+        if let Destination::Rows(table) = &mut destination {
+            batch.rows_before = continuity::rows_before(spec, &mut **table, stored.as_ref(), &batch)?;
         }
 
         if batch.is_needed() {
@@ -89,18 +94,20 @@ pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
     let (to, stream_id) = source.position()?;
     let mut destination = Destination::open(spec)?;
     let (_, stored) = destination.position(&position_id(spec, stream_id.as_deref()))?;
-    destination.check(spec, stored.as_ref())?;
 
-    let mut range =
-        Range { from: stored.map(|stored| stored.value), to, latest: spec.options.rows == RowsMode::Merge };
+    let from = stored.as_ref().map(|stored| stored.value.clone());
+    let mut range = Range { from, to, latest: spec.options.rows == RowsMode::Merge };
+    let mut batch = source.batch(range.clone())?;
+    destination.check(spec, stored.as_ref(), batch.deleted.len() as u64)?;
+
     let mut rows = 0_u64;
     loop {
-        let batch = source.batch(range.clone())?;
         rows = rows.saturating_add(batch.rows);
         if batch.last {
             return Ok(rows);
         }
         range.from = Some(batch.end);
+        batch = source.batch(range.clone())?;
     }
 }
 
@@ -111,8 +118,8 @@ pub(super) fn advance(
     checkpoint: &mut Checkpoint,
 ) -> Result<(), Error> {
     let Some(batch) = &spec.batch else { return Ok(()) };
-    let stored_start = checkpoint.get::<Position>(&batch.id)?.map(|stored| stored.value);
-    if stored_start != batch.start {
+    let stored = checkpoint.get::<Position>(&batch.id)?;
+    if stored.as_ref().map(|stored| &stored.value) != batch.start.as_ref() {
         let cause = "another transfer has loaded the same stream; run them one after the other";
         return Err(Error::new(Kind::Conflict, format!("cannot write to {}: {cause}", spec.to)));
     }
@@ -120,37 +127,13 @@ pub(super) fn advance(
     let position = Position {
         source: spec.from.clone(),
         value: batch.end().to_owned(),
-        settings: settings(spec, destination)?,
+        settings: transform::settings(spec)?,
+        ignored: continuity::ignored_columns(spec, destination, stored, batch)?,
+        rows: None,
         incarnation: checkpoint::incarnation(destination)?,
     };
     checkpoint.put(&batch.id, &position);
     Ok(())
-}
-
-/// Describes the options that affect what the records become. The description is stored with the position.
-fn settings(spec: &TransferSpec, destination: &mut dyn table::Destination) -> Result<Settings, Error> {
-    let mut settings = transform::settings(spec)?;
-    if spec.options.new_columns == NewColumns::Ignore
-        && let table::Layout::Fixed(columns) = destination.layout()?
-    {
-        settings.losses.insert(format!("`new_columns: ignore` with {} columns", columns.len()));
-    }
-    Ok(settings)
-}
-
-/// Warns if the rows up to a position would be different under the `current` settings.
-fn check_settings(spec: &TransferSpec, earlier: &Settings, current: &Settings) {
-    let removed =
-        earlier.transforms.difference(&current.transforms).chain(earlier.losses.difference(&current.losses));
-    let added = current.transforms.difference(&earlier.transforms);
-
-    let changes = removed.map(|setting| ("with", setting)).chain(added.map(|setting| ("without", setting)));
-    for (word, setting) in changes {
-        spec.report.warn(format_args!(
-            "the earlier rows of {} were written {word} {setting}, and stay as they are; drop the destination to start over",
-            spec.to
-        ));
-    }
 }
 
 fn open(spec: &TransferSpec) -> Result<Connector, Error> {
@@ -239,43 +222,14 @@ impl<'a> Destination<'a> {
         Ok((stored_id, Some(stored)))
     }
 
-    /// Fails if the destination has lost the rows up to the `stored` position, and warns if it may have others.
-    fn check(&mut self, spec: &TransferSpec, stored: Option<&Position>) -> Result<(), Error> {
-        let TransferSpec { from, to, report, options, .. } = spec;
-        let current = match self {
-            Destination::Rows(destination) => settings(spec, &mut **destination)?,
-            Destination::Files(_) => transform::settings(spec)?,
-        };
-        if let Some(stored) = stored {
-            check_settings(spec, &stored.settings, &current);
+    /// Fails unless the destination's rows are those that the spec would have written up to the `stored` position.
+    /// `deletions` is the number of keys that the next batch deletes.
+    fn check(&mut self, spec: &TransferSpec, stored: Option<&Position>, deletions: u64) -> Result<(), Error> {
+        let Some(stored) = stored else { return Ok(()) };
+        match self {
+            Destination::Rows(table) => continuity::check_table(spec, &mut **table, stored, deletions),
+            Destination::Files(_) => continuity::check_files(spec, stored),
         }
-
-        let Destination::Rows(destination) = self else { return Ok(()) };
-        // An SQL table's incarnation changes when the table is recreated, truncated or rewritten.
-        let incarnation = checkpoint::incarnation(&mut **destination)?;
-        // An account that may only write cannot find out whether the destination has rows.
-        let mut has_rows = || match destination.has_rows() {
-            Err(Error { kind: Kind::AccessDenied | Kind::Invalid, .. }) => Ok(None),
-            found => found.map(Some),
-        };
-        match stored {
-            None if options.changes && has_rows() == Ok(Some(true)) => report.warn(format_args!(
-                "{to} already has rows; those that {from} has deleted before this first run will stay"
-            )),
-            Some(stored) if stored.incarnation != incarnation => report.warn(format_args!(
-                "{to} was rewritten or created again, but {from} continues at its stored position; if it has kept its \
-                 rows, as after `ALTER TABLE`, load a batch without `exact`, and otherwise drop it to start over"
-            )),
-            Some(_) if !options.allow_empty && has_rows()? == Some(false) => {
-                let message = format!(
-                    "cannot continue {from}: {to} is empty, but has a stored position; drop it to start over, or set \
-                     `allow_empty` to load only the new records"
-                );
-                return Err(Error::new(Kind::Rejected, message));
-            }
-            _ => {}
-        }
-        Ok(())
     }
 
     /// Returns the position at which the next batch must end, because an earlier attempt has announced it.

@@ -103,6 +103,12 @@ pub(crate) struct Position {
     pub(crate) value: String,
     #[serde(rename = "settings")]
     pub(crate) settings: Settings,
+    /// The columns that `new_columns: ignore` has left out of the rows so far.
+    #[serde(rename = "ignored", default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) ignored: BTreeSet<String>,
+    /// An SQL table has at least this many rows, unless others have deleted some. `None` if they were not counted.
+    #[serde(rename = "rows", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rows: Option<u64>,
     #[serde(rename = "incarnation")]
     pub(crate) incarnation: Option<String>,
 }

@@ -173,8 +173,7 @@ pub(crate) fn constraints(table: &mut dyn SqlTable) -> Result<Vec<Omission>, Err
     let keys = definition.foreign_keys.iter().map(|key| format!("foreign key `{}`", key.name));
 
     let reason = "a new table gets only the primary key; create it first, or copy the whole schema";
-    let omission =
-        |subject| Omission { subject, reason: reason.to_owned(), is_definition: true, column: None };
+    let omission = |subject| Omission { is_definition: true, ..Omission::data(subject, reason) };
     Ok(indexes.chain(keys).map(omission).collect())
 }
 

@@ -14,7 +14,7 @@ macro_rules! cases {
 
 mod existing;
 mod exports;
-mod faults;
+pub(crate) mod faults;
 mod files;
 pub(crate) mod server;
 pub(crate) mod solr;
@@ -41,9 +41,12 @@ const CASES: &[(&str, Case<SearchServer>)] = cases![
     tables::incremental_load_notices_other_loads,
     existing::merge_refuses_documents_that_it_would_duplicate,
     existing::merge_accepts_documents_whose_ids_are_their_keys,
-    existing::copy_reports_changed_types,
-    existing::small_numbers_in_date_fields_are_reported,
-    existing::replace_names_the_aliases_that_stay_behind,
+    existing::merge_finds_a_misplaced_document_among_thousands,
+    existing::copy_answers_the_same_queries,
+    existing::copy_refuses_what_it_cannot_read_until_it_is_dropped,
+    existing::small_numbers_in_date_fields_are_bad_rows,
+    existing::replace_leaves_no_alias_with_the_old_documents,
+    existing::ingest_pipeline_fails_only_an_exact_load,
     exports::all_shards_are_read_from_one_snapshot,
     exports::documents_keep_their_ids_and_digits,
     exports::incomplete_exports_are_never_silent,

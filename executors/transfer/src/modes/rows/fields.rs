@@ -64,7 +64,7 @@ pub(super) fn recall(
         *checkpoint = Checkpoint::read_if_permitted(destination, spec.options.mode == Mode::Copy)?;
     }
     let Some(checkpoint) = checkpoint else {
-        report_kept(spec, &unwritten, "this account cannot record whether earlier loads had it");
+        report_kept(spec, &unwritten, "this account cannot record whether earlier loads had it")?;
         return Ok(known);
     };
 
@@ -87,7 +87,7 @@ pub(super) fn recall(
     let others = entries.iter().filter(|(_, other)| own.is_none() || other.series == series);
     let was_written = |name: &String| others.clone().any(|(_, other)| other.names.contains(name));
     unwritten.retain(|name| !known.contains(name) && was_written(name));
-    report_kept(spec, &unwritten, "only another source has written it");
+    report_kept(spec, &unwritten, "only another source has written it")?;
 
     let names = column::names(present).into_iter().chain(known.iter().cloned()).take(MAX_NAMES).collect();
     // Rounding the time keeps most loads from changing the record.
@@ -118,16 +118,17 @@ fn find_own_entry<'e>(
 }
 
 /// Reports that a merge leaves the old values in these columns.
-fn report_kept(spec: &TransferSpec, fields: &[String], cause: &str) {
+fn report_kept(spec: &TransferSpec, fields: &[String], cause: &str) -> Result<(), Error> {
     if spec.options.rows != RowsMode::Merge {
-        return;
+        return Ok(());
     }
 
     for name in fields {
-        spec.report.limitation(format_args!(
+        spec.report.notice_unless_exact(format_args!(
             "`{name}` keeps its values, because no document has this field and {cause}; name it in `types` to clear it, or in `drop`"
-        ));
+        ))?;
     }
+    Ok(())
 }
 
 /// Returns the IDs of the source and of its series.

@@ -156,6 +156,9 @@ fn load_all(
     let announcement = load.announce(destination, &mut checkpoint)?;
     let mut summary = load.write(destination)?;
     load.report()?;
+    if let Some(checkpoint) = &mut checkpoint {
+        stream::count_rows(spec, destination, checkpoint, &summary)?;
+    }
     // Verify before the commit if the destination can show uncommitted rows, so that a mismatch is rolled
     // back. Otherwise, verify after it.
     if spec.options.verify == Verify::ReadBack && destination.expose(spec.options.rows)? {
@@ -185,9 +188,9 @@ fn load_all(
         && spec.options.rows == RowsMode::Merge
         && load.source.columns().iter().any(|column| column.field.is_some())
     {
-        spec.report.limitation(format_args!(
+        spec.report.notice_unless_exact(format_args!(
             "the rows were written, but a field that later documents lack will keep its values: {error}"
-        ));
+        ))?;
     }
     Ok(summary)
 }

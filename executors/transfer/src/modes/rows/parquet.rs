@@ -15,20 +15,19 @@ use crate::format::hive;
 use crate::spec::options::Options;
 use crate::spec::{TransferSpec, location};
 use crate::store::rows::connector::Connector;
-use crate::store::{self, Entry, Prune};
-use crate::table::Table;
+use crate::store::{self, Entry, Prune, Source};
 use crate::table::column::{self, Column};
+use crate::table::{Omission, Table};
+
+mod spark;
 
 /// The name of each table format, the directory of its log, and how the name of a file in there ends.
-const TABLE_FORMATS: [(&str, &str, &str); 5] = [
+const TABLE_FORMATS: [(&str, &str, &str); 4] = [
     ("Delta Lake", "_delta_log", ""),
     ("Apache Hudi", ".hoodie", ""),
     ("Apache Iceberg", "metadata", ".metadata.json"),
     ("Apache Paimon", "snapshot", "LATEST"),
-    (SPARK_SINK, "_spark_metadata", ""),
 ];
-/// Its files are only ever added, so reading all of them is usually right.
-const SPARK_SINK: &str = "Spark Structured Streaming";
 /// Number of subdirectories that are searched for such a log, from the top down.
 const MAX_TABLE_ROOTS: usize = 100;
 
@@ -37,12 +36,41 @@ pub(super) fn is_source(spec: &TransferSpec) -> bool {
     !location::is_table(&spec.from) && parquet::is_source(&spec.from, &spec.options.include)
 }
 
-/// Downloads the source's files, and opens them as one table. `expected` are the destination's columns.
+/// Opens the source's files as one table. `expected` are the destination's columns.
 pub(super) fn open(spec: &TransferSpec, expected: &[Column]) -> Result<Box<dyn Table>, Error> {
+    let mut table = download(spec, expected)?;
+    refuse_changed_values(spec, &mut *table, |name| {
+        spec.options.transforms.name_after(name).map(str::to_owned)
+    })?;
+    Ok(table)
+}
+
+/// Fails if the values of a column would be read as others, unless `types` or `cast` says what they are to become.
+/// `written_name` returns the name under which a column is written, if it is.
+fn refuse_changed_values(
+    spec: &TransferSpec,
+    table: &mut dyn Table,
+    written_name: impl Fn(&str) -> Option<String>,
+) -> Result<(), Error> {
+    for Omission { subject, reason, column, changes_values, .. } in table.omissions()? {
+        let Some(name) = column.as_deref().and_then(&written_name) else { continue };
+        let is_typed = spec.options.types.iter().any(|(typed, _)| *typed == name);
+        if changes_values && !is_typed && spec.options.cast(&name).is_none() {
+            let remedy = "`drop` it, or name it in `types` to accept that";
+            return Err(Error::new(Kind::Rejected, format!("cannot read {subject}: {reason}, {remedy}")));
+        }
+    }
+    Ok(())
+}
+
+fn download(spec: &TransferSpec, expected: &[Column]) -> Result<Box<dyn Table>, Error> {
     let source = location::source(spec)?;
     let dir = export::temp_dir()?;
-    let entries = file::list_files(spec, &*source)?;
-    refuse_table_formats(spec, &entries)?;
+    let mut entries = file::list_files(spec, &*source)?;
+    for root in table_roots(spec, &entries) {
+        refuse_table_formats(spec, &root)?;
+        spark::keep_committed(spec, &root, &mut entries)?;
+    }
     let mut meter = Meter::new(Some(entries.iter().map(|entry| entry.size).sum()), spec.options.rate);
 
     for entry in entries {
@@ -71,10 +99,10 @@ pub(super) fn open(spec: &TransferSpec, expected: &[Column]) -> Result<Box<dyn T
     Ok(Box::new(Connector::parquet_files(dir, &location::masked(&spec.from))))
 }
 
-/// Fails if the files belong to a table format, in which only a log tells which files and rows are current.
-fn refuse_table_formats(spec: &TransferSpec, entries: &[Entry]) -> Result<(), Error> {
+/// Returns the directories that may have a log of which files and rows are current.
+fn table_roots(spec: &TransferSpec, entries: &[Entry]) -> Vec<String> {
     if location::name_of(&spec.from).is_some() {
-        return Ok(());
+        return Vec::new();
     }
 
     let source = spec.from.trim_end_matches('/');
@@ -90,46 +118,49 @@ fn refuse_table_formats(spec: &TransferSpec, entries: &[Entry]) -> Result<(), Er
     let below: BTreeSet<_> =
         below.filter(|dir| !dir.contains('=')).map(|dir| (dir.matches('/').count(), dir)).collect();
     let below = below.iter().take(MAX_TABLE_ROOTS).map(|(_, dir)| format!("{source}/{dir}"));
+    above.map(str::to_owned).chain(below).collect()
+}
 
-    for root in above.map(str::to_owned).chain(below) {
-        for (format, dir, suffix) in TABLE_FORMATS {
-            if !has_file(spec, format!("{root}/{dir}/"), suffix)? {
-                continue;
-            }
-
-            if format != SPARK_SINK {
+/// Fails if a directory holds a table in a format whose log cannot be read.
+fn refuse_table_formats(spec: &TransferSpec, root: &str) -> Result<(), Error> {
+    for (format, dir, suffix) in TABLE_FORMATS {
+        let Some(log) = open_log(spec, root, dir) else { continue };
+        for entry in log_entries(&*log) {
+            if entry?.path.ends_with(suffix) {
                 return Err(Error::invalid(format!(
                     "cannot read {root} as Parquet: it is a table of {format}, whose files include deleted rows and old \
                      versions; export it with a tool that reads that format, such as DuckDB"
                 )));
             }
-            spec.report.warn(format_args!(
-                "{root}/{dir} is not read, so files that a failed batch has left may duplicate rows"
-            ));
         }
     }
     Ok(())
 }
 
-/// Returns `true` if a directory has an entry whose name ends with `suffix`. A directory that is missing, or that the
-/// account may not list, has none.
-fn has_file(spec: &TransferSpec, dir: String, suffix: &str) -> Result<bool, Error> {
-    let Ok(source) = location::source(&TransferSpec { from: dir, ..spec.clone() }) else { return Ok(false) };
+fn open_log(spec: &TransferSpec, root: &str, dir: &str) -> Option<Box<dyn Source>> {
+    location::source(&TransferSpec { from: format!("{root}/{dir}/"), ..spec.clone() }).ok()
+}
 
-    for entry in source.list(Prune::default()) {
-        match entry {
-            Ok(entry) if entry.path.ends_with(suffix) => return Ok(true),
-            Ok(_) => {}
-            Err(error) if matches!(error.kind, Kind::Unavailable | Kind::Stopped) => return Err(error),
-            Err(_) => return Ok(false),
-        }
-    }
-    Ok(false)
+/// Lists the directory of a log. One that is missing, or that the account may not list, has no entries.
+fn log_entries(log: &dyn Source) -> impl Iterator<Item = Result<Entry, Error>> {
+    log.list(Prune::default()).take_while(|entry| match entry {
+        Ok(_) => true,
+        Err(error) => matches!(error.kind, Kind::Unavailable | Kind::Stopped),
+    })
 }
 
 /// Opens the Parquet files at the location of a `lookup`, to which the transfer's filters do not apply.
 pub(super) fn open_lookup(spec: &TransferSpec, location: &str) -> Result<Box<dyn Table>, Error> {
-    open(&TransferSpec { from: location.to_owned(), options: Options::default(), ..spec.clone() }, &[])
+    let files = TransferSpec { from: location.to_owned(), options: Options::default(), ..spec.clone() };
+    let mut table = download(&files, &[])?;
+
+    let transforms = &spec.options.transforms;
+    let written_name = |name: &str| {
+        let is_taken = transforms.lookups.iter().flat_map(|lookup| &lookup.take).any(|taken| taken == name);
+        transforms.name_after(name).filter(|_| is_taken).map(str::to_owned)
+    };
+    refuse_changed_values(spec, &mut *table, written_name)?;
+    Ok(table)
 }
 
 /// Writes the rows of the source to a local file, and reads them back if the spec asks for it.

@@ -268,9 +268,9 @@ fn prepare(
             spec.report.skipped(format_args!("{extra} of `{name}`"), "only keys and indexes are copied");
         }
         if let Some(engine) = &definition.unversioned_engine {
-            spec.report.limitation(format_args!(
+            spec.report.notice_unless_exact(format_args!(
                 "table `{name}` is not read from the snapshot, because it uses {engine}"
-            ));
+            ))?;
         }
     }
 

@@ -296,9 +296,8 @@ impl<'a, 't> Worker<'a, 't> {
         let spec = self.load.spec;
         if self.plan.splits == [None] {
             let cause = "it has no index on a suitable column, or its connector cannot split it";
-            spec.report.limitation(format_args!("one task reads all of {}: {cause}", spec.from));
+            spec.report.notice_unless_exact(format_args!("one task reads all of {}: {cause}", spec.from))?;
         }
-        spec.report.ensure_exact()?;
 
         loop {
             let markers = match self.state()? {
@@ -468,9 +467,9 @@ impl<'a, 't> Worker<'a, 't> {
         let is_current = is_checked(options) && self.snapshot.is_some();
         if self.identity.run.is_none() && self.has_resumed && !is_current {
             let time = &self.plan.time;
-            report.limitation(format_args!(
+            report.notice_unless_exact(format_args!(
                 "this continues a load of {time}, whose finished splits are not read again"
-            ));
+            ))?;
         }
         Ok(())
     }

@@ -352,7 +352,7 @@ fn ensure_top_level(spec: &TransferSpec, columns: &[Column]) -> Result<(), Error
 
 /// Describes the transformations and casts. The values of `add` are left out, because they often name the run.
 ///
-/// A stream stores this description with its position, so that a later run can warn if the settings have
+/// A stream stores this description with its position, so that a later run notices if the settings have
 /// changed.
 pub(crate) fn settings(spec: &TransferSpec) -> Result<Settings, Error> {
     let Transforms { extract, lookups, mask, drop, rename, add } = &spec.options.transforms;
@@ -369,14 +369,36 @@ pub(crate) fn settings(spec: &TransferSpec) -> Result<Settings, Error> {
     transforms.extend(add.iter().map(|(name, _)| format!("`add {name}`")));
 
     losses.extend(drop.iter().map(|name| format!("`drop {name}`")));
-    let digest = |cast: &Cast| blake3::hash(cast.canonical().as_bytes()).to_string();
-    losses.extend(
-        spec.options
-            .casts
-            .iter()
-            .map(|(name, cast)| format!("`cast {name}` with the rules {:.8}", digest(cast))),
-    );
+    losses.extend(spec.options.casts.iter().map(|(name, cast)| describe_cast(name, cast)));
     Ok(settings)
+}
+
+/// Describes, as [`settings`] does, every cast that has some of the rules of one of the spec's. The spec still
+/// permits what such a cast has done.
+pub(crate) fn narrower_casts(spec: &TransferSpec) -> HashSet<String> {
+    const RULES: u8 = 6;
+
+    let mut descriptions = HashSet::new();
+    for (name, cast) in &spec.options.casts {
+        for subset in 0..(1_u8 << RULES) {
+            let keeps = |rule: u8| subset & (1 << rule) != 0;
+            let narrower = Cast {
+                excess: cast.excess.filter(|_| keeps(0)),
+                zone: cast.zone.clone().filter(|_| keeps(1)),
+                format: cast.format.clone().filter(|_| keeps(2)),
+                zero_date_to_null: cast.zero_date_to_null && keeps(3),
+                strip_nul: cast.strip_nul && keeps(4),
+                nonzero_is_true: cast.nonzero_is_true && keeps(5),
+            };
+            descriptions.insert(describe_cast(name, &narrower));
+        }
+    }
+    descriptions
+}
+
+fn describe_cast(name: &str, cast: &Cast) -> String {
+    let digest = blake3::hash(cast.canonical().as_bytes()).to_string();
+    format!("`cast {name}` with the rules {digest:.8}")
 }
 
 fn position(columns: &[Column], name: &str) -> Result<usize, Error> {

@@ -15,6 +15,7 @@
 //! After a crash between the two, the newest batch is *unfinished*. The next transfer reads exactly the
 //! claimed range again and writes the missing file, so no record is lost or duplicated.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use berth_transfer_spec::parquet;
@@ -112,6 +113,8 @@ impl Directory {
             source: claim.source.clone(),
             value,
             settings: claim.settings.clone(),
+            ignored: BTreeSet::new(),
+            rows: None,
             incarnation: None,
         })
     }

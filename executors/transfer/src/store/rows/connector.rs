@@ -40,7 +40,6 @@ pub(crate) use session::Session;
 
 mod batch;
 mod columns;
-mod mongodb;
 mod process;
 mod session;
 mod stream;
@@ -68,6 +67,8 @@ pub(crate) struct Connector {
     is_new_file: bool,
     /// The store's own types that the spec declares, by column.
     types: BTreeMap<String, String>,
+    /// The columns that the spec names in `types` or `cast`.
+    converted: HashSet<String>,
     /// The checkpoints that were read last.
     stored_checkpoints: Option<Checkpoints>,
     /// A load has begun, and is not committed yet.
@@ -141,6 +142,7 @@ impl Connector {
             is_mapped: false,
             is_new_file: false,
             types: BTreeMap::new(),
+            converted: HashSet::new(),
             stored_checkpoints: None,
             is_loading: false,
             since: None,
@@ -264,24 +266,30 @@ impl Connector {
 
     /// Sends a frame of rows, and records those that the connector rejects.
     fn write_rows(&mut self, rows: &[Row], import: &mut Import) -> Result<(), Error> {
-        let (rejected, retyped) = self.exchange("write to", |process| {
+        let (rejected, retyped, resized) = self.exchange("write to", |process| {
             process.send(&Frame::Rows(rows.into()))?;
             match process.receive()? {
-                Frame::Control(Reply::Written { rejected, retyped }) => Ok((rejected, retyped)),
+                Frame::Control(Reply::Written { rejected, retyped, resized }) => {
+                    Ok((rejected, retyped, resized))
+                }
                 _ => Err(process.unexpected()),
             }
         })?;
 
-        // `retyped` names the columns in which a new value has another type than the stored one. That is
-        // reported, unless the value comes from a document store and so has an explicit type.
-        let is_meant = |column: &Column| column.is_document_field() && column.native_type.is_some();
-        for column in
-            import.columns.iter().filter(|column| retyped.contains(&column.name) && !is_meant(column))
-        {
-            import.report.altered(
-                format_args!("the type of `{}`", column.name),
-                "plain strings or numbers replace stored values of another type; declare it in `types`, or use Extended JSON",
-            );
+        // A value from a document store has an explicit type, so it may differ from the stored one.
+        let has_own_type = |column: &Column| column.is_document_field() && column.native_type.is_some();
+        for Column { name, .. } in import.columns.iter().filter(|column| !has_own_type(column)) {
+            let subject = format!("the type of `{name}`");
+            let cause = "plain strings or numbers replace stored values of another type; declare it in `types`, or \
+                         use Extended JSON";
+
+            if retyped.contains(name) && !self.converted.contains(name) {
+                let message = format!("cannot keep {subject} in {}: {cause}", self.display_name);
+                return Err(Error::new(Kind::Rejected, message));
+            }
+            if retyped.contains(name) || resized.contains(name) {
+                import.report.altered(subject, cause);
+            }
         }
 
         let mut seen = HashSet::new();
@@ -423,7 +431,9 @@ impl Destination for Connector {
         Ok(self.stored_checkpoints.insert(stored).clone())
     }
 
-    fn prepare(&mut self, wanted: &[Column], _: &Options) -> Result<Vec<Column>, Error> {
+    fn prepare(&mut self, wanted: &[Column], options: &Options) -> Result<Vec<Column>, Error> {
+        let typed = options.types.iter().map(|(name, _)| name);
+        self.converted = typed.chain(options.casts.iter().map(|(name, _)| name)).cloned().collect();
         self.is_mapped = true;
         self.map(wanted, self.types.clone())
     }
@@ -435,12 +445,6 @@ impl Destination for Connector {
             RowsMode::Append => (Mode::Append, Capability::Append, "`rows.mode: append`"),
         };
         self.require(capability, feature)?;
-
-        // A stream imports too often to start a second connector each time.
-        let is_mongodb = Store::of(&self.display_name) == Some(Store::Mongodb);
-        if is_mongodb && options.rows == RowsMode::Merge && options.stream.is_none() {
-            mongodb::check_key(self)?;
-        }
 
         self.begin_load(mode)?;
         self.delete(&options.deletions)?;

@@ -419,12 +419,7 @@ impl Table for Mysql {
         if import::find_in_catalog(self, SYSTEM_VERSIONED)?.is_some() {
             let reason =
                 "only current rows are read; select what you need in a `query`, with `FOR SYSTEM_TIME`";
-            omissions.push(Omission {
-                subject: "the history of the system-versioned table".to_owned(),
-                reason: reason.to_owned(),
-                is_definition: false,
-                column: None,
-            });
+            omissions.push(Omission::data("the history of the system-versioned table", reason));
         }
         Ok(omissions)
     }

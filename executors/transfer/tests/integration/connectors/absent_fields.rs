@@ -73,26 +73,28 @@ fn collections_that_differ_in_digits_are_different_sources() -> Result<()> {
 }
 
 #[test]
-fn stream_warns_if_new_settings_do_not_reach_earlier_rows() -> Result<()> {
+fn stream_fails_if_new_settings_do_not_reach_earlier_rows() -> Result<()> {
     let Some(fixture) = replica_set()? else { return Ok(()) };
     fixture.workspace.write("spec/mask_key", "secret")?;
     let insert = || fixture.python("db.users.insert_one({'n': 1, 'mail': 'ann@x'})");
     let follow = |table: &str, options: &str| {
         let options = format!("rows merge\nchanges true\nnew_columns add\n{options}");
-        fixture.copy("mongodb://docs/users", &format!("pg://crm/{table}"), &options)?.expect(exit::OK, "")
+        fixture.copy("mongodb://docs/users", &format!("pg://crm/{table}"), &options)
     };
     insert()?;
-    for (table, later_options, warns) in [
+    for (table, later_options, is_refused) in [
         ("unchanged", "drop n", false),
         ("narrower", "drop n\ndrop mail", false),
         ("wider", "", true),
         ("masked", "drop n\nmask mail\nmask_key key", true),
         ("renamed", "drop n\nrename mail=address", true),
     ] {
-        follow(table, "drop n")?;
+        let documents = follow(table, "drop n")?.expect(exit::OK, "")?.output("rows").parse::<u32>()?;
         insert()?;
-        let run = follow(table, later_options)?.expect_output("rows", 1)?;
-        ensure!(run.stderr.contains("earlier rows") == warns, "{table}: {run:?}");
+        let (code, cause) = if is_refused { (exit::REJECTED, "earlier rows") } else { (exit::OK, "") };
+        follow(table, later_options)?.expect(code, cause)?;
+        let expected = documents + u32::from(!is_refused);
+        ensure!(fixture.sql(&format!("SELECT count(*) FROM {table}"))? == expected.to_string(), "{table}");
     }
     Ok(())
 }

@@ -209,6 +209,27 @@ fn killed_loads_leave_nothing_missing_or_stale() -> Result<()> {
 }
 
 #[test]
+fn first_load_leaves_no_rows_that_the_source_lacks() -> Result<()> {
+    let Some(fixture) = replica_set()? else { return Ok(()) };
+    fixture.python("db.a.insert_many([{'_id': n, 'n': n} for n in (1, 2)])")?;
+    fixture.sql("CREATE TABLE a (_id bigint PRIMARY KEY, n bigint); INSERT INTO a VALUES (1, 0), (3, 0)")?;
+    let copy = || fixture.copy("mongodb://docs/a", "pg://crm/a", CHANGES);
+    let rows = || fixture.sql("SELECT string_agg(concat(_id, ':', n), ' ' ORDER BY _id) FROM a");
+
+    copy()?.expect(exit::REJECTED, "already has rows that the source lacks")?;
+    ensure!(rows()? == "1:0 3:0");
+    fixture.sql("DELETE FROM a WHERE _id = 3")?;
+    copy()?.expect(exit::OK, "")?;
+    ensure!(rows()? == "1:1 2:2");
+
+    // A second collection may add other keys.
+    fixture.python("db.b.insert_one({'_id': 9, 'n': 9})")?;
+    fixture.copy("mongodb://docs/b", "pg://crm/a", CHANGES)?.expect(exit::OK, "")?;
+    ensure!(rows()? == "1:1 2:2 9:9");
+    Ok(())
+}
+
+#[test]
 fn standalone_server_is_rejected() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
     fixture.python("db.a.insert_one({})")?;

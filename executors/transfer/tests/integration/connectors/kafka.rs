@@ -22,6 +22,7 @@ use berth_transfer_spec::document::Queue;
 use serde_json::{Value, json};
 
 use super::{Fixture, kill_when};
+use crate::search::faults::{Action, with_proxy};
 use crate::search::server::{Product, SearchServer};
 use crate::support::{PrivateCa, Run, Workspace, documents, exit, random_bytes, wait_for};
 use broker::Broker;
@@ -32,15 +33,18 @@ type Case = fn(&Fixture, &Broker) -> Result<()>;
 
 #[test]
 fn transfers_with_kafka() -> Result<()> {
-    let cases: [(&str, Case); 18] = [
+    let cases: [(&str, Case); 21] = [
         ("committed", only_committed_records_are_appended_once),
         ("merge", merge_keeps_the_latest_record_and_applies_tombstones),
         ("malformed", malformed_records_are_skipped_only_with_bad_rows),
         ("retyped", member_that_changes_its_type_becomes_json),
-        ("tombstones", merge_warns_if_tombstones_may_have_expired),
+        ("tombstones", merge_fails_if_tombstones_may_have_expired),
         ("lost", lost_position_is_an_error_until_the_table_is_dropped),
         ("renamed", renamed_connection_continues_at_the_position),
         ("shared", position_ends_only_with_the_rows),
+        ("refilled", refilled_table_does_not_continue),
+        ("settings", earlier_rows_keep_a_stream_from_changing_its_settings),
+        ("overtaken", overtaken_merge_does_not_overwrite_newer_documents),
         ("index", topics_share_an_index),
         ("files", files_continue_after_the_newest_position),
         ("batches", large_range_is_committed_in_batches),
@@ -178,20 +182,15 @@ fn member_that_changes_its_type_becomes_json(fixture: &Fixture, broker: &Broker)
     Ok(())
 }
 
-fn merge_warns_if_tombstones_may_have_expired(fixture: &Fixture, broker: &Broker) -> Result<()> {
-    // Only compaction removes tombstones, after `millis`. `exact` turns the warning into a failure.
+fn merge_fails_if_tombstones_may_have_expired(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    // Only compaction removes tombstones, after `millis`.
     for (topic, policy, millis, code, message) in [
         ("overdue", "compact", 1, exit::REJECTED, "delete.retention.ms"),
         ("timely", "compact", 3_600_000, exit::OK, ""),
         ("uncompacted", "delete", 1, exit::OK, ""),
     ] {
-        let copy = || {
-            fixture.copy(
-                &format!("kafka://bus/{topic}"),
-                &format!("pg://crm/{topic}"),
-                "rows merge\nexact true",
-            )
-        };
+        let copy =
+            || fixture.copy(&format!("kafka://bus/{topic}"), &format!("pg://crm/{topic}"), "rows merge");
         broker.call(
             &json!(["create", topic, 1, { "cleanup.policy": policy, "delete.retention.ms": millis }]),
         )?;
@@ -274,6 +273,103 @@ fn position_ends_only_with_the_rows(fixture: &Fixture, broker: &Broker) -> Resul
     let options = "rows append\nnew_columns ignore\nallow_empty true";
     fixture.copy("kafka://bus/shared", "pg://crm/shared", options)?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT array_agg(n) FROM shared")? == "{3}");
+    Ok(())
+}
+
+fn refilled_table_does_not_continue(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    for mode in ["append", "merge"] {
+        let name = format!("refilled_{mode}");
+        let copy = |options: &str| {
+            fixture.copy(
+                &format!("kafka://bus/{name}"),
+                &format!("pg://crm/{name}"),
+                &format!("rows {mode}\n{options}"),
+            )
+        };
+        broker.call(&json!(["create", name, 1]))?;
+        for numbers in [0..2, 2..4] {
+            broker.send(&name, &numbered(numbers, 1))?;
+            copy("")?.expect(exit::OK, "")?;
+        }
+
+        fixture.sql(&format!(
+            "CREATE TABLE {name}_saved AS TABLE {name}; TRUNCATE {name};
+            INSERT INTO {name} SELECT * FROM {name}_saved WHERE n < 2"
+        ))?;
+        broker.send(&name, &numbered(4..5, 1))?;
+        for _ in 0..2 {
+            copy("")?.expect(exit::REJECTED, "had 4 rows, but has only 2")?;
+        }
+        ensure_numbers(fixture, &name, 2)?;
+
+        fixture.sql(&format!("INSERT INTO {name} SELECT * FROM {name}_saved WHERE n >= 2"))?;
+        copy("")?.expect(exit::OK, "")?;
+        ensure_numbers(fixture, &name, 5)?;
+    }
+    Ok(())
+}
+
+fn earlier_rows_keep_a_stream_from_changing_its_settings(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    fixture.workspace.write("spec/mask_key", "secret")?;
+    fixture.sql("CREATE TABLE mails (mail text)")?;
+    broker.call(&json!(["create", "mails", 1]))?;
+    let send = || broker.send("mails", &json!([[0, "k", r#"{"mail": "ann@x", "n": 1}"#]]));
+    let masked = "mask mail\nmask_key key";
+    let to_table = |options: &str| {
+        fixture.copy(
+            "kafka://bus/mails",
+            "pg://crm/mails",
+            &format!("rows append\nnew_columns ignore\n{options}"),
+        )
+    };
+    let to_files = |options: &str| fixture.copy("kafka://bus/mails", "$DIR/mails/", options);
+
+    send()?;
+    to_table("")?.expect(exit::OK, "")?;
+    to_files("")?.expect(exit::OK, "")?;
+    send()?;
+    to_table(masked)?.expect(exit::REJECTED, "without `mask mail`")?;
+    to_files(masked)?.expect(exit::REJECTED, "write to a new directory")?;
+    ensure!(!fixture.workspace.path("mails/mails-0000000002.ndjson").exists());
+
+    // Only a column that the records have is missing from the earlier rows.
+    fixture.sql("ALTER TABLE mails ADD remark text")?;
+    to_table("")?.expect(exit::OK, "")?.expect_output("rows", 1)?;
+    fixture.sql("ALTER TABLE mails ADD n bigint")?;
+    send()?;
+    to_table("")?.expect(exit::REJECTED, "without the column `n`")?;
+
+    fixture.sql("DELETE FROM mails")?;
+    to_table(&format!("{masked}\nallow_empty true"))?.expect(exit::OK, "")?;
+    to_table(masked)?.expect(exit::OK, "")?;
+    ensure!(
+        fixture.sql("SELECT concat_ws(' ', count(*), bool_or(mail LIKE '%@%'), sum(n)) FROM mails")?
+            == "1 f 1"
+    );
+    Ok(())
+}
+
+fn overtaken_merge_does_not_overwrite_newer_documents(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let Some(search) = SearchServer::start(Product::OpenSearch)? else { return Ok(()) };
+    fixture.workspace.connect("search", &search.connection(""))?;
+    let slow = Workspace::new()?;
+    broker.connect(&slow)?;
+    broker.call(&json!(["create", "raced", 1]))?;
+    broker.send("raced", &numbered(0..2, 1))?;
+
+    // While the proxy holds the slow load's documents, another load updates one of them and deletes the other.
+    let decide = |path: &str| {
+        if path.contains("/_bulk") {
+            broker.send("raced", &json!([[0, "0", r#"{"n": 7}"#], [0, "1", null]]))?;
+            fixture.copy("kafka://bus/raced", "es://search/raced", "rows merge")?.expect(exit::OK, "")?;
+        }
+        Ok(Action::Forward)
+    };
+    let load = || slow.run("from kafka://bus/raced\nto es://proxy/raced\nrows merge\n");
+    with_proxy(&search, &slow, decide, load)?.expect(exit::CONFLICT, "another transfer")?;
+
+    search.call("POST", "/raced/_refresh", &Value::Null)?;
+    ensure!(search.count("raced", "*")? == 1 && search.count("raced", "n:7")? == 1);
     Ok(())
 }
 

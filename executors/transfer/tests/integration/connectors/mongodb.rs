@@ -415,7 +415,7 @@ fn incremental_read_examines_only_the_new_documents() -> Result<()> {
 }
 
 #[test]
-fn merge_reports_the_types_that_a_file_has_lost() -> Result<()> {
+fn merge_refuses_the_types_that_a_file_has_lost() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
     fixture.python(
         "for name in 'a', 'original':
@@ -423,18 +423,24 @@ fn merge_reports_the_types_that_a_file_has_lost() -> Result<()> {
                 'ref': ObjectId('0' * 23 + 'a'), 'nested': {'all': [Int64(1)]}, 'note': '7', 'n': 1})",
     )?;
     let merge = |file: &str, options: &str| {
-        fixture.copy(file, "mongodb://docs/a", &format!("rows merge\nexact true\ntypes _id=int32\n{options}"))
+        fixture.copy(file, "mongodb://docs/a", &format!("rows merge\ntypes _id=int32\n{options}"))
     };
+    let fields = ["at", "long", "price", "ref", "nested"];
     for file in ["$DIR/a.ndjson", "$DIR/a.csv"] {
         fixture.copy("mongodb://docs/a", file, "")?.expect(exit::OK, "")?;
-        let run =
-            ["at", "long", "price", "ref", "nested"].iter().try_fold(merge(file, "")?, |run, name| {
-                run.expect(exit::REJECTED, &format!("the type of `{name}`"))
-            })?;
-        ensure!(!run.stderr.contains("`note`"), "{run:?}");
+        for name in fields {
+            let others = fields.iter().filter(|other| **other != name).map(|other| format!("drop {other}"));
+            let mut options: Vec<String> = others.collect();
+            // In JSON, these keep their values, and lose only the width of their integers.
+            if file.ends_with("json") && ["long", "nested"].contains(&name) {
+                options.push("exact true".to_owned());
+            }
+            merge(file, &options.join("\n"))?.expect(exit::REJECTED, &format!("the type of `{name}`"))?;
+        }
         fixture.python("assert encode(db.a.find_one()) == encode(db.original.find_one())")?;
     }
-    let declared = "types at=timestamptz\ntypes long=int64\ntypes price=numeric\ndrop ref\ndrop nested";
+    let declared =
+        "types at=timestamptz\ntypes long=int64\ntypes price=numeric\ndrop ref\ndrop nested\nexact true";
     merge("$DIR/a.ndjson", declared)?.expect(exit::OK, "")?;
     fixture
         .python("assert encode(db.a.find_one()) == encode(db.original.find_one({}, {'ref': 0, 'nested': 0}))")
@@ -471,9 +477,19 @@ fn merge_refuses_documents_that_it_would_duplicate() -> Result<()> {
 
     fixture.python("db.t.insert_many([{'_id': 1, 'sku': 1}, {'note': 'other'}])")?;
     merge()?.expect(exit::OK, "")?;
-    fixture.python("db.t.insert_one({'sku': 2})")?;
-    merge()?.expect(exit::INVALID, "a generated `_id`")?;
-    fixture.python("assert db.t.count_documents({}) == 3 and db.t.find_one(1)['note'] == 'new'").map(drop)
+
+    // Only a document with the key of a row is an obstacle, whatever its ID and however old it is.
+    fixture.sql("UPDATE t SET note = 'newer'")?;
+    for stray in ["{'sku': 1}", "{'_id': 'stray', 'sku': 1.0}", "{'_id': -1, 'sku': '1'}"] {
+        fixture.python(&format!(
+            "db.t.insert_one({{**{stray}, 'is_stray': True}})
+        db.t.insert_many([{{'sku': n}} for n in range(2, 1500)])"
+        ))?;
+        merge()?.expect(exit::INVALID, "would be added a second time")?;
+        fixture.python("assert db.t.find_one(1)['note'] == 'new'; db.t.delete_one({'is_stray': True})")?;
+    }
+    merge()?.expect(exit::OK, "")?;
+    fixture.python("assert [d['note'] for d in db.t.find({'sku': 1})] == ['newer']").map(drop)
 }
 
 #[test]

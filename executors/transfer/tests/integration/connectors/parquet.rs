@@ -216,9 +216,31 @@ fn metadata_becomes_a_column_or_is_reported() -> Result<()> {
     copy("unnamed", "")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT unnamed FROM unnamed WHERE n = 1")? == "(1)");
     copy("stale", "")?.expect(exit::REJECTED, "the pandas index `id`")?;
-    copy("periods", "")?.expect(exit::REJECTED, "pandas.period of column `month`")?;
-    copy("periods", "drop month")?.expect(exit::REJECTED, "pandas.period of column `nested`")?;
+
+    let periods = |options: &str| fixture.copy("$DIR/periods.parquet", "pg://crm/periods", options);
+    periods("")?.expect(exit::REJECTED, "pandas.period of column `month`")?;
+    periods("drop month")?.expect(exit::REJECTED, "pandas.period of column `nested`")?;
+    ensure!(fixture.sql("SELECT to_regclass('periods')")?.is_empty());
+    periods("types month=bigint\ndrop nested")?.expect(exit::OK, "")?;
+    ensure!(fixture.sql("SELECT month FROM periods")? == "672");
+    fixture.sql("DROP TABLE periods")?;
     copy("periods", "drop month\ndrop nested")?.expect(exit::OK, "").map(drop)
+}
+
+#[test]
+fn spark_sink_has_only_its_committed_files() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    let record = |name: &str| format!("{{\"path\":\"s3a://lake/sink/{name}.parquet\",\"action\":\"add\"}}");
+    fixture.workspace.write("sink/_spark_metadata/9.compact", format!("v1\n{}", record("a")))?;
+    fixture.workspace.write("sink/_spark_metadata/10", format!("v1\n{}", record("retried")))?;
+    fixture.python(
+        "for name, n in ('a', 1), ('failed', 2), ('retried', 2):
+            pq.write_table(pa.table({'n': [n]}), f'sink/{name}.parquet')",
+    )?;
+
+    fixture.copy("$DIR/sink/", "pg://crm/t", "include *.parquet")?.expect(exit::OK, "failed.parquet")?;
+    ensure!(fixture.sql("SELECT array_agg(n ORDER BY n) FROM t")? == "{1,2}");
+    Ok(())
 }
 
 #[test]

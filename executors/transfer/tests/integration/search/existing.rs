@@ -37,7 +37,7 @@ pub(super) fn merge_refuses_documents_that_it_would_duplicate(server: &SearchSer
     let run = workspace.run("from a.ndjson\nto es://search/padded\nid id\nrows merge\n")?;
     run.expect(exit::INVALID, "`1.0` would be added a second time, as `1`")?;
 
-    // Appended rows fill the sample of the latest documents.
+    // An append leaves the documents of other programs where they are.
     server.put("/buried", &json!({ "settings": { "max_result_window": 2 } }))?;
     server.call("POST", "/buried/_doc", &json!({ "id": 1 }))?;
     workspace.write("b.csv", "id\n2\n3\n4\n")?;
@@ -84,43 +84,108 @@ pub(super) fn merge_accepts_documents_whose_ids_are_their_keys(server: &SearchSe
     Ok(())
 }
 
-pub(super) fn copy_reports_changed_types(server: &SearchServer) -> Result<()> {
+pub(super) fn merge_finds_a_misplaced_document_among_thousands(server: &SearchServer) -> Result<()> {
     let workspace = server.workspace()?;
+    let mut body = String::new();
+    for n in 0..3000 {
+        let id = if n == 1500 { "stray".to_owned() } else { n.to_string() };
+        body += &format!("{}\n{}\n", json!({ "index": { "_id": id } }), json!({ "sku": n.to_string() }));
+    }
+
+    // The last two cannot be searched for a key, so all their documents are read.
+    for (index, sku) in [
+        ("by-number", json!({ "type": "long" })),
+        ("by-subfield", json!({ "type": "text", "fields": { "raw": { "type": "keyword" } } })),
+        ("by-text", json!({ "type": "text" })),
+        ("by-unindexed", json!({ "type": "keyword", "index": false })),
+    ] {
+        server.put(&format!("/{index}"), &json!({ "mappings": { "properties": { "sku": sku } } }))?;
+        server.request("POST", &format!("/{index}/_bulk?refresh"), body.as_bytes())?;
+        workspace.write("a.csv", "sku,note\n7,new\n1500,new\n")?;
+        let run = workspace.run(&format!("from a.csv\nto es://search/{index}\nid sku\nrows merge\n"))?;
+        run.expect(exit::INVALID, "its document `stray`")?;
+        ensure!(server.count(index, "*")? == 3000 && server.count(index, "note:new")? == 0);
+    }
+
+    // It is no obstacle to a merge of other keys.
+    workspace.write("a.csv", "sku,note\n7,new\n")?;
+    workspace.run("from a.csv\nto es://search/by-number\nid sku\nrows merge\n")?.expect(exit::OK, "")?;
+    ensure!(server.count("by-number", "*")? == 3000 && server.count("by-number", "note:new")? == 1);
+    Ok(())
+}
+
+pub(super) fn copy_answers_the_same_queries(server: &SearchServer) -> Result<()> {
+    let workspace = server.workspace()?;
+    let settings = json!({ "analysis": { "analyzer": { "words": { "tokenizer": "whitespace" } } } });
     let mappings = json!({ "properties": {
         "lines": { "type": "nested", "properties": { "n": { "type": "integer" } } },
         "place": { "type": "geo_point" },
         "code": { "type": "keyword" },
-        "title": { "type": "text", "fields": { "raw": { "type": "keyword" } } },
+        "title": { "type": "text", "analyzer": "words", "fields": { "raw": { "type": "keyword" } } },
+        "at": { "type": "date" },
         "unused": { "type": "ip" },
     } });
-    let document =
-        json!({ "lines": [{ "n": 1 }], "place": { "lat": 1.5, "lon": 2.5 }, "code": "A-1", "title": "a b" });
-    server.put("/typed", &json!({ "mappings": mappings }))?;
+    let place = json!({ "lat": 1.5, "lon": 2.5 });
+    let document = json!({ "lines": [{ "n": 1 }], "place": place, "code": "A-1", "title": "C++ b", "at": 0 });
+    server.put("/typed", &json!({ "settings": settings, "mappings": mappings }))?;
     server.put("/typed/_doc/1?refresh", &document)?;
     let copy = |to: &str, options: &str| {
         workspace.run(&format!("from es://search/typed\nto es://search/{to}\n{options}"))
     };
 
-    copy("inferred", "exact true\n")?.expect(exit::REJECTED, "`keyword` became `text`")?;
-    ensure!(server.indexes("inferred")? == 0);
-    copy("inferred", "")?
-        .expect(exit::OK, "`lines`: `nested` became `object`")?
-        .expect(exit::OK, "`place`: `geo_point` became `object`")?
-        .expect(exit::OK, "`title.raw`: the `keyword` multi-field is missing")?
-        .expect_output("altered", 4)?;
+    let query = json!({ "query": { "bool": { "filter": [
+        { "term": { "code": "A-1" } },
+        { "term": { "title": "C++" } },
+        { "term": { "title.raw": "C++ b" } },
+        { "range": { "at": { "lt": "1970-01-02" } } },
+        { "geo_distance": { "distance": "1km", "place": place } },
+        { "nested": { "path": "lines", "query": { "term": { "lines.n": 1 } } } },
+    ] } } });
+    for (to, mode) in
+        [("replaced", "replace"), ("replaced", "replace"), ("merged", "merge"), ("merged", "merge")]
+    {
+        copy(to, &format!("rows {mode}\nexact true\nverify read_back\n"))?.expect(exit::OK, "")?;
+        ensure!(server.call("POST", &format!("/{to}/_count"), &query)?["count"] == 1, "{to}");
+    }
 
-    // Both remedies work.
-    copy(
-        "declared",
-        "types lines=nested\ntypes place=geo_point\ntypes code=keyword\ndrop title\nexact true\n",
-    )?
-    .expect(exit::OK, "")?;
-    server.put("/prepared", &json!({ "mappings": mappings }))?;
-    copy("prepared", "exact true\n")?.expect(exit::OK, "")?;
-    server.expect_types("prepared", &[("lines", "nested"), ("place", "geo_point"), ("code", "keyword")])
+    copy("reshaped", "rename code=sku\ntypes title=keyword\n")?.expect(exit::OK, "")?;
+    server.expect_types("reshaped", &[("sku", "keyword"), ("title", "keyword"), ("unused", "ip")])?;
+
+    // A merge cannot change the type that an earlier load has derived, but a replacement can.
+    workspace.write("a.ndjson", r#"{"_id":"2","code":"B-2"}"#)?;
+    workspace.run("from a.ndjson\nto es://search/inferred\nid _id\n")?.expect(exit::OK, "")?;
+    copy("inferred", "rows merge\ndrop title\n")?
+        .expect(exit::REJECTED, "`code` is `keyword` in the source")?;
+    ensure!(server.count("inferred", "*")? == 1);
+    copy("inferred", "")?.expect(exit::OK, "")?;
+    server.expect_types("inferred", &[("code", "keyword")])
 }
 
-pub(super) fn small_numbers_in_date_fields_are_reported(server: &SearchServer) -> Result<()> {
+pub(super) fn copy_refuses_what_it_cannot_read_until_it_is_dropped(server: &SearchServer) -> Result<()> {
+    let workspace = server.workspace()?;
+    server.put("/hidden", &json!({ "mappings": { "_source": { "excludes": ["body", "user.p*"] } } }))?;
+    let document = json!({ "n": 1, "body": "text", "user": { "name": "Ann", "pin": 7 } });
+    server.put("/hidden/_doc/1?refresh&routing=north", &document)?;
+    let copy =
+        |to: &str, options: &str| workspace.run(&format!("from es://search/hidden\nto {to}\n{options}"));
+
+    let mut options = String::new();
+    for field in ["body", "user.pin", "_routing"] {
+        copy("es://search/shown", &options)?.expect(exit::REJECTED, &format!("`{field}`"))?;
+        ensure!(server.indexes("shown")? == 0);
+        options += &format!("drop {field}\n");
+    }
+    copy("es://search/shown", &options)?.expect(exit::OK, "")?;
+    ensure!(server.get("/shown/_source/1")? == json!({ "n": 1, "user": { "name": "Ann" } }));
+
+    copy("out.ndjson", "")?.expect(exit::REJECTED, "`body`")?;
+    copy("out.ndjson", "drop body\ndrop user\ndrop m\n")?.expect(exit::INVALID, "cannot drop `m`")?;
+    copy("out.ndjson", "drop body\ndrop user\n")?.expect(exit::OK, "")?;
+    ensure!(workspace.read("out.ndjson")? == b"{\"_id\":\"1\",\"n\":1}\n");
+    Ok(())
+}
+
+pub(super) fn small_numbers_in_date_fields_are_bad_rows(server: &SearchServer) -> Result<()> {
     let workspace = server.workspace()?;
     let fields = json!({ "at": { "type": "date" }, "seconds": { "type": "date", "format": "epoch_second" } });
     server.put("/epochs", &json!({ "mappings": { "properties": fields } }))?;
@@ -129,24 +194,37 @@ pub(super) fn small_numbers_in_date_fields_are_reported(server: &SearchServer) -
         r#"{"at":20260131} {"at":1769817600} {"at":1769817600000,"seconds":1769817600}"#.replace(' ', "\n"),
     )?;
 
-    let run = workspace.run("from a.ndjson\nto es://search/epochs\n")?;
-    run.expect(exit::OK, "2 values of `at`: a number was indexed as milliseconds")?
-        .expect_output("altered", 2)?;
-    ensure!(server.count("epochs", "at:[1970-01-01 TO 1970-02-01]")? == 2);
+    let spec = "from a.ndjson\nto es://search/epochs\n";
+    workspace.run(spec)?.expect(exit::REJECTED, "as milliseconds since 1970")?;
+    ensure!(server.count("epochs", "*")? == 0);
+    workspace.run(&format!("{spec}bad_rows 2\n"))?.expect(exit::OK, "")?;
+    ensure!(server.count("epochs", "*")? == 1 && server.count("epochs", "at:2026-01-31")? == 1);
     Ok(())
 }
 
-pub(super) fn replace_names_the_aliases_that_stay_behind(server: &SearchServer) -> Result<()> {
+pub(super) fn replace_leaves_no_alias_with_the_old_documents(server: &SearchServer) -> Result<()> {
     let workspace = server.workspace()?;
     server.put("/shared-v1", &json!({ "aliases": { "shared-write": {}, "shared-read": {} } }))?;
     workspace.write("a.csv", "n\n1\n")?;
-    let spec = "from a.csv\nto es://search/shared-write\n";
+    let replace = |name: &str| workspace.run(&format!("from a.csv\nto es://search/{name}\n"));
 
-    workspace.run(&format!("{spec}exact true\n"))?.expect(exit::REJECTED, "the alias `shared-read` stays")?;
+    replace("shared-write")?.expect(exit::REJECTED, "the alias `shared-read` would stay")?;
     ensure!(server.count("shared-write", "*")? == 0);
-    workspace
-        .run(spec)?
-        .expect(exit::OK, "the alias `shared-read` stays with the old documents in `shared-v1`")?;
-    ensure!(server.count("shared-write", "*")? == 1 && server.count("shared-read", "*")? == 0);
+    replace("shared-v1")?.expect(exit::OK, "")?;
+    ensure!(server.count("shared-write", "*")? == 1 && server.count("shared-read", "*")? == 1);
+    Ok(())
+}
+
+pub(super) fn ingest_pipeline_fails_only_an_exact_load(server: &SearchServer) -> Result<()> {
+    let workspace = server.workspace()?;
+    server.put("/_ingest/pipeline/empty", &json!({ "processors": [] }))?;
+    server.put("/piped", &json!({ "settings": { "default_pipeline": "empty" } }))?;
+    workspace.write("a.csv", "n\n1\n")?;
+    let spec = "from a.csv\nto es://search/piped\n";
+
+    workspace.run(&format!("{spec}exact true\n"))?.expect(exit::REJECTED, "ingest pipeline `empty`")?;
+    ensure!(server.count("piped", "*")? == 0);
+    workspace.run(spec)?.expect(exit::OK, "ingest pipeline `empty`")?;
+    ensure!(server.count("piped", "*")? == 1);
     Ok(())
 }

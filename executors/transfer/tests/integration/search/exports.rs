@@ -88,7 +88,8 @@ pub(super) fn incomplete_exports_are_never_silent(server: &SearchServer) -> Resu
     }
 
     export("search/unstored", "")?.expect(exit::INVALID, "disables `_source`")?;
-    export("search/partial", "exact true\n")?.expect(exit::REJECTED, "does not store whole documents")?;
+    export("search/partial", "")?
+        .expect(exit::REJECTED, "the field `n` of es://search/partial is not stored")?;
     export("search/partial", "query n:7\n")?.expect(exit::NOT_FOUND, "allow_empty")?;
     export("search/absent", "")?.expect(exit::NOT_FOUND, "no such index")?;
 
@@ -96,7 +97,7 @@ pub(super) fn incomplete_exports_are_never_silent(server: &SearchServer) -> Resu
     let page = json!({ "timed_out": false, "_shards": { "failed": 1 }, "hits": { "hits": [] } }).to_string();
     let decide =
         |path: &str| Ok(if path == "/_search" { Action::Reply(200, page.clone()) } else { Action::Forward });
-    with_proxy(server, &workspace, decide, || export("proxy/partial", ""))?
+    with_proxy(server, &workspace, decide, || export("proxy/partial", "drop n\n"))?
         .expect(exit::UNAVAILABLE, "shards did not answer")?;
     ensure!(!workspace.path("out.ndjson").exists());
     Ok(())

@@ -19,7 +19,7 @@ use super::server::SearchServer;
 use crate::support::{Run, Workspace, exit, wait_for};
 
 /// What the proxy does with a request.
-pub(super) enum Action {
+pub(crate) enum Action {
     Forward,
     /// Forwards the request, and closes the connection instead of responding.
     LoseResponse,
@@ -34,7 +34,7 @@ fn reply_to_each(operation: &str, documents: usize, status: u16) -> Action {
 }
 
 /// Runs `client` while the connection `proxy` leads to the server through `decide`, which receives the path.
-pub(super) fn with_proxy<T: Send>(
+pub(crate) fn with_proxy<T: Send>(
     server: &SearchServer,
     workspace: &Workspace,
     mut decide: impl FnMut(&str) -> Result<Action>,

@@ -31,6 +31,7 @@ const CASES: &[(&str, Case<SolrServer>)] = cases![
     errors_name_a_remedy,
     pages_are_joined_and_searchable,
     collections_are_read_completely,
+    copy_keeps_field_types_and_refuses_unstored_fields,
 ];
 
 #[test]
@@ -130,10 +131,11 @@ fn values_never_change_silently(server: &SolrServer) -> Result<()> {
         load(document, "")?.expect(exit::REJECTED, message)?;
     }
 
-    // Solr cannot keep these as they are: an empty string, an ignored field, a fraction of a millisecond, and
-    // an array of objects.
-    let lossy =
-        [r#""a_s":"""#, r#""ignored_a":1"#, r#""at":"2026-01-31T00:00:00.0001Z""#, r#""a":[{"b":1}]"#];
+    let micros = r#""at":"2026-01-31T00:00:00.0001Z""#;
+    load(micros, "")?.expect(exit::REJECTED, "cast: {at: round}")?;
+
+    // Solr cannot keep these as they are: an empty string, an ignored field, and an array of objects.
+    let lossy = [r#""a_s":"""#, r#""ignored_a":1"#, r#""a":[{"b":1}]"#];
     for document in lossy {
         load(document, "exact true\n")?.expect(exit::REJECTED, "cannot make an exact copy")?;
     }
@@ -142,6 +144,9 @@ fn values_never_change_silently(server: &SolrServer) -> Result<()> {
     load(&lossy.join(","), "verify read_back\n")?
         .expect(exit::OK, "")?
         .expect_output("altered", lossy.len())?;
+
+    load(micros, "cast at=round, zone=UTC\n")?.expect(exit::OK, "")?;
+    ensure!(server.count("values", r#"at:"2026-01-31T00:00:00Z""#)? == 1);
 
     // The server alters this field on its own, which only reading back reveals.
     load(r#""trimmed":" a ""#, "verify read_back\n")?.expect(exit::REJECTED, "the document `1` differs")?;
@@ -282,9 +287,40 @@ fn merge_refuses_documents_that_it_would_duplicate(server: &SolrServer) -> Resul
 
     server.post("/foreign/update?commit=true", &json!([{ "id": "1", "sku_i": 1 }, { "id": "other" }]))?;
     merge()?.expect(exit::OK, "")?;
-    server.post("/foreign/update?commit=true", &json!([{ "id": "generated", "sku_i": 2 }]))?;
-    merge()?.expect(exit::INVALID, "its document `generated` has the `sku_i` `2`")?;
-    ensure!(server.count("foreign", "*:*")? == 3);
+
+    // Each of these is followed by more documents than a page has.
+    for (id, cause) in [("generated", "has the `sku_i` `1`"), ("1.0", "would be added a second time, as `1`")]
+    {
+        server.post("/foreign/update", &json!([{ "id": id, "sku_i": 1 }]))?;
+        let later: Vec<_> = (10..2510).map(|n| json!({ "id": n.to_string(), "sku_i": n })).collect();
+        server.post("/foreign/update?commit=true", &json!(later))?;
+        merge()?.expect(exit::INVALID, &format!("its document `{id}` {cause}"))?;
+        ensure!(server.count("foreign", "sku_i:1")? == 2);
+        server.post("/foreign/update?commit=true", &json!({ "delete": [id] }))?;
+    }
+    merge()?.expect(exit::OK, "").map(drop)
+}
+
+fn copy_keeps_field_types_and_refuses_unstored_fields(server: &SolrServer) -> Result<()> {
+    let workspace = server.workspace(&["defined", "undefined"])?;
+    let schema = json!({
+        "add-field": [{ "name": "code", "type": "string" }, { "name": "body", "type": "text_general", "stored": false }],
+        "add-dynamic-field": { "name": "*_t", "type": "text_general", "stored": false },
+    });
+    server.post("/defined/schema", &schema)?;
+    server.post(
+        "/defined/update?commit=true",
+        &json!([{ "id": "1", "code": "A-1", "body": "x", "note_t": "y" }]),
+    )?;
+    let copy = |options: &str| {
+        workspace.run(&format!("from solr://solr/defined\nto solr://solr/undefined\n{options}"))
+    };
+
+    copy("")?.expect(exit::REJECTED, "`body`")?;
+    copy("drop body\n")?.expect(exit::REJECTED, "`note_t`")?;
+    ensure!(server.count("undefined", "*:*")? == 0);
+    copy("drop body\ndrop note_t\nexact true\n")?.expect(exit::OK, "")?;
+    ensure!(server.count("undefined", r#"code:"A-1""#)? == 1 && server.count("undefined", "code:a")? == 0);
     Ok(())
 }
 

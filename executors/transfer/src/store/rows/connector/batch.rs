@@ -19,6 +19,8 @@ pub(crate) struct Batch {
     /// The name under which the destination stores the position.
     pub(crate) id: String,
     pub(crate) start: Option<String>,
+    /// The number of rows that the destination has before this batch, if the load must keep track of it.
+    pub(crate) rows_before: Option<u64>,
     contents: Arc<berth_connector::Batch>,
 }
 
@@ -26,7 +28,7 @@ impl Batch {
     pub(crate) fn collect(source: &Arc<Mutex<Connector>>, id: &str, range: Range) -> Result<Batch, Error> {
         let start = range.from.clone();
         let contents = Arc::new(source.lock().unwrap_or_else(PoisonError::into_inner).batch(range)?);
-        Ok(Batch { source: Arc::clone(source), id: id.to_owned(), start, contents })
+        Ok(Batch { source: Arc::clone(source), id: id.to_owned(), start, rows_before: None, contents })
     }
 
     pub(crate) fn end(&self) -> &str {
@@ -50,6 +52,10 @@ impl Batch {
     /// Returns the reason for each record that did not become a row.
     pub(crate) fn rejected(&self) -> &[String] {
         &self.contents.rejected
+    }
+
+    pub(crate) fn column_names(&self) -> impl Iterator<Item = &str> {
+        self.contents.columns.iter().map(|column| column.name.as_str())
     }
 
     pub(crate) fn warnings(&self) -> &[String] {

@@ -22,11 +22,14 @@ mod bulk;
 mod export;
 mod index;
 mod replacement;
+mod unreadable;
 
 /// The URL scheme.
 pub(crate) const SCHEME: &str = "es";
 /// The name under which exported documents carry their ID. The server does not accept it as a field.
 pub(crate) const ID_FIELD: &str = "_id";
+/// The field that has the value which has chosen a document's shard, if that is not its ID.
+pub(crate) const ROUTING_FIELD: &str = "_routing";
 /// Maximum length of the server's explanation in a message, in characters.
 const MAX_REASON_CHARS: usize = 500;
 

@@ -38,6 +38,8 @@ pub(crate) struct Bulk<'a> {
     pub(crate) operation: Operation,
     /// Fail if `target` is not an alias, instead of creating an index with that name.
     pub(crate) requires_alias: bool,
+    /// The external version of the documents. The server refuses to replace or delete one that has a higher version.
+    pub(crate) version: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,8 +155,8 @@ impl Search {
     }
 
     /// Deletes the documents with these IDs, if they exist.
-    pub(crate) fn delete(&self, target: &str, ids: &[String]) -> Result<(), Error> {
-        let bulk = Bulk { target, operation: Operation::Delete, requires_alias: false };
+    pub(crate) fn delete(&self, target: &str, ids: &[String], version: Option<u64>) -> Result<(), Error> {
+        let bulk = Bulk { target, operation: Operation::Delete, requires_alias: false, version };
         for ids in ids.chunks(DELETE_IDS) {
             let documents: Vec<Document<'_>> = ids.iter().map(|id| Document { id, source: "" }).collect();
             for outcome in self.write(bulk, &documents)? {
@@ -176,7 +178,11 @@ impl Search {
 
         let mut body = String::new();
         for Document { id, source } in documents {
-            body.extend([&json!({ operation: { "_id": id } }).to_string(), "\n"]);
+            let action = match bulk.version {
+                Some(version) => json!({ "_id": id, "version": version, "version_type": "external_gte" }),
+                None => json!({ "_id": id }),
+            };
+            body.extend([&json!({ operation: action }).to_string(), "\n"]);
             if bulk.operation != Operation::Delete {
                 body.extend([source, "\n"]);
             }
@@ -208,11 +214,11 @@ impl Search {
             return Err(self.error(Kind::Unavailable, "write to", cause));
         }
 
-        items.into_iter().map(|item| self.answer(bulk.operation, &item)).collect()
+        items.into_iter().map(|item| self.answer(bulk, &item)).collect()
     }
 
     /// Interprets the status of one document. An `Err` concerns the whole index, and ends the write.
-    fn answer(&self, operation: Operation, item: &Item) -> Result<Answer, Error> {
+    fn answer(&self, bulk: Bulk<'_>, item: &Item) -> Result<Answer, Error> {
         let outcome = match item.status {
             200..300 if item.result.as_deref() == Some("noop") => {
                 Outcome::Rejected("an ingest pipeline dropped it".to_owned())
@@ -220,7 +226,11 @@ impl Search {
             200..300 => Outcome::Written,
             // A document that was to be deleted did not exist.
             404 if item.result.as_deref() == Some("not_found") => Outcome::Written,
-            409 if operation == Operation::Create => Outcome::Exists,
+            409 if bulk.operation == Operation::Create => Outcome::Exists,
+            409 if bulk.version.is_some() => {
+                let cause = "another transfer has written a newer version of a document; run them one after the other";
+                return Err(self.error(Kind::Conflict, "write to", cause));
+            }
             401 | 403 => return Err(self.error(Kind::AccessDenied, "write to", describe(&item.error))),
             404 => {
                 let cause = "the index was deleted, or another transfer has started to replace it";
@@ -255,28 +265,7 @@ impl Search {
         )
     }
 
-    /// Returns some fields of the documents that were written first (`asc`) or last (`desc`) to each shard.
-    pub(crate) fn find_by_age(
-        &self,
-        target: &str,
-        order: &str,
-        count: usize,
-        fields: &[String],
-    ) -> Result<Vec<Hit>, Error> {
-        // A new index has no mapping, not even for its metadata.
-        let sort = json!([{ "_seq_no": { "order": order, "unmapped_type": "long" } }]);
-        self.search(target, &json!({ "size": count, "_source": fields, "sort": sort }))
-    }
-
-    /// Returns some documents that were written with a routing value.
-    pub(crate) fn find_routed(&self, target: &str, count: usize) -> Result<Vec<Hit>, Error> {
-        self.search(
-            target,
-            &json!({ "size": count, "_source": false, "query": { "exists": { "field": "_routing" } } }),
-        )
-    }
-
-    fn search(&self, target: &str, query: &Value) -> Result<Vec<Hit>, Error> {
+    pub(super) fn search(&self, target: &str, query: &Value) -> Result<Vec<Hit>, Error> {
         let path = format!("/{}/_search", encode(target));
         let response: SearchResponse = self.parse("read", &self.send_json(&Method::POST, &path, query)?)?;
 

@@ -8,11 +8,10 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use ureq::http::Method;
 
-use super::{ID_FIELD, Search, encode, error_type};
+use super::{ID_FIELD, Search, bulk, encode, error_type};
 use crate::error::{Error, Kind};
 use crate::format::json::Object;
 use crate::http::pager::Pager;
-use crate::report::Report;
 
 /// How long the server keeps a snapshot after each request.
 const KEEP_ALIVE: &str = "15m";
@@ -29,6 +28,8 @@ struct Snapshot<'a> {
     /// The server may replace it in any response.
     id: String,
     shards: u64,
+    /// Maximum number of documents in a page.
+    max_hits: usize,
 }
 
 #[derive(Deserialize)]
@@ -60,7 +61,7 @@ struct Hit {
 
 impl Search {
     /// Calls `visit` with each document of an index, alias or data stream, with its ID in the field `_id`. `query`
-    /// is a query string, or a JSON object in the query DSL.
+    /// is a query string, or a JSON object in the query DSL. Returns the number of documents with custom routing.
     ///
     /// # Errors
     /// Returns an error unless all matching documents were visited.
@@ -68,74 +69,61 @@ impl Search {
         &self,
         name: &str,
         query: Option<&str>,
-        report: &Report,
         mut visit: impl FnMut(Object) -> Result<(), Error>,
-    ) -> Result<(), Error> {
+    ) -> Result<u64, Error> {
         self.check_name(name)?;
         let query = parse_query(query)?;
-        self.warn_about_partial_sources(name, report)?;
 
         let mut routed = 0;
         let mut visit_hit = |hit: Hit| {
             let cause = "its mapping disables `_source`, so the documents are not stored";
             let mut document = hit.source.ok_or_else(|| self.error(Kind::Invalid, "read", cause))?;
+            routed += u64::from(hit.routing.is_some_and(|routing| routing != id_text(&hit.id)));
             document.members.insert(0, (ID_FIELD.to_owned(), hit.id));
-            routed += u64::from(hit.routing.is_some());
             visit(document)
         };
 
-        let mut snapshot = Snapshot::open(self, name)?;
+        let mut snapshot = Snapshot::open(self, name, usize::MAX)?;
         for request in snapshot.requests(&query) {
             snapshot.read(request, &mut visit_hit)?;
         }
-
-        report.altered_many(routed, format_args!("{routed} documents"), "custom routing is not copied");
-        Ok(())
+        Ok(routed)
     }
 
-    /// Reports mappings that leave fields out of `_source`, if the account may see them.
-    fn warn_about_partial_sources(&self, name: &str, report: &Report) -> Result<(), Error> {
-        let path = format!("/{}/_mapping?filter_path=*.mappings._source.*cludes", encode(name));
-        let response = self.send_json(&Method::GET, &path, &Value::Null)?;
-        if response.status == 403 {
-            return Ok(());
-        }
-
-        let source_filters: Value = self.parse("read", &response)?;
-        if source_filters != json!({}) {
-            report.warn(format!(
-                "the `_source` mapping of {} does not store whole documents",
-                self.service.name
-            ));
-        }
-        Ok(())
-    }
-}
-
-impl Search {
-    /// Calls `visit` with the ID and one field of each document.
-    pub(crate) fn export_field(
+    /// Calls `visit` with some fields of each document that matches a query. A search returns up
+    /// to `max_hits` of them.
+    pub(crate) fn scan(
         &self,
         name: &str,
-        field: &str,
-        mut visit: impl FnMut(Object) -> Result<(), Error>,
+        query: &Value,
+        fields: &[String],
+        max_hits: usize,
+        mut visit: impl FnMut(bulk::Hit) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut visit_hit = |hit: Hit| {
-            let mut document = hit.source.unwrap_or(Object { members: Vec::new() });
-            document.members.push((ID_FIELD.to_owned(), hit.id));
-            visit(document)
-        };
+        // Most results fit in one page, which needs no snapshot.
+        let hits = self.search(name, &json!({ "query": query, "_source": fields, "size": max_hits }))?;
+        if hits.len() < max_hits {
+            return hits.into_iter().try_for_each(visit);
+        }
 
-        let mut snapshot = Snapshot::open(self, name)?;
-        for mut request in snapshot.requests(&parse_query(None)?) {
-            request["_source"] = json!([field]);
+        let mut visit_hit = |Hit { id, source, routing, .. }: Hit| {
+            let source = source.and_then(|object| RawValue::from_string(object.to_string()).ok());
+            visit(bulk::Hit { id: id_text(&id), source, routing, ignored: Vec::new() })
+        };
+        let mut snapshot = Snapshot::open(self, name, max_hits)?;
+        for mut request in snapshot.requests(query) {
+            request["_source"] = json!(fields);
             snapshot.read(request, &mut visit_hit)?;
         }
         Ok(())
     }
 }
 
-fn parse_query(query: Option<&str>) -> Result<Value, Error> {
+fn id_text(id: &RawValue) -> String {
+    serde_json::from_str(id.get()).unwrap_or_default()
+}
+
+pub(super) fn parse_query(query: Option<&str>) -> Result<Value, Error> {
     match query {
         None => Ok(json!({ "match_all": {} })),
         Some(text) if text.trim_start().starts_with('{') => serde_json::from_str(text).map_err(|error| {
@@ -146,7 +134,7 @@ fn parse_query(query: Option<&str>) -> Result<Value, Error> {
 }
 
 impl<'a> Snapshot<'a> {
-    fn open(search: &'a Search, name: &str) -> Result<Snapshot<'a>, Error> {
+    fn open(search: &'a Search, name: &str, max_hits: usize) -> Result<Snapshot<'a>, Error> {
         let open =
             |path: &str| search.send_json(&Method::POST, &format!("/{}/{path}", encode(name)), &Value::Null);
         let mut response = open(&format!("_pit?keep_alive={KEEP_ALIVE}"))?;
@@ -163,7 +151,7 @@ impl<'a> Snapshot<'a> {
         let opened: Value = search.parse("open a point in time of", &response)?;
         let id = opened["id"].as_str().or(opened["pit_id"].as_str()).unwrap_or_default().to_owned();
         let shards = opened["_shards"]["total"].as_u64().unwrap_or(1);
-        Ok(Snapshot { search, product, id, shards })
+        Ok(Snapshot { search, product, id, shards, max_hits })
     }
 
     /// Returns searches that together match each document once, each with a sort order that has no ties.
@@ -222,7 +210,7 @@ impl<'a> Snapshot<'a> {
         let search = self.search;
         let body = |size: usize| {
             let mut request = request.clone();
-            request["size"] = json!(size);
+            request["size"] = json!(size.min(self.max_hits));
             request["pit"] = json!({ "id": self.id, "keep_alive": KEEP_ALIVE });
             request.to_string()
         };

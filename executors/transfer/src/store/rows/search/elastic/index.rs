@@ -4,6 +4,7 @@
 //! also deletes the record of what was loaded into it. A data stream is a series of backing indexes of which
 //! only the newest receives writes, and a rollover starts a new one.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use berth_connector::Checkpoints;
@@ -36,6 +37,11 @@ impl Index {
         self.settings.get(name)?.as_str()
     }
 
+    /// Returns the time of its creation, in milliseconds since 1970.
+    fn created(&self) -> Option<u64> {
+        self.setting("index.creation_date")?.parse().ok()
+    }
+
     fn state(&self) -> Result<Option<State>, Error> {
         Option::deserialize(&self.mappings["_meta"][STATE_KEY]).map_err(|error| {
             let name = &self.name;
@@ -58,6 +64,9 @@ pub(crate) struct State {
     pub(crate) derived: BTreeMap<String, String>,
     #[serde(rename = "checkpoints")]
     pub(crate) checkpoints: Checkpoints,
+    /// The document version that the latest merge of each source stream writes, by the ID of its position.
+    #[serde(rename = "versions", skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) versions: BTreeMap<String, u64>,
 }
 
 /// An existing index, alias or data stream.
@@ -85,8 +94,7 @@ impl Search {
         let indexes: BTreeMap<String, Index> = self.parse("inspect", &response)?;
         let mut indexes: Vec<Index> =
             indexes.into_iter().map(|(name, index)| Index { name, ..index }).collect();
-        indexes
-            .sort_by_key(|index| index.setting("index.creation_date").and_then(|ms| ms.parse::<u64>().ok()));
+        indexes.sort_by_key(Index::created);
 
         // A rollover does not copy `_meta` to the new backing index, so use the newest index that has a
         // state.
@@ -105,6 +113,20 @@ impl Search {
         }
 
         Ok(Some(Target { index, has_rolled_over: !indexes.is_empty(), state }))
+    }
+
+    /// Returns the indexes that a source stands for, the newest first, or `None` if the account may only read them.
+    pub(crate) fn definitions(&self, name: &str) -> Result<Option<Vec<Index>>, Error> {
+        let response =
+            self.send_json(&Method::GET, &format!("/{}?flat_settings", encode(name)), &Value::Null)?;
+        if response.status == 403 {
+            return Ok(None);
+        }
+
+        let indexes: BTreeMap<String, Index> = self.parse("read", &response)?;
+        let mut indexes: Vec<Index> = indexes.into_values().collect();
+        indexes.sort_by_key(|index| Reverse(index.created()));
+        Ok(Some(indexes))
     }
 
     /// Resolves a name that existed a moment ago.

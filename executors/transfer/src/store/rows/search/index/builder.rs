@@ -7,8 +7,6 @@
 //! row's key: `7` for a single column, and `["de","7"]` for two. A row without a key later gets a hash of its
 //! content.
 
-use std::collections::{HashMap, HashSet};
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use jiff::Timestamp;
@@ -25,17 +23,12 @@ use crate::spec::options::{Mode, Options, RowsMode};
 use crate::store::rows::search::elastic::ID_FIELD;
 use crate::table::column::{self, Column, Kind};
 use crate::table::rows::{self, Row, Rows};
-use crate::table::value::number::Decimal;
-use crate::table::value::parse_bool;
-use crate::table::value::time::Moment;
 use crate::table::{Deletions, Import};
 
 /// The server's limit for a document ID.
 const MAX_ID_BYTES: usize = 512;
 /// Precedes the hash that stands for a key which cannot be an ID.
-const HASHED_ID_PREFIX: &str = "blake3:";
-/// Number of documents whose IDs are compared with their keys before a merge.
-pub(super) const SAMPLED_IDS: usize = 1_000;
+pub(super) const HASHED_ID_PREFIX: &str = "blake3:";
 const NO_KEY: &str = "the source has no primary key; set `id` to the fields that identify a row";
 
 /// Builds the documents of one load.
@@ -162,70 +155,6 @@ impl<'a> Builder<'a> {
         keys.iter().map(id).collect()
     }
 
-    /// Returns why a merge would add a stored document a second time, if its ID is not its key.
-    pub(super) fn find_id_conflict(&self, id: &str, document: &Json) -> Option<String> {
-        // A document without the key is not a version of any row.
-        let value = |name: &String| match document.get(name)? {
-            Json::Array(items) if items.len() == 1 => items[0].scalar(),
-            value => value.scalar(),
-        };
-        let values: Vec<&str> = self.key.iter().map(value).collect::<Option<_>>()?;
-
-        let parts = self.split_id(id);
-        let is_key = parts.len() == values.len()
-            && parts.iter().zip(&values).all(|(part, value)| is_same_value(part, value));
-        if is_key || id.starts_with(HASHED_ID_PREFIX) {
-            return None;
-        }
-
-        Some(format!(
-            "its document `{id:.60}` has the `{}` `{:.60}`, so that row would be added a second time; load it once \
-             with `rows.mode: replace`, or set `id` to the fields that its IDs are made of",
-            self.key.join(","),
-            values.join(",")
-        ))
-    }
-
-    /// Returns why a merge would add one of the `stored` documents a second time, if it writes the same key in another
-    /// notation, such as `7` for `7.0`. `is_text` tells the fields in which those are different keys.
-    pub(super) fn find_notation_conflict(
-        &self,
-        stored: &HashSet<&str>,
-        is_text: impl Fn(&str) -> bool,
-        documents: &mut Documents,
-    ) -> Result<Option<String>, Error> {
-        let are_text: Vec<bool> = self.key.iter().map(|name| is_text(name)).collect();
-        if stored.is_empty() || !are_text.contains(&false) {
-            return Ok(None);
-        }
-
-        let normal_key = |id: &str| -> Vec<String> {
-            let parts = self.split_id(id).into_iter().zip(&are_text);
-            parts.map(|(part, is_text)| if *is_text { part } else { normalize(part) }).collect()
-        };
-        let mut by_key: HashMap<Vec<String>, &str> = stored.iter().map(|id| (normal_key(id), *id)).collect();
-        by_key.retain(|key, _| key.len() == self.key.len());
-
-        let mut conflict = None;
-        documents.spool().for_each(|record, _| {
-            if let Some(id) = record.header.id.filter(|id| !stored.contains(id.as_str()))
-                && let Some(other) = by_key.get(&normal_key(&id))
-            {
-                conflict = Some(format!(
-                    "its document `{other:.60}` would be added a second time, as `{id:.60}`; load it once with \
-                     `rows.mode: replace`"
-                ));
-            }
-            Ok(())
-        })?;
-        Ok(conflict)
-    }
-
-    /// Returns the values that an ID is made of, or none if it does not have the form of this key.
-    fn split_id(&self, id: &str) -> Vec<String> {
-        if self.key.len() == 1 { vec![id.to_owned()] } else { serde_json::from_str(id).unwrap_or_default() }
-    }
-
     /// Returns the IDs of the documents that a stream has deleted.
     pub(super) fn deleted_ids(&self, Deletions { columns, keys }: &Deletions) -> Result<Vec<String>, Error> {
         self.ids(columns, keys).into_iter().collect::<Option<_>>().ok_or_else(|| {
@@ -258,32 +187,6 @@ impl<'a> Builder<'a> {
         }
         Ok(document)
     }
-}
-
-/// Compares a part of an ID with its field. The ID has the source's text, and the field the notation of its type.
-fn is_same_value(part: &str, stored: &str) -> bool {
-    if part == stored {
-        return true;
-    }
-
-    if let Some(number) = Decimal::parse_quantity(stored) {
-        return Decimal::parse_quantity(part) == Some(number);
-    }
-    if let Some(time) = Moment::parse(stored) {
-        return Moment::parse(part).map(Moment::utc) == Some(time.utc());
-    }
-    stored.parse::<bool>().is_ok_and(|value| parse_bool(part) == Some(value))
-}
-
-/// Returns the same text for all notations of a number, a time or a Boolean.
-fn normalize(text: String) -> String {
-    if let Some(number) = Decimal::parse_quantity(&text) {
-        return format!("{number:?}");
-    }
-    if let Some(time) = Moment::parse(&text) {
-        return time.utc().to_string();
-    }
-    parse_bool(&text).map_or(text, |value| normalize(u8::from(value).to_string()))
 }
 
 /// Returns `column` with the type in which its values must arrive.

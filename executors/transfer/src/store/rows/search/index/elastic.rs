@@ -18,19 +18,22 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use berth_connector::{CheckpointUpdate, Checkpoints};
-use berth_transfer_spec::Store;
-use serde_json::{Map, json};
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
 
-use super::builder::{Builder, SAMPLED_IDS};
+use super::builder::Builder;
 use super::documents::{Checked, Documents, Loss, Losses};
 use super::fit::{self, Fields};
-use super::json::{self, Json};
-use super::mapping::{self, Wanted};
+use super::json::Json;
+use super::keys::{self, Key};
+use super::mapping::{self, Dynamic, Wanted};
+use super::original::Original;
 use crate::error::{Error, Kind};
 use crate::spec::options::{Options, RowsMode, Verify};
 use crate::spec::{Connection, TransferSpec};
 use crate::store::rows::search::elastic::{
-    Bulk, Document, Hit, ID_FIELD, Index, Operation, Outcome, Replacement, Search, State, Target,
+    Bulk, Document, Hit, ID_FIELD, Index, Operation, Outcome, ROUTING_FIELD, Replacement, Search, State,
+    Target,
 };
 use crate::table::checkpoint::{Entry as _, Position};
 use crate::table::column::Column;
@@ -40,6 +43,15 @@ use crate::table::{Count, Destination, Difference, Import, KeyLookup, Layout, Lo
 
 /// The field that every document of a data stream must have.
 const TIMESTAMP: &str = "@timestamp";
+/// Maximum number of documents that one search asks for.
+const MAX_HITS: usize = 1_000;
+/// Number of keys that one search looks up.
+const LOOKUP_KEYS: usize = 2_000;
+/// The same if the key has a date. The server makes a clause of each date, and may allow only 1,024.
+const LOOKUP_DATES: usize = 100;
+/// The least distance between the document versions of two merges. It leaves room for other programs' updates, each
+/// of which adds 1.
+const VERSION_STEP: u64 = 1_000_000;
 
 pub(super) struct Elastic<'a> {
     spec: &'a TransferSpec,
@@ -47,11 +59,14 @@ pub(super) struct Elastic<'a> {
     /// The name of the index, alias or data stream.
     name: &'a str,
     builder: Builder<'a>,
+    original: Original,
     replacement: Option<Replacement<'a>>,
     /// The UUID of the index that a merge or an append has written to.
     written_uuid: Option<String>,
     /// The checkpoints that the load has started from, if it has read them.
     checkpoints: Option<Checkpoints>,
+    /// The version of the documents that a merge of a source stream writes.
+    version: Option<u64>,
     /// The index can return the fields of its documents.
     stores_documents: bool,
     /// Maximum number of documents that one search asks for.
@@ -70,7 +85,7 @@ impl Destination for Elastic<'_> {
     fn layout(&mut self) -> Result<Layout, Error> {
         let index = self.find_target()?.map(|target| target.index);
         self.stores_documents = index.as_ref().is_none_or(stores_documents);
-        self.max_hits = index.as_ref().map_or(SAMPLED_IDS, max_hits);
+        self.max_hits = index.as_ref().map_or(MAX_HITS, max_hits);
         Ok(Layout::Dynamic)
     }
 
@@ -89,6 +104,7 @@ impl Destination for Elastic<'_> {
             mappings["properties"][name] = json!({ "type": type_name });
         }
 
+        self.original = Original::read(self.spec, wanted)?;
         self.builder.prepare(wanted, None, |name| fit::kind(&mappings["properties"][name]))
     }
 
@@ -104,17 +120,19 @@ impl Destination for Elastic<'_> {
         }
 
         if import.rows == RowsMode::Replace {
-            self.warn_about_aliases()?;
+            self.refuse_stale_aliases()?;
             let (mut model, state) = self.model()?;
             wanted.adapt(&mut model.mappings, &state);
+            self.add_original(&mut model);
             self.replacement = Some(Replacement::create(Rc::clone(&self.search), self.name, model)?);
         } else if self.find_target()?.is_none() {
             self.create(&wanted)?;
         }
 
-        let target = self.extend_mapping(&self.written_name(), &wanted, &mut documents)?;
+        let mut target = self.extend_mapping(&self.written_name(), &wanted, &mut documents)?;
         self.ensure_position(&target)?;
-        self.report_changed_types(&target)?;
+        self.refuse_changed_types(&target)?;
+        self.take_over_stream(&mut target)?;
         self.written_uuid = target.index.setting("index.uuid").map(str::to_owned);
 
         let written = self.write(&target, &mut documents, import)?;
@@ -179,7 +197,8 @@ impl Lookup for Elastic<'_> {
         let name = self.written_name();
         let index = self.search.existing_target(&name)?.index;
         let (_, mut documents) = self.builder.spool(rows, import)?;
-        documents.compare(&Fields::new(&index, &self.builder.columns), count, import, |batch| {
+        let fields = Fields::new(&index, &self.builder.columns, &self.original);
+        documents.compare(&fields, count, import, |batch| {
             let hits = fetch_stored(&self.search, &name, &Vec::from_iter(batch))?;
             Ok(batch
                 .iter()
@@ -194,8 +213,14 @@ impl Lookup for Elastic<'_> {
         }
 
         self.search.refresh(self.name)?;
-        self.search.export_field(self.name, field, |document| {
-            json::visit_member(&document, field, visit);
+        let all = json!({ "match_all": {} });
+        self.search.scan(self.name, &all, &[field.to_owned()], self.max_hits, |hit| {
+            let value = if field == ID_FIELD {
+                Some(Json::String(hit.id))
+            } else {
+                parse_source(&hit).get(field).cloned()
+            };
+            value.iter().for_each(|value| value.visit_texts(visit));
             Ok(())
         })
     }
@@ -233,11 +258,13 @@ impl<'a> Elastic<'a> {
             search,
             name,
             builder: Builder::new(spec),
+            original: Original::default(),
             replacement: None,
             written_uuid: None,
             checkpoints: None,
+            version: None,
             stores_documents: true,
-            max_hits: SAMPLED_IDS,
+            max_hits: MAX_HITS,
         })
     }
 
@@ -267,13 +294,15 @@ impl<'a> Elastic<'a> {
         })
     }
 
-    /// Fails if another transfer has moved the source stream's position since this one read it.
+    /// Fails if another transfer has moved the source stream's position since this one read it, or has taken
+    /// the stream over.
     fn ensure_position(&self, target: &Target) -> Result<(), Error> {
         let Some(source_stream) = &self.builder.stream else { return Ok(()) };
         let Some(read) = &self.checkpoints else { return Ok(()) };
 
         let name = format!("{}{source_stream}", Position::PREFIX);
-        if read.get(&name) == target.state.checkpoints.get(&name) {
+        let is_latest = self.version.is_none_or(|own| target.state.versions.get(source_stream) == Some(&own));
+        if is_latest && read.get(&name) == target.state.checkpoints.get(&name) {
             return Ok(());
         }
 
@@ -281,9 +310,39 @@ impl<'a> Elastic<'a> {
         Err(self.search.error(Kind::Conflict, "write to", cause))
     }
 
+    /// Chooses a document version above those of all earlier merges of source streams. It is a fencing token: an
+    /// earlier merge that is still running can neither overwrite this one's documents nor commit.
+    fn take_over_stream(&mut self, target: &mut Target) -> Result<(), Error> {
+        let Some(source_stream) = &self.builder.stream else { return Ok(()) };
+        if self.spec.options.rows != RowsMode::Merge || self.spec.options.data_stream {
+            return Ok(());
+        }
+
+        // The clock exceeds the versions of documents that the state does not know of.
+        let versions = &mut target.state.versions;
+        let highest = versions.values().copied().max().unwrap_or(0);
+        let version =
+            highest.saturating_add(VERSION_STEP).max(Timestamp::now().as_microsecond().unsigned_abs());
+        versions.insert(source_stream.clone(), version);
+
+        self.version = Some(version);
+        self.store_state(target)
+    }
+
+    /// Gives the definition of a new index what the fields of the original depend on.
+    fn add_original(&self, model: &mut Index) {
+        self.original.add_settings_to(&mut model.settings);
+        if !self.original.runtime.is_empty() && model.mappings["runtime"].is_null() {
+            model.mappings["runtime"] = json!(self.original.runtime);
+        }
+    }
+
     fn create(&self, wanted: &Wanted<'_>) -> Result<(), Error> {
         if !self.spec.options.data_stream {
-            return self.search.create_index(self.name, &json!({}));
+            let mut model = Index { mappings: json!({}), ..Index::default() };
+            self.add_original(&mut model);
+            let definition = json!({ "settings": model.settings, "mappings": model.mappings });
+            return self.search.create_index(self.name, &definition);
         }
 
         let has_nanos = wanted.definition(TIMESTAMP).is_some_and(|field| field["type"] == "date_nanos");
@@ -302,9 +361,11 @@ impl<'a> Elastic<'a> {
         let before = self.search.existing_target(name)?;
         self.check_key(&before, documents)?;
 
-        let additions = wanted.additions(&before.index.mappings);
+        let with_copies = self.copy_fields(name, &before)?;
+        let current = with_copies.as_ref().unwrap_or(&before);
+        let additions = wanted.additions(&current.index.mappings);
         if !additions.is_empty() {
-            self.search.update_mapping(&before, &additions)?;
+            self.search.update_mapping(current, &additions)?;
         }
 
         let mut after = self.search.existing_target(name)?;
@@ -318,6 +379,22 @@ impl<'a> Elastic<'a> {
         }
 
         Ok(after)
+    }
+
+    /// Defines the fields of the original that `name` lacks. Returns the result, if there were any.
+    fn copy_fields(&self, name: &str, target: &Target) -> Result<Option<Target>, Error> {
+        let missing =
+            mapping::missing_definitions(&self.original.properties, &target.index.mappings, Dynamic::Add);
+        if missing.is_empty() {
+            return Ok(None);
+        }
+
+        self.search.update_mapping(target, &missing).map_err(|error| {
+            let remedy =
+                "if it cannot have a field of the source, define that first, or name it in `types` or `drop`";
+            Error { message: format!("{}; {remedy}", error.message), ..error }
+        })?;
+        self.search.existing_target(name).map(Some)
     }
 
     /// Returns `true` if the index is known to have no documents yet. An append needs no permission to count them.
@@ -334,113 +411,129 @@ impl<'a> Elastic<'a> {
     /// Fails if a merge would add duplicates instead of replacing documents, because those are not where their keys
     /// lead.
     fn check_key(&self, target: &Target, documents: &mut Documents) -> Result<(), Error> {
-        // A stream imports too often to sort the index each time.
-        let continues_stream =
-            self.builder.stream.is_some() && target.state.key.as_ref() == Some(&self.builder.key);
-        if self.spec.options.rows != RowsMode::Merge || continues_stream {
+        if self.spec.options.rows != RowsMode::Merge {
             return Ok(());
         }
 
         self.search.refresh(self.name)?;
-        match self.find_key_conflict(target, documents)? {
-            Some(cause) => Err(self.search.error(Kind::Invalid, "merge into", cause)),
-            None => Ok(()),
+        if self.search.count(self.name)? == 0 {
+            return Ok(());
         }
-    }
 
-    fn find_key_conflict(&self, target: &Target, documents: &mut Documents) -> Result<Option<String>, Error> {
-        const REMEDY: &str = "load it once with `rows.mode: replace`";
         let Target { index, state, .. } = target;
-        let key = &self.builder.key;
-
-        if let Some(stored) = &state.key
-            && stored != key
-            && self.search.count(self.name)? > 0
-        {
+        let names = &self.builder.key;
+        if let Some(stored) = state.key.as_ref().filter(|stored| *stored != names) {
             let origin = if stored.is_empty() {
                 "no key".to_owned()
             } else {
                 format!("the key `{}`", stored.join(","))
             };
-            return Ok(Some(format!("it was loaded with {origin}, not `{}`; {REMEDY}", key.join(","))));
-        }
-
-        // An ID is unique only within a shard.
-        let count = max_hits(index);
-        if index.setting("index.number_of_shards") != Some("1") {
-            let routed = self.search.find_routed(self.name, count)?;
-            if let Some(Hit { id, .. }) = routed.iter().find(|hit| hit.routing.as_ref() != Some(&hit.id)) {
-                let cause = "has custom routing, so its row could be added a second time";
-                return Ok(Some(format!("its document `{id:.60}` {cause}; {REMEDY}")));
-            }
+            let cause = format!("it was loaded with {origin}, not `{}`; {}", names.join(","), keys::REMEDY);
+            return Err(self.search.error(Kind::Invalid, "merge into", cause));
         }
 
         // A pipeline may have changed the keys of the documents that earlier transfers wrote.
         let may_have_changed_keys = state.key.is_some() && pipelines(index).next().is_some();
-        if may_have_changed_keys || !stores_documents(index) {
-            return Ok(None);
-        }
-
-        // Another program can write at any time, so a recorded key does not make this unnecessary.
-        let mut sample = self.search.find_by_age(self.name, "desc", count, key)?;
-        // Without a recorded key, the oldest documents are another program's, whatever was appended since.
-        if state.key.is_none() && sample.len() == count {
-            sample.extend(self.search.find_by_age(self.name, "asc", count, key)?);
-        }
-        if let Some(cause) =
-            sample.iter().find_map(|hit| self.builder.find_id_conflict(&hit.id, &parse_source(hit)))
-        {
-            return Ok(Some(cause));
-        }
-
-        let ids = sample.iter().map(|hit| hit.id.as_str()).collect();
-        let is_text = |name: &str| fit::is_text(&index.mappings["properties"][name]);
-        self.builder.find_notation_conflict(&ids, is_text, documents)
-    }
-
-    /// Reports the aliases that keep serving the old documents after a replacement.
-    fn warn_about_aliases(&self) -> Result<(), Error> {
-        let Some(Target { index, .. }) = self.find_target()? else { return Ok(()) };
-        for alias in Replacement::aliases_left_behind(&index, self.name) {
-            self.spec.report.warn(format_args!(
-                "the alias `{alias}` stays with the old documents in `{}`; move it to the index behind `{}`",
-                index.name, self.name
-            ));
-        }
-        Ok(())
-    }
-
-    /// If the documents come from another index, reports the fields whose derived types differ from the types there.
-    fn report_changed_types(&self, target: &Target) -> Result<(), Error> {
-        let TransferSpec { staged_from, dir, options, report, .. } = self.spec;
-        let Some(from) = staged_from.as_ref().filter(|from| Store::of(from) == Some(Store::Search)) else {
-            return Ok(());
+        // A dynamic mapping has every field that some document has.
+        let properties = &index.mappings["properties"];
+        let is_dynamic = Dynamic::Add.within(&index.mappings) != Dynamic::Ignore;
+        let is_unused = |name: &String| {
+            name == ID_FIELD || (is_dynamic && !name.contains('.') && properties.get(name).is_none())
         };
+        let compares_keys = stores_documents(index) && !may_have_changed_keys && !names.iter().any(is_unused);
 
-        let (connection, name) = Connection::of_location(dir, from)?;
-        let source = Search::new(from, &connection, options)?.field_types(name)?;
-        let copy = self.search.field_types(&self.written_name())?;
-        for (path, change) in mapping::changed_types(&source, &copy, &target.state, options) {
-            report.altered(
-                format_args!("the type of `{path}`"),
-                format_args!("{change}; create the index with the source's mapping first, or set `types`"),
-            );
+        let key = Key { names, are_text: names.iter().map(|name| fit::is_text(&properties[name])).collect() };
+        let has_date = names.iter().any(|name| mapping::type_of(&properties[name]).starts_with("date"));
+        let size = if has_date { LOOKUP_DATES } else { LOOKUP_KEYS };
+        let fields = Fields::new(index, &self.builder.columns, &self.original);
+
+        let mut has_read_all = false;
+        key.in_batches(documents, &fields, size, |batch| {
+            self.check_routing(index, batch)?;
+            if !compares_keys {
+                return Ok(());
+            }
+
+            // If no field of the key can be searched, all documents are compared, once.
+            let filters = key_filters(names, properties, batch);
+            if filters.is_empty() && std::mem::replace(&mut has_read_all, true) {
+                return Ok(());
+            }
+
+            let query =
+                json!({ "bool": { "filter": filters, "must_not": { "ids": { "values": batch.ids } } } });
+            self.search.scan(self.name, &query, names, max_hits(index), |hit| {
+                match key.find_conflict(batch, &hit.id, &parse_source(&hit), |_, _, _| false) {
+                    Some(cause) => Err(self.search.error(Kind::Invalid, "merge into", cause)),
+                    None => Ok(()),
+                }
+            })
+        })
+    }
+
+    /// Fails if a document with the ID of a row may be in another shard. An ID is unique only within a shard.
+    fn check_routing(&self, index: &Index, batch: &keys::Batch) -> Result<(), Error> {
+        if index.setting("index.number_of_shards") == Some("1") {
+            return Ok(());
         }
-        Ok(())
+
+        let filters = json!([{ "ids": { "values": batch.ids } }, { "exists": { "field": ROUTING_FIELD } }]);
+        let query = json!({ "bool": { "filter": filters } });
+        self.search.scan(
+            self.name,
+            &query,
+            &self.builder.key,
+            max_hits(index),
+            |Hit { id, routing, .. }| {
+                if routing.is_none_or(|routing| routing == id) {
+                    return Ok(());
+                }
+
+                let cause = "has custom routing, so its row could be added a second time";
+                let cause = format!("its document `{id:.60}` {cause}; {}", keys::REMEDY);
+                Err(self.search.error(Kind::Invalid, "merge into", cause))
+            },
+        )
+    }
+
+    /// Fails if an alias would keep serving the old documents after a replacement.
+    fn refuse_stale_aliases(&self) -> Result<(), Error> {
+        let Some(Target { index, .. }) = self.find_target()? else { return Ok(()) };
+        let Some(alias) = Replacement::aliases_left_behind(&index, self.name).pop() else { return Ok(()) };
+        let cause = format!(
+            "the alias `{alias}` would stay with the old documents in `{0}`; replace `{0}` itself, which moves all \
+             its aliases, or remove that one first",
+            index.name
+        );
+        Err(self.search.error(Kind::Rejected, "replace", cause))
+    }
+
+    /// Fails if a transfer has given a field another type than it has in the index that the documents come from.
+    fn refuse_changed_types(&self, target: &Target) -> Result<(), Error> {
+        if self.original.types.is_empty() {
+            return Ok(());
+        }
+
+        let copy = self.search.field_types(&self.written_name())?;
+        let change = mapping::changed_type(&self.original.types, &copy, &target.state, &self.spec.options);
+        let Some(change) = change else { return Ok(()) };
+        let remedy =
+            "create the index with the source's mapping first, or name the field in `types` or `drop`";
+        Err(self.search.error(Kind::Rejected, "write to", format!("{change}; {remedy}")))
     }
 
     /// Checks and writes the documents, makes them searchable, and returns their number.
     fn write(&self, target: &Target, documents: &mut Documents, import: &mut Import) -> Result<u64, Error> {
         let Elastic { search, builder, .. } = self;
         let options = &self.spec.options;
-        let fields = Fields::new(&target.index, &builder.columns);
+        let fields = Fields::new(&target.index, &builder.columns, &self.original);
         let losses = documents.check(&fields, import)?;
         losses.report(&import.report);
-        self.warn_about(&target.index);
+        self.note_limits(&target.index)?;
         import.ensure_exact()?;
 
         let name = self.written_name();
-        search.delete(&name, &builder.deleted_ids(&import.deletions)?)?;
+        search.delete(&name, &builder.deleted_ids(&import.deletions)?, self.version)?;
 
         // An append normally must not overwrite a document. The exception is a source such as Kafka, whose
         // IDs are positions: a killed attempt may have written the same record with fewer columns, which
@@ -448,7 +541,12 @@ impl<'a> Elastic<'a> {
         let ids_are_positions = builder.stream.is_some() && options.id.is_none();
         let overwrites = import.rows != RowsMode::Append || ids_are_positions;
         let operation = if overwrites && !options.data_stream { Operation::Index } else { Operation::Create };
-        let bulk = Bulk { target: &name, operation, requires_alias: self.replacement.is_some() };
+        let bulk = Bulk {
+            target: &name,
+            operation,
+            requires_alias: self.replacement.is_some(),
+            version: self.version,
+        };
         let writer = Writer { search, bulk, has_rolled_over: target.has_rolled_over };
         if writer.has_rolled_over {
             search.refresh(&name)?;
@@ -476,19 +574,35 @@ impl<'a> Elastic<'a> {
     }
 
     /// Reports the features of an index that change documents in ways that cannot be counted.
-    fn warn_about(&self, index: &Index) {
+    fn note_limits(&self, index: &Index) -> Result<(), Error> {
         let TransferSpec { to, report, .. } = self.spec;
         for pipeline in pipelines(index) {
-            report.warn(format!("the ingest pipeline `{pipeline}` of {to} may change the documents"));
+            report.notice_unless_exact(format!(
+                "the ingest pipeline `{pipeline}` of {to} may change the documents"
+            ))?;
         }
 
         let source = &index.mappings["_source"];
         let has_patterns = |key: &str| source[key].as_array().is_some_and(|list| !list.is_empty());
         let is_filtered = has_patterns("includes") || has_patterns("excludes");
         if !stores_documents(index) || is_filtered {
-            report.warn(format!("the `_source` mapping of {to} does not store whole documents"));
+            report.notice_unless_exact(format!(
+                "the `_source` mapping of {to} does not store whole documents"
+            ))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns a filter for each field of a key that can be searched. Together they match at least the batch's keys.
+fn key_filters(names: &[String], properties: &Value, batch: &keys::Batch) -> Vec<Value> {
+    let mut filters = Vec::new();
+    for (name, values) in names.iter().zip(&batch.values) {
+        if let Some(path) = fit::term_path(name, &properties[name], values) {
+            filters.push(json!({ "terms": { path: values } }));
         }
     }
+    filters
 }
 
 fn stores_documents(index: &Index) -> bool {
@@ -579,5 +693,5 @@ fn matches(hit: &Hit, document: &Checked, ignored: &[String]) -> bool {
 /// Returns the number of documents to ask an index for in one search.
 fn max_hits(index: &Index) -> usize {
     let window = index.setting("index.max_result_window").and_then(|limit| limit.parse().ok());
-    window.unwrap_or(SAMPLED_IDS).clamp(1, SAMPLED_IDS)
+    window.unwrap_or(MAX_HITS).clamp(1, MAX_HITS)
 }

@@ -8,7 +8,7 @@
 //! walks the document and the index's mapping side by side. Throughout this file, `field` is a field's JSON
 //! definition in the mapping, and `Dynamic` is what the mapping does with fields that it does not define.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ops::RangeInclusive;
 
 use serde_json::Value;
@@ -16,6 +16,7 @@ use serde_json::Value;
 use super::documents::{Fit, Loss};
 use super::json::Json;
 use super::mapping::{Dynamic, has_properties, type_of};
+use super::original::Original;
 use super::shape::IsoDate;
 use super::spool::Record;
 use crate::store::rows::search::elastic::Index;
@@ -24,10 +25,10 @@ use crate::table::value::number::Decimal;
 use crate::table::value::parse_bool;
 
 /// The lengths at which digits are plausible as milliseconds since 1970. Fewer, as in `20260131`, are more likely a
-/// date or seconds, which the server would misread. Such a string is rejected, and such a number is reported.
+/// date or seconds, which the server would misread.
 const EPOCH_DIGITS: RangeInclusive<usize> = 12..=13;
-const IMPLAUSIBLE_EPOCH: &str = "a number was indexed as milliseconds since 1970, which gives a time before 1974 or \
-                                 after 2286; if that is not meant, convert it, or give the field a `format`";
+const IMPLAUSIBLE_EPOCH: &str = "as milliseconds since 1970, it is before 1974 or after 2286; convert it with `cast`, \
+                                 or give the field a `format` such as `epoch_millis`";
 /// The formats that `date` and `date_nanos` fields have unless they name another.
 const DEFAULT_DATE_FORMATS: [&str; 2] =
     ["strict_date_optional_time||epoch_millis", "strict_date_optional_time_nanos||epoch_millis"];
@@ -45,12 +46,17 @@ type Verdict = Result<Option<&'static str>, &'static str>;
 pub(super) struct Fields<'a> {
     mappings: &'a Value,
     untyped: HashSet<&'a str>,
+    /// The fields that are defined as in the index that the documents come from, and so treat them alike.
+    copied: HashSet<&'a str>,
 }
 
 impl<'a> Fields<'a> {
-    pub(super) fn new(index: &'a Index, columns: &'a [Column]) -> Fields<'a> {
+    pub(super) fn new(index: &'a Index, columns: &'a [Column], original: &'a Original) -> Fields<'a> {
         let untyped = columns.iter().filter(|column| column.is_untyped()).map(|column| column.name.as_str());
-        Fields { mappings: &index.mappings, untyped: untyped.collect() }
+        let is_copied =
+            |(name, field): &(&String, &Value)| index.mappings["properties"].get(*name) == Some(*field);
+        let copied = original.properties.iter().filter(is_copied).map(|(name, _)| name.as_str());
+        Fields { mappings: &index.mappings, untyped: untyped.collect(), copied: copied.collect() }
     }
 }
 
@@ -61,6 +67,9 @@ impl Fit for Fields<'_> {
         match &mut record.document {
             Json::Object(members) if has_properties(self.mappings) => {
                 for (name, value) in members {
+                    if self.copied.contains(name.as_str()) {
+                        continue;
+                    }
                     walk.is_untyped = self.untyped.contains(name.as_str());
                     walk.member(self.mappings, Dynamic::Add, name, value)?;
                 }
@@ -221,6 +230,29 @@ pub(super) fn is_text(field: &Value) -> bool {
     matches!(Class::of(field), Class::Text | Class::Object)
 }
 
+/// Returns the path of a field or multi-field in which a `terms` query finds every document that has one of some
+/// values, if they fit the field.
+pub(super) fn term_path(name: &str, field: &Value, values: &BTreeSet<String>) -> Option<String> {
+    let longest = values.iter().map(|value| value.len() as u64).max().unwrap_or(0);
+    let has_terms = |field: &Value| {
+        let is_indexed =
+            field["index"] != false && field["ignore_above"].as_u64().is_none_or(|limit| longest <= limit);
+        let is_verbatim = match Class::of(field) {
+            Class::Integer(_) | Class::Float | Class::Boolean | Class::Date => true,
+            Class::Text => type_of(field) == "keyword",
+            Class::Object | Class::Other => false,
+        };
+        is_indexed && is_verbatim
+    };
+    if has_terms(field) {
+        return Some(name.to_owned());
+    }
+
+    let mut subfields = field["fields"].as_object().into_iter().flatten();
+    let (subname, _) = subfields.find(|(_, field)| type_of(field) == "keyword" && has_terms(field))?;
+    Some(format!("{name}.{subname}"))
+}
+
 /// Converts the cell of a CSV file to the JSON type of its field, if it is a valid value of that type.
 fn apply_type(field: &Value, value: &mut Json) {
     let Json::String(text) = value else { return };
@@ -262,7 +294,7 @@ fn check(field: &Value, value: &Json) -> Verdict {
         Class::Float => check_float(field, &number()?, text.parse().unwrap_or(f64::NAN)),
         Class::Boolean if matches!(text, "true" | "false") => Ok(None),
         Class::Boolean => Err("it is neither true nor false"),
-        Class::Date => check_date(field, value, text),
+        Class::Date => check_date(field, text),
         Class::Text => {
             // The limit is in UTF-16 code units. Text has at least as many bytes, so the cheap test comes
             // first.
@@ -302,14 +334,9 @@ fn check_float(field: &Value, exact: &Decimal, double: f64) -> Verdict {
     Ok((!is_exact).then_some("stored with all digits, but indexed with the precision of the field's type"))
 }
 
-fn check_date(field: &Value, value: &Json, text: &str) -> Verdict {
+fn check_date(field: &Value, text: &str) -> Verdict {
     if text.parse::<i64>().is_ok() {
-        if EPOCH_DIGITS.contains(&text.len()) {
-            return Ok(None);
-        }
-        if matches!(value, Json::Number(_)) {
-            return Ok(Some(IMPLAUSIBLE_EPOCH));
-        }
+        return if EPOCH_DIGITS.contains(&text.len()) { Ok(None) } else { Err(IMPLAUSIBLE_EPOCH) };
     }
 
     let date = IsoDate::parse(text, false).ok_or("it is not an ISO 8601 date")?;
@@ -347,8 +374,8 @@ mod tests {
             (json!({ "type": "scaled_float", "scaling_factor": 100 }), "0.004", counted),
             (json!({ "type": "boolean" }), "\"\"", rejected),
             (json!({ "type": "date" }), "\"20260131\"", rejected),
-            (json!({ "type": "date" }), "20260131", counted),
-            (json!({ "type": "date", "format": DEFAULT_DATE_FORMATS[0] }), "1769817600", counted),
+            (json!({ "type": "date" }), "20260131", rejected),
+            (json!({ "type": "date", "format": DEFAULT_DATE_FORMATS[0] }), "1769817600", rejected),
             (json!({ "type": "date", "format": "epoch_second" }), "1769817600", exact),
             (json!({ "type": "date" }), "1769817600000", exact),
             (json!({ "type": "date" }), "\"2026-01-31T23:59:59.999999\"", counted),

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde_json::value::RawValue;
 
-use crate::format::json::{Object, extended};
+use crate::format::json::extended;
 use crate::table::value::json::RawMembers;
 
 /// Maximum nesting of arrays and objects, which bounds recursion.
@@ -92,17 +92,6 @@ impl Json {
 }
 
 /// Writes the value on one line, without tabs.
-/// Calls `visit` with the text of a document's field, or of each of its elements.
-pub(super) fn visit_member(document: &Object, field: &str, visit: &mut dyn FnMut(&str)) {
-    for (_, raw) in document.members.iter().filter(|(name, _)| name == field) {
-        let values = match Json::parse(raw.get()) {
-            Ok(Json::Array(items)) => items,
-            value => Vec::from_iter(value),
-        };
-        values.iter().filter_map(Json::to_cell).for_each(|text| visit(&text));
-    }
-}
-
 impl fmt::Display for Json {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let quoted = |text: &str| serde_json::to_string(text).map_err(|_| fmt::Error);

@@ -1,10 +1,9 @@
 //! Reconciles the mapping that the source needs with the one that the index has. A field that someone else
 //! has defined is never changed, except by `types`.
 
-use std::collections::BTreeMap;
-
 use serde_json::{Map, Value, json};
 
+use super::original::{FieldTypes, top_level, unchanged_name};
 use super::shape::Shape;
 use crate::error::Error;
 use crate::spec::options::Options;
@@ -126,46 +125,59 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// Returns the paths of the derived fields of a `copy` that answer queries differently than in the `source` index, each
-/// with a description of the change. Both have the types of their fields by path.
-pub(super) fn changed_types(
-    source: &BTreeMap<String, Vec<String>>,
-    copy: &BTreeMap<String, Vec<String>>,
+/// Describes a derived field of a `copy` that answers queries differently than in the `source` index.
+pub(super) fn changed_type(
+    source: &FieldTypes,
+    copy: &FieldTypes,
     state: &State,
     options: &Options,
-) -> Vec<(String, String)> {
+) -> Option<String> {
     let is_leaf = |types: &Vec<String>| types.iter().all(|name| name != "object" && name != "nested");
 
-    let mut changes = Vec::new();
     for (source_path, types) in source {
-        let (top, rest) = source_path.split_at(source_path.find('.').unwrap_or(source_path.len()));
-        let Some(name) = options.transforms.name_after(top) else { continue };
-        let is_meant = options.cast(name).is_some() || options.transforms.rewritten().any(|own| own == top);
-        if is_meant || !state.derived.contains_key(name) {
+        let top = top_level(source_path);
+        let Some(name) = unchanged_name(options, top) else { continue };
+        if !state.derived.contains_key(name) {
             continue;
         }
 
-        let path = format!("{name}{rest}");
+        let path = format!("{name}{}", &source_path[top.len()..]);
         let old = types.join("` or `");
         let parent = path.rsplit_once('.').and_then(|(parent, _)| copy.get(parent));
         match copy.get(&path).and_then(|types| types.first()) {
             Some(new) if types.iter().all(|old| is_widening(old, new)) => {}
-            Some(new) => changes.push((path, format!("`{old}` became `{new}`"))),
-            None if parent.is_some_and(is_leaf) => {
-                changes.push((path, format!("the `{old}` multi-field is missing")));
-            }
+            Some(new) => return Some(format!("`{path}` is `{old}` in the source, but `{new}` here")),
+            None if parent.is_some_and(is_leaf) => return Some(format!("it lacks the multi-field `{path}`")),
             // No document has a value for the field.
             None => {}
         }
     }
-    changes
+    None
+}
+
+/// Returns the definitions in `properties`, at any depth, that the mapping `object` lacks and allows adding.
+pub(super) fn missing_definitions(
+    properties: &Map<String, Value>,
+    object: &Value,
+    inherited: Dynamic,
+) -> Map<String, Value> {
+    let dynamic = inherited.within(object);
+    let missing = |name: &str, definition: &Value| match object["properties"].get(name) {
+        Some(field) if has_properties(field) => {
+            let nested = missing_definitions(definition["properties"].as_object()?, field, dynamic);
+            (!nested.is_empty()).then(|| json!({ "type": type_of(field), "properties": nested }))
+        }
+        None if dynamic == Dynamic::Add => Some(definition.clone()),
+        Some(_) | None => None,
+    };
+    properties.iter().filter_map(|(name, field)| Some((name.clone(), missing(name, field)?))).collect()
 }
 
 /// Returns `true` if the type `new` supports the same queries as `old`, for at least the same values.
 fn is_widening(old: &str, new: &str) -> bool {
     match (old, new) {
         ("byte" | "short" | "integer", "long")
-        | ("half_float" | "float" | "scaled_float", "double")
+        | ("byte" | "short" | "integer" | "long" | "half_float" | "float" | "scaled_float", "double")
         | ("date", "date_nanos") => true,
         _ => old == new,
     }

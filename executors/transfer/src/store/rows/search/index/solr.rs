@@ -10,21 +10,26 @@ use std::collections::HashMap;
 use berth_connector::CheckpointUpdate;
 
 use super::documents::{Checked, Documents, MAX_BATCH_DOCUMENTS};
-use super::json::{self, Json};
+use super::json::Json;
 use crate::table::column::{self, Column};
 use crate::table::rows::Rows;
 use crate::table::{Count, Destination, Difference, Import, Layout, Lookup, ReadBack};
 
-use super::builder::{Builder, SAMPLED_IDS};
+use super::builder::Builder;
+use super::keys::Key;
+use super::original::Original;
 use super::spool::{Header, Record, SpoolWriter};
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::options::{Options, RowsMode, Verify};
-use crate::store::rows::search::solr::{Class, Schema, Solr};
+use crate::store::rows::search::solr::{Class, Field, Schema, Solr};
 
 mod fields;
 mod fit;
 mod flatten;
+
+/// Number of values that one search looks up. The server allows 1,024 clauses by default.
+const LOOKUP_VALUES: usize = 1_000;
 
 pub(super) struct Collection<'a> {
     spec: &'a TransferSpec,
@@ -61,19 +66,21 @@ impl Destination for Collection<'_> {
     /// If this fails after the check, the collection may have some of the rows. Nothing is deleted before all rows
     /// have been written.
     fn import(&mut self, rows: &mut Rows<'_>, import: &mut Import) -> Result<u64, Error> {
+        let (shape, mut documents) = self.builder.spool(rows, import)?;
         if import.rows == RowsMode::Merge {
-            self.check_key()?;
+            self.check_key(&mut documents)?;
         }
 
         let Collection { spec, solr, schema, builder } = self;
-        let (shape, mut documents) = builder.spool(rows, import)?;
-        fields::extend(solr, schema, &spec.options.types, &shape, documents.spool())?;
+        let original = Original::read(spec, &builder.columns)?;
+        fields::extend(solr, schema, &spec.options, &original, &shape, documents.spool())?;
 
-        documents.check(schema, import)?.report(&import.report);
+        let fields = fit::Fields { schema, options: &spec.options };
+        documents.check(&fields, import)?.report(&import.report);
         import.ensure_exact()?;
 
         import.rejected.is_non_atomic = true;
-        let written = documents.write(schema, &spec.options, import, |batch| {
+        let written = documents.write(&fields, &spec.options, import, |batch| {
             let sources: Vec<&str> = batch.iter().map(|document| document.source.as_str()).collect();
             solr.write(&sources)
         })?;
@@ -105,7 +112,7 @@ impl Lookup for Collection<'_> {
         ignored: &[String],
     ) -> Result<Difference, Error> {
         let (_, mut documents) = self.builder.spool(rows, import)?;
-        documents.compare(&self.schema, self.solr.count()?, import, |batch| {
+        documents.compare(&self.fields(), self.solr.count()?, import, |batch| {
             let found = find(&self.solr, &self.schema, batch)?;
             let is_equal = |document: &Checked| {
                 let mut sent = Json::parse(&document.source).ok()?;
@@ -121,7 +128,8 @@ impl Lookup for Collection<'_> {
 
     fn visit_values(&mut self, field: &str, visit: &mut dyn FnMut(&str)) -> Result<(), Error> {
         self.solr.scan_field(&self.schema, field, |document| {
-            json::visit_member(&document, field, visit);
+            let values = document.members.iter().filter_map(|(_, raw)| Json::parse(raw.get()).ok());
+            values.for_each(|value| value.visit_texts(visit));
             Ok(())
         })
     }
@@ -133,28 +141,51 @@ impl<'a> Collection<'a> {
         Ok(Collection { spec, schema: solr.schema()?, solr, builder: Builder::new(spec) })
     }
 
+    fn fields(&self) -> fit::Fields<'_> {
+        fit::Fields { schema: &self.schema, options: &self.spec.options }
+    }
+
     /// Fails if a merge would add duplicates, because the IDs of the existing documents are not their keys.
-    fn check_key(&self) -> Result<(), Error> {
+    fn check_key(&self, documents: &mut Documents) -> Result<(), Error> {
         let Collection { solr, schema, builder, .. } = self;
-        let mut fields: Vec<&str> = builder.key.iter().map(String::as_str).collect();
-        // Other types can round a value, so that it differs from the ID that was made of it.
-        let is_exact = |name: &&str| {
-            let class = schema.field(name).map(|field| field.class);
-            matches!(class, Some(Class::String | Class::Text | Class::Int | Class::Long))
-        };
-        if fields == [schema.unique_key.as_str()] || !fields.iter().all(is_exact) {
+        let names = &builder.key;
+        // No document has a field that the schema lacks.
+        let fields: Option<Vec<&Field>> = names.iter().map(|name| schema.field(name)).collect();
+        let Some(fields) = fields else { return Ok(()) };
+        if names.contains(&schema.unique_key) || solr.count()? == 0 {
             return Ok(());
         }
 
-        fields.push(&schema.unique_key);
-        for object in solr.find_latest(schema, SAMPLED_IDS, &fields)? {
-            let document = Json::parse(&object.to_string()).unwrap_or(Json::Null);
-            let Some(id) = document.get(&schema.unique_key).and_then(Json::scalar) else { continue };
-            if let Some(cause) = builder.find_id_conflict(id, &document) {
-                return Err(solr.error(Kind::Invalid, "merge into", cause));
+        let is_text = |field: &&Field| matches!(field.class, Class::String | Class::Text | Class::Other);
+        let key = Key { names, are_text: fields.iter().map(is_text).collect() };
+        let returned: Vec<&str> = names.iter().chain([&schema.unique_key]).map(String::as_str).collect();
+        let is_rounded = |name: &str, part: &str, stored: &str| {
+            schema.field(name).is_some_and(|field| fit::are_stored_alike(field, part, stored))
+        };
+
+        let mut has_read_all = false;
+        key.in_batches(documents, &self.fields(), LOOKUP_VALUES / names.len().max(1), |batch| {
+            let mut wanted = Vec::new();
+            for ((name, field), values) in names.iter().zip(&fields).zip(&batch.values) {
+                if field.is_searchable() && field.class != Class::Other && !values.is_empty() {
+                    wanted.push((name.as_str(), values));
+                }
             }
-        }
-        Ok(())
+
+            // If no field of the key can be searched, all documents are compared, once.
+            if wanted.is_empty() && std::mem::replace(&mut has_read_all, true) {
+                return Ok(());
+            }
+
+            solr.find_by_values(schema, &wanted, &returned, |object| {
+                let document = Json::parse(&object.to_string()).unwrap_or(Json::Null);
+                let Some(id) = document.get(&schema.unique_key).and_then(Json::scalar) else { return Ok(()) };
+                match key.find_conflict(batch, id, &document, is_rounded) {
+                    Some(cause) => Err(solr.error(Kind::Invalid, "merge into", cause)),
+                    None => Ok(()),
+                }
+            })
+        })
     }
 
     /// Deletes the documents that are not in the source, commits, and checks the number of documents.
@@ -186,7 +217,7 @@ impl<'a> Collection<'a> {
             let header = Header { origin: String::new(), id: Some(id) };
             ids.push(&Record { header, document: Json::Bool(is_stored) })
         };
-        documents.for_each_accepted(&self.schema, |batch| {
+        documents.for_each_accepted(&self.fields(), |batch| {
             batch.iter().try_for_each(|document| push(document.id.clone(), false))
         })?;
         self.solr.scan_ids(&self.schema, |id| push(id, true))?;

@@ -2,6 +2,8 @@
 //!
 //! [cursor]: https://solr.apache.org/guide/solr/latest/query-guide/pagination-of-results.html
 
+use std::collections::BTreeSet;
+
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,7 +14,6 @@ use crate::error::{Error, Kind};
 use crate::format::json::Object;
 use crate::http::Response;
 use crate::http::pager::Pager;
-use crate::report::Report;
 
 const FORM: &str = "application/x-www-form-urlencoded; charset=utf-8";
 const ALL_DOCUMENTS: &str = "*:*";
@@ -66,21 +67,48 @@ impl Solr {
         Ok(found)
     }
 
-    /// Returns some fields of the committed documents that were written last, or of any if they have no versions.
-    pub(crate) fn find_latest(
+    /// Calls `visit` with some fields of each committed document that has one of the listed values in each field of
+    /// `wanted`.
+    pub(crate) fn find_by_values(
         &self,
         schema: &Schema,
-        count: usize,
+        wanted: &[(&str, &BTreeSet<String>)],
         fields: &[&str],
-    ) -> Result<Vec<Object>, Error> {
-        let rows = count.to_string();
-        let fields = fields.join(",");
-        let mut parameters =
-            vec![("q", ALL_DOCUMENTS), ("defType", "lucene"), ("rows", &rows), ("fl", &fields)];
-        if schema.field("_version_").is_some_and(|field| field.has_doc_values) {
-            parameters.push(("sort", "_version_ desc"));
+        visit: impl FnMut(Object) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut filters = Vec::new();
+        for (name, values) in wanted {
+            let phrases: Vec<String> = values.iter().map(|value| format!("\"{}\"", escape(value))).collect();
+            filters.push(format!("{{!lucene cache=false}}{}:({})", escape(name), phrases.join(" OR ")));
         }
-        Ok(self.parse_complete(&self.post_form("/select", &parameters)?)?.response.docs)
+
+        let fields = fields.join(",");
+        let mut selection = vec![("q", ALL_DOCUMENTS), ("fl", fields.as_str())];
+        selection.extend(filters.iter().map(|filter| ("fq", filter.as_str())));
+        self.scan(schema, &selection, visit).map(drop)
+    }
+
+    /// Returns the fields that take values from clients, but that searches do not return.
+    pub(crate) fn unreadable_fields(&self, schema: &Schema) -> Result<Vec<String>, Error> {
+        let mut names: BTreeSet<String> = schema.field_names().map(str::to_owned).collect();
+
+        // Only the Luke handler tells which dynamic fields exist. It may be disabled, or denied to the account.
+        if schema.has_hidden_dynamic_fields() {
+            let response = self.post_form("/admin/luke", &[("numTerms", "0")])?;
+            if !matches!(response.status, 401 | 403 | 404) {
+                let luke: Value = self.parse("list the fields of", &response)?;
+                names.extend(luke["fields"].as_object().into_iter().flatten().map(|(name, _)| name.clone()));
+            }
+        }
+        Ok(names.into_iter().filter(|name| schema.is_unreadable(name)).collect())
+    }
+
+    /// Returns `true` if a document that matches `query` has a value in a field.
+    pub(crate) fn has_values(&self, query: Option<&str>, name: &str) -> Result<bool, Error> {
+        let filter = format!("{}:*", escape(name));
+        let parameters =
+            [("q", query.unwrap_or(ALL_DOCUMENTS)), ("fq", &filter), ("defType", "lucene"), ("rows", "0")];
+        Ok(self.parse_complete(&self.post_form("/select", &parameters)?)?.response.num_found > 0)
     }
 
     /// Calls `visit` with the retrievable fields of each document that matches `query`, in the standard syntax.
@@ -91,16 +119,8 @@ impl Solr {
         &self,
         schema: &Schema,
         query: Option<&str>,
-        report: &Report,
         mut visit: impl FnMut(Object) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        for name in schema.unretrievable_fields() {
-            report.warn(format!(
-                "the field `{name}` of {} is not stored, so it is not copied",
-                self.service.name
-            ));
-        }
-
         let visit = |mut document: Object| {
             let id = document.members.iter().find(|(name, _)| *name == schema.unique_key);
             let id = id.map(|(_, id)| id.get().to_owned()).unwrap_or_default();
@@ -197,6 +217,18 @@ impl Solr {
         }
         Ok(parsed)
     }
+}
+
+/// Escapes the characters that the standard query parser may interpret.
+fn escape(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if character.is_ascii_punctuation() {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+    escaped
 }
 
 fn form(parameters: &[(&str, &str)]) -> String {

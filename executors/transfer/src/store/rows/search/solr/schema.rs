@@ -66,6 +66,18 @@ pub(crate) struct Field {
     returns_doc_values: bool,
 }
 
+impl Field {
+    pub(crate) fn is_searchable(&self) -> bool {
+        self.is_indexed || self.has_doc_values
+    }
+
+    /// Returns `true` if it can be searched, but searches do not return it.
+    fn is_hidden(&self) -> bool {
+        let is_returned = self.is_stored || (self.has_doc_values && self.returns_doc_values);
+        self.is_searchable() && !is_returned
+    }
+}
+
 /// A field to add to a schema.
 #[derive(Debug, Serialize)]
 pub(crate) struct NewField<'a> {
@@ -93,17 +105,19 @@ impl Schema {
         self.fields.get(name).or_else(|| dynamic().map(|(_, field)| field))
     }
 
-    /// Returns the fields that take values from clients, but that searches do not return. Dynamic fields are not
-    /// included, because the schema does not tell whether any document has them.
-    pub(super) fn unretrievable_fields(&self) -> impl Iterator<Item = &str> {
-        let is_internal = |name: &str| name.starts_with('_') && name.ends_with('_');
-        let unretrievable = self.fields.iter().filter(|(_, field)| {
-            let is_returned = field.is_stored || (field.has_doc_values && field.returns_doc_values);
-            !is_returned && (field.is_indexed || field.has_doc_values)
-        });
-        unretrievable
-            .map(|(name, _)| name.as_str())
-            .filter(move |name| !is_internal(name) && !self.is_copy_target(name))
+    /// Returns the names of the fields that are not dynamic.
+    pub(super) fn field_names(&self) -> impl Iterator<Item = &str> {
+        self.fields.keys().map(String::as_str)
+    }
+
+    /// Returns `true` if a field takes values from clients, but searches do not return them.
+    pub(super) fn is_unreadable(&self, name: &str) -> bool {
+        let is_internal = name.starts_with('_') && name.ends_with('_');
+        !is_internal && !self.is_copy_target(name) && self.field(name).is_some_and(Field::is_hidden)
+    }
+
+    pub(super) fn has_hidden_dynamic_fields(&self) -> bool {
+        self.dynamic_fields.iter().any(|(_, field)| field.is_hidden())
     }
 
     /// Returns `true` if a `copyField` rule reads this field.

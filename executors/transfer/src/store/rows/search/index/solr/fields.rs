@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use super::fit::check_name;
 use super::flatten::flatten;
 use crate::error::{Error, Kind};
+use crate::spec::options::Options;
+use crate::store::rows::search::index::original::Original;
 use crate::store::rows::search::index::shape::{Shape, Type};
 use crate::store::rows::search::index::spool::Spool;
 use crate::store::rows::search::solr::{NewField, Schema, Solr};
@@ -20,18 +22,20 @@ struct Observed {
     is_list: bool,
 }
 
-/// Defines the fields that the documents need. `types` has the field types that the
-/// spec chooses, and `columns` the types that the source declares.
+/// Defines the fields that the documents need. `options` has the field types that the spec chooses, `original` those
+/// of an index that is copied, and `columns` the types that the source declares.
 ///
 /// # Errors
 /// Returns an error if `types` contradicts the schema or names an unknown field, or the schema cannot be edited.
 pub(super) fn extend(
     solr: &Solr,
     schema: &mut Schema,
-    types: &[(String, String)],
+    options: &Options,
+    original: &Original,
     columns: &Shape,
     spool: &mut Spool,
 ) -> Result<(), Error> {
+    let types = &options.types;
     let chosen =
         |name: &str| types.iter().find(|(known, _)| known == name).map(|(_, chosen)| chosen.as_str());
     let mut observed = observe(solr, spool, |name| schema.field(name).is_none())?;
@@ -52,9 +56,15 @@ pub(super) fn extend(
         }
 
         let declared = columns.fields().get(name).and_then(Shape::declared);
-        let type_name = chosen(name).or_else(|| values.shape.resolve(declared).map(default_type));
+        let (copied_type, copied_is_list) = original.solr_type(options, name).unzip();
+        let type_name =
+            chosen(name).or(copied_type).or_else(|| values.shape.resolve(declared).map(default_type));
         if let Some(type_name) = type_name {
-            fields.push(NewField { name, type_name, is_list: values.is_list });
+            fields.push(NewField {
+                name,
+                type_name,
+                is_list: values.is_list || copied_is_list == Some(true),
+            });
         }
     }
 

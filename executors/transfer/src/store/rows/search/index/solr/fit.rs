@@ -1,7 +1,7 @@
 //! Converts each value to the type of its Solr field.
 //!
 //! The server would store `10.5` as `10` in an integer field, and `yes` as `false`. A value that would change its
-//! meaning rejects its row. One that is rounded or left out is counted.
+//! meaning rejects its row, as does one that is rounded without a `cast`. One that is left out is counted.
 //!
 //! The loader calls `fit` for each document before sending it, and `is_stored` to verify it afterwards.
 //! Nested objects are flattened first, so `{"a": {"b": 1}}` has the single field `a.b`.
@@ -12,8 +12,10 @@ use std::str::FromStr;
 use jiff::Timestamp;
 
 use super::flatten::{Values, flatten};
+use crate::spec::options::Options;
 use crate::store::rows::search::index::documents::{Fit, Loss};
 use crate::store::rows::search::index::json::Json;
+use crate::store::rows::search::index::original::top_level;
 use crate::store::rows::search::index::shape::IsoDate;
 use crate::store::rows::search::index::spool::Record;
 use crate::store::rows::search::solr::{Class, Field, Schema};
@@ -32,18 +34,26 @@ const TRUNCATED: &str = "truncated to whole milliseconds";
 /// A converted value and what was lost of it, or why the value is rejected.
 type Converted = Result<(Json, Option<&'static str>), &'static str>;
 
-impl Fit for Schema {
+/// The fields of a collection, and the options that permit rounding.
+pub(super) struct Fields<'a> {
+    pub(super) schema: &'a Schema,
+    pub(super) options: &'a Options,
+}
+
+impl Fit for Fields<'_> {
     fn fit(&self, id: &str, record: &mut Record) -> Result<Vec<Loss>, String> {
-        let mut members = vec![(self.unique_key.clone(), Json::String(id.to_owned()))];
+        let Fields { schema, options } = *self;
+        let mut members = vec![(schema.unique_key.clone(), Json::String(id.to_owned()))];
         let mut losses = Vec::new();
         for (name, values) in flatten(&record.document) {
-            if name == self.unique_key {
+            if name == schema.unique_key {
                 check_key(&name, &values, id)?;
                 continue;
             }
 
             let mut lose = |reason| losses.push(Loss { path: name.clone(), reason });
-            if let Some(value) = fit_field(self, &name, &values, &mut lose)? {
+            let may_round = options.cast(&name).or_else(|| options.cast(top_level(&name))).is_some();
+            if let Some(value) = fit_field(schema, &name, &values, may_round, &mut lose)? {
                 members.push((name, value));
             }
         }
@@ -83,6 +93,7 @@ fn fit_field(
     schema: &Schema,
     name: &str,
     values: &Values<'_>,
+    may_round: bool,
     lose: &mut impl FnMut(&'static str),
 ) -> Result<Option<Json>, String> {
     check_name(name)?;
@@ -108,10 +119,17 @@ fn fit_field(
 
     let mut items = Vec::new();
     for text in texts {
-        let (item, loss) = convert(field.class, text).map_err(|cause| {
+        let unfit = |cause: &str| {
             format!("the `{}` field `{name}` cannot hold `{text:.60}`: {cause}", field.type_name)
-        })?;
+        };
+        let (item, loss) = convert(field.class, text).map_err(unfit)?;
         if let Some(reason) = loss {
+            if !may_round {
+                let column = top_level(name);
+                return Err(unfit(&format!(
+                    "it would be {reason}; permit that with `cast: {{{column}: round}}`"
+                )));
+            }
             lose(reason);
         }
         items.push(item);
@@ -165,6 +183,12 @@ fn convert_date(text: &str) -> Converted {
     let date = IsoDate::parse(text, true).ok_or("it is not an ISO 8601 date")?;
     let instant: Timestamp = date.instant.ok_or("it is out of range")?;
     Ok((Json::String(format!("{instant:.3}")), date.has_nanos.then_some(TRUNCATED)))
+}
+
+/// Returns `true` if a field keeps two texts as the same value.
+pub(super) fn are_stored_alike(field: &Field, one: &str, other: &str) -> bool {
+    let stored = |text: &str| convert(field.class, text).ok().map(|(value, _)| value);
+    stored(one).is_some_and(|value| Some(value) == stored(other))
 }
 
 /// Returns `true` if a document from the server has the values that were sent. Only stored fields can tell, and
