@@ -197,7 +197,9 @@ fn verification_does_not_trust_the_records_of_the_copy() -> Result<()> {
 #[test]
 fn reports_differing_file_that_must_not_be_overwritten() -> Result<()> {
     let workspace = source("echo 1 > same; echo 2 > other; cp -r . ../out; echo 3 > ../out/other")?;
-    copy(&workspace, "overwrite never\n")?.expect(exit::OK, "skipped other")?.expect_output("skipped", 1)?;
+    for options in ["overwrite never\n", "overwrite never\nverify read_back\n"] {
+        copy(&workspace, options)?.expect(exit::OK, "skipped other")?.expect_output("skipped", 1)?;
+    }
     ensure!(workspace.read("out/other")? == b"3\n");
     Ok(())
 }
@@ -211,15 +213,14 @@ fn rejects_file_whose_size_hides_its_content() -> Result<()> {
 }
 
 #[test]
-fn reports_file_that_a_command_did_not_read() -> Result<()> {
-    let workspace = source("head -c 300000 /dev/zero > large.bin; echo small > small.bin")?;
+fn command_that_does_not_read_all_its_input_fails() -> Result<()> {
+    let workspace = source("seq 200000 > lines.txt")?;
+    workspace.run("from s/\nto pipe:cat > /dev/null")?.expect(exit::OK, "complete")?;
 
-    // `head` reads all of the small file but only the start of the large one, and `true` reads neither.
-    for (command, skipped) in [("cat > /dev/null", 0), ("head -c 1000", 1), ("true", 2)] {
+    for command in ["head -1", "true"] {
         workspace
-            .run(&format!("from s/\nto pipe:{command}\n"))?
-            .expect(exit::OK, "")?
-            .expect_output("skipped", skipped)?;
+            .run(&format!("from s/\nto pipe:{command}"))?
+            .expect(exit::REJECTED, "without reading all")?;
     }
     Ok(())
 }

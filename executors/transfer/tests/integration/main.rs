@@ -8,6 +8,7 @@ mod connectors;
 mod corruption;
 mod credentials;
 mod databases;
+mod deliveries;
 mod file_formats;
 mod files;
 mod final_status;

@@ -1,11 +1,11 @@
-//! No output is more readable than its source, unless the transfer says so.
+//! No output is more readable than its source.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::support::{Sshd, Workspace, exit};
+use crate::support::{Azurite, ObjectStore as _, Sshd, Workspace, exit};
 
 /// Checks a store that has modes. `location` is a directory in it, and `mode_of` returns the mode of a path below
 /// that, in octal.
@@ -44,11 +44,25 @@ pub(crate) fn check_store(
     ensure_mode("unpacked", "700")?;
 
     // An existing directory keeps its mode, and an exact transfer writes nothing to it.
-    workspace.write("own/secret", "1")?;
+    workspace.sh("umask 022; echo 1 > own/secret")?;
     let exposing = format!("from own/\nto {location}open/");
     workspace.run(&format!("{exposing}\nexact true"))?.expect(exit::REJECTED, "can read its files")?;
     ensure!(mode_of("open/secret").is_err());
-    workspace.run(&exposing)?.expect(exit::OK, "can read its files")?;
+    workspace
+        .run(&format!("{exposing}\nverify read_back"))?
+        .expect(exit::OK, "")?
+        .expect_output("altered", 1)?;
+    ensure_mode("open/secret", "600")?;
+    ensure_mode("open", "755")?;
+
+    // A copy that was made while the source was open is restricted without being sent again.
+    let earlier = format!("from own/\nto {location}earlier/");
+    workspace.sh("chmod 755 own")?;
+    copy(earlier.clone())?;
+    ensure_mode("earlier/secret", "644")?;
+    workspace.sh("chmod 700 own")?;
+    workspace.run(&earlier)?.expect(exit::OK, "")?.expect_output("copied", 0)?;
+    ensure_mode("earlier/secret", "600")?;
 
     // A private parent protects an open directory.
     workspace.sh("chmod 755 own")?;
@@ -133,18 +147,19 @@ fn rights_of_a_group_do_not_pass_to_another() -> Result<()> {
 }
 
 #[test]
-fn transfer_warns_only_if_a_file_gains_readers() -> Result<()> {
+fn mode_is_narrowed_only_if_a_file_would_gain_readers() -> Result<()> {
     // The modes are those of the source, a directory in it, the file in that, and the destination if it exists.
-    for (modes, warning) in [
-        ("751 755 644", None),
-        ("711 755 644", None),
-        ("750 755 644 750", None),
-        ("750 755 600 755", None),
-        ("750 755 640 755", None),
-        ("700 700 644 755", None),
-        ("750 755 644 755", Some("all users can read")),
-        ("700 755 644 770", Some("a group can read")),
-        ("700 755 640 755", Some("a group can read")),
+    for (modes, expected) in [
+        ("751 755 644", "644"),
+        ("711 755 644", "644"),
+        ("750 755 644 750", "644"),
+        ("750 755 600 755", "600"),
+        ("750 755 640 755", "640"),
+        ("700 700 644 755", "644"),
+        ("750 755 644 755", "640"),
+        ("700 755 644 770", "600"),
+        ("700 755 640 755", "600"),
+        ("700 755 755 755", "700"),
     ] {
         let workspace = Workspace::new()?;
         workspace.sh(&format!(
@@ -152,10 +167,55 @@ fn transfer_warns_only_if_a_file_gains_readers() -> Result<()> {
              if [ $# = 4 ]; then mkdir -m $4 out; fi"
         ))?;
 
-        let run = workspace.run("from in/\nto out/\nexact true")?;
-        ensure!(run.code == warning.map_or(exit::OK, |_| exit::REJECTED), "{modes}: {run:?}");
-        ensure!(run.stderr.contains(warning.unwrap_or_default()), "{modes}: {run:?}");
+        let is_kept = modes.split(' ').nth(2) == Some(expected);
+        let code = if is_kept { exit::OK } else { exit::REJECTED };
+        workspace.run("from in/\nto out/\nexact true")?.expect(code, "").context(modes)?;
+
+        workspace.run("from in/\nto out/")?.expect(exit::OK, "")?;
+        let mode = workspace.sh("stat -c %a out/d/f")?;
+        ensure!(mode.trim() == expected, "{modes}: {mode}");
     }
+    Ok(())
+}
+
+#[test]
+fn unpacked_and_restored_files_stay_private_in_an_open_directory() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.sh("umask 022; mkdir -m 700 in; mkdir unpacked restored; echo 1 | tee in/plain in/shared
+         setfacl -m u:1234:r in/shared")?;
+
+    for spec in [
+        "from in/\nto in.tar\narchive pack",
+        "from in.tar\nto unpacked/\narchive unpack",
+        "from in/\nto bk/\ngenerations 1",
+        "from bk/\nto restored/\nrestore latest",
+    ] {
+        workspace.run(spec)?.expect(exit::OK, "")?;
+    }
+    let modes = workspace.sh("stat -c %a unpacked/* restored/* | xargs")?;
+    ensure!(modes == "600 600 600 600\n", "{modes}");
+    Ok(())
+}
+
+#[test]
+fn object_records_what_its_directories_allowed() -> Result<()> {
+    let Some(azurite) = Azurite::start()? else { return Ok(()) };
+    let workspace = Workspace::new()?;
+    workspace.connect("lake", &azurite.account().connection())?;
+    workspace
+        .sh("umask 022; mkdir -p home/ann/deep home/team home/www; cd home; touch ann/deep/f team/f www/f
+         chmod 700 ann; chmod 750 team")?;
+
+    for spec in [
+        "from home/\nto az://lake/raw/all/",
+        "from az://lake/raw/all/\nto all/",
+        "from home/ann/\nto az://lake/raw/ann/",
+        "from az://lake/raw/ann/\nto ann/",
+    ] {
+        workspace.run(&format!("{spec}\nexact true\nverify read_back"))?.expect(exit::OK, "")?;
+    }
+    let modes = workspace.sh("stat -c %a all/ann/deep/f all/team/f all/www/f ann/deep/f | xargs")?;
+    ensure!(modes == "600 640 644 600\n", "{modes}");
     Ok(())
 }
 
@@ -267,5 +327,8 @@ fn acl_of_the_destination_admits_nobody_to_private_files() -> Result<()> {
 
     // By their modes alone, both directories are open to the same users.
     workspace.sh("chmod 750 in")?;
-    workspace.run("from in/\nto out/")?.expect(exit::OK, "can read its files").map(drop)
+    workspace.run("from in/\nto out/")?.expect(exit::OK, "can read its files")?;
+    let rules = workspace.sh("getfacl -an out/open")?;
+    ensure!(rules.contains("mask::---") || !rules.contains(":1234:"), "{rules}");
+    Ok(())
 }

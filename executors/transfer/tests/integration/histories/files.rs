@@ -3,6 +3,7 @@
 //! The model is a map from paths to contents for each side. Git decides which paths a selection covers, and rclone
 //! repeats each copy and mirror, so that the model is checked too.
 
+mod interference;
 mod place;
 mod selection;
 
@@ -74,6 +75,8 @@ fn destination_equals_the_model() -> Result<()> {
         "verified",
         "passed through an archive",
         "killed",
+        "collected during a transfer",
+        "renamed during a divided mirror",
     ];
     check_histories(SEEDS, &required, |history| {
         let workspace = Workspace::new()?;
@@ -84,7 +87,9 @@ fn destination_equals_the_model() -> Result<()> {
             world.change(history)?;
             world.transfer(history)?;
         }
-        Ok(())
+
+        world.deliver_to_collector(history)?;
+        world.rename_during_divided_mirror(history)
     })
 }
 
@@ -218,7 +223,7 @@ impl<'a> World<'a> {
         let specs = match mode {
             Mode::Copy => vec![self.spec("verify read_back")],
             Mode::Mirror(percent) => vec![self.spec(&format!("mirror {percent}"))],
-            Mode::NeverOverwrite => vec![self.spec("overwrite never")],
+            Mode::NeverOverwrite => vec![self.spec("overwrite never\nverify read_back")],
             Mode::Shards => vec![self.spec("mirror 100\nshare 1/2"), self.spec("mirror 100\nshare 0/2")],
             Mode::Pack => vec![self.pack(&selection)?],
             Mode::Unpack => vec![format!("{}{selection}mirror 100", self.pack("")?)],
@@ -235,7 +240,7 @@ impl<'a> World<'a> {
         Ok(format!("from all.zip\nto {}\narchive unpack\nallow_empty true\n", self.destination.location()))
     }
 
-    /// Checks the exit codes and the count of files, and that a warning names each file that stays different.
+    /// Checks the exit codes and the count of files, and that only the files that the options keep are named.
     fn check_messages(&self, mode: Mode, runs: &[Run], expected: &Prediction) -> Result<()> {
         ensure!(
             runs.iter().all(|run| run.code == expected.exit_code),

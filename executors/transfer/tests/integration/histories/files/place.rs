@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::histories::{History, Random};
@@ -100,6 +100,39 @@ impl<'a> Place<'a> {
         }
         self.model.remove(path);
         Ok(())
+    }
+
+    pub(super) fn rename(&mut self, old: &str, new: &str) -> Result<()> {
+        let content = self.model.remove(old).context("the model has no such file")?;
+        if self.store == Store::Azure {
+            self.write(new, &content)?;
+            return self.delete(old);
+        }
+
+        let dir = self.workspace.path(&self.name);
+        fs::rename(dir.join(old), dir.join(new))?;
+        self.model.insert(new.to_owned(), content);
+        Ok(())
+    }
+
+    /// Returns an empty directory in the same store.
+    pub(super) fn sibling(&self, suffix: &str) -> Place<'a> {
+        Place::new(self.workspace, self.account, self.store, format!("{}-{suffix}", self.name))
+    }
+
+    /// Takes a file away if it is there, and returns its content.
+    pub(super) fn take(&mut self, path: &str) -> Result<Option<String>> {
+        let content = match self.store {
+            Store::Disk => fs::read(self.workspace.path(&self.name).join(path)).ok(),
+            Store::Azure => {
+                let reply = self.account.request("GET", &self.blob(path), &[], &[])?;
+                reply.ensure_success().ok().map(|reply| reply.body)
+            }
+        };
+        let Some(content) = content else { return Ok(None) };
+
+        self.delete(path)?;
+        Ok(Some(String::from_utf8(content)?))
     }
 
     /// Makes the directory hold exactly these files.
