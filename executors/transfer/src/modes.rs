@@ -66,13 +66,11 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
             return Ok(Outcome::Copied(Summary::default()));
         }
 
-        let warning = format!("`count` has no effect: {reason}, so the first task does all of it");
+        let text = format!("`count` has no effect: {reason}, so the first task does all of it");
         if spec.options.restore.is_some() {
-            // Any entry in the report fails an `exact` transfer. The restored data is not affected, so only
-            // log this.
-            task::progress::warn(&warning);
+            spec.report.notice(text);
         } else {
-            spec.report.warn(warning);
+            spec.report.notice_unless_exact(text)?;
         }
     }
 
@@ -86,7 +84,7 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
     // A receipt at the destination keeps retries from appending the same rows twice. A deliberate rerun has a
     // new receipt, so it does append them again.
     if spec.options.rerun > 0 && spec.receipt().is_some() && plan.work != Work::Stream {
-        spec.report.warn(
+        spec.report.notice(
             "this is a rerun, so rows that the task appended before are duplicated unless they were deleted",
         );
     }

@@ -241,7 +241,7 @@ mod tests {
         let report = Report::new(true);
         report.skipped_many(0, "0 rows", "invalid");
         report.ensure_exact().unwrap();
-        report.warn("rows are missing");
+        report.skipped("a", "it is a FIFO");
         assert_eq!(report.ensure_exact().unwrap_err().kind, Kind::Rejected);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! A destination command receives numbered chunks on stdin, one per invocation. Tables and line-based files
 //! are split into chunks of a few MiB; any other file is a single chunk. The command acknowledges a chunk by
-//! exiting successfully; otherwise it is redelivered with the same number. Delivery is at least once, and a
-//! restarted task sends all chunks again.
+//! reading all of it and exiting successfully. If it fails, the chunk is redelivered with the same number.
+//! Delivery is at least once, and a restarted task sends all chunks again.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -17,7 +17,6 @@ use crate::error::{Error, Kind};
 use crate::format::{Chunks, ReadOptions};
 use crate::modes::rows;
 use crate::privacy;
-use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::location;
 use crate::store;
@@ -88,7 +87,7 @@ pub(crate) fn from<T>(
 /// Sends all selected data to a command.
 pub(crate) fn to(spec: &TransferSpec) -> Result<Summary, Error> {
     let command = command(&spec.to).unwrap_or_default();
-    let mut chunks = ChunkSender { command, report: &spec.report, number: 0, bytes: 0 };
+    let mut chunks = ChunkSender { command, number: 0, bytes: 0 };
     let options = ReadOptions::new(spec);
 
     rows::each_file(spec, |source, entry| {
@@ -106,7 +105,6 @@ pub(crate) fn to(spec: &TransferSpec) -> Result<Summary, Error> {
 
 struct ChunkSender<'a> {
     command: &'a str,
-    report: &'a Report,
     /// Sequence number of the last chunk that was sent.
     number: u64,
     bytes: u64,
@@ -146,10 +144,7 @@ impl ChunkSender<'_> {
             drop(stdin);
 
             if succeeds(&mut child, self.command)? {
-                if read.is_none() {
-                    self.report.skipped(name, "the command succeeded without reading all of it");
-                }
-                self.bytes += read.unwrap_or(0);
+                self.bytes += read.ok_or_else(|| self.unread_error(name))?;
                 progress::bytes(self.bytes, None);
                 return Ok(());
             }
@@ -157,6 +152,13 @@ impl ChunkSender<'_> {
 
         let why = format!("`{}` failed on chunk {} after {MAX_ATTEMPTS} attempts", self.command, self.number);
         Err(Error::new(Kind::Failed, why))
+    }
+
+    /// Returns the error for a command that has dropped data. It is not retried, because it would do so again.
+    fn unread_error(&self, name: &str) -> Error {
+        let cause = format!("`{}` succeeded without reading all of it", self.command);
+        let remedy = "to discard the rest on purpose, end the command with `&& cat > /dev/null`";
+        Error::new(Kind::Rejected, format!("cannot deliver {name}: {cause}; {remedy}"))
     }
 }
 

@@ -130,10 +130,10 @@ impl Web {
 
         match verifier.map(|verifier| verifier.matches()) {
             Some(false) => return Ok(Saving::Corrupted),
-            None if !download.head.is_delimited => self.report.warn(format_args!(
+            None if !download.head.is_delimited => self.report.notice_unless_exact(format_args!(
                 "{} has neither a length nor chunked encoding, so a truncated download would not be noticed",
                 self.client.name()
-            )),
+            ))?,
             Some(true) | None => {}
         }
 
