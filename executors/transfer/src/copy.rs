@@ -8,6 +8,7 @@
 //! A transfer stores no state of its own. After a crash, the next attempt compares both sides again to find
 //! what is already done. The comparison also runs after the last file: a transfer is complete when a pass
 //! finds nothing to do. Paths that appear in the source after its first listing are left to the next transfer.
+//! One attempt delivers a version of a file at most once, even if its receiver takes it away between passes.
 //!
 //! A transfer can be divided among the tasks of an array, its *shards*. Each shard lists everything, but
 //! copies only its own files, and its own parts of files that all shards upload together. With the `mirror`
@@ -33,6 +34,7 @@ use crate::store::{Entry, Source};
 use crate::task::RateLimiter;
 use crate::task::progress::Counts;
 use compare::{Confirmed, Findings};
+use deliveries::Deliveries;
 use failures::Operation;
 pub use plan::Plan;
 use queue::{Tally, WorkQueue};
@@ -40,6 +42,7 @@ use shard::OtherShards;
 pub use verify::Verification;
 
 mod compare;
+mod deliveries;
 mod failures;
 mod links;
 mod listing;
@@ -153,6 +156,7 @@ pub struct Transfer<'a> {
     other_shards: OtherShards,
     /// The copies that are known to be up to date, so that later passes need not ask the destination again.
     confirmed: Confirmed,
+    deliveries: Deliveries,
     /// The source's first listing, which determines the paths to copy and to verify.
     first_listing: OnceLock<SortedListing>,
     /// A mirror has found files to delete.
@@ -194,6 +198,7 @@ impl<'a> Transfer<'a> {
             rate_limiter: RateLimiter::new(options.shard_rate()),
             other_shards: OtherShards::default(),
             confirmed: Confirmed::default(),
+            deliveries: Deliveries::default(),
             first_listing: OnceLock::new(),
             has_surplus: AtomicBool::new(false),
             extended_listing: OnceLock::new(),
@@ -257,6 +262,13 @@ impl<'a> Transfer<'a> {
                 // Count each file at most once, even if it was copied again after a change or was shared with
                 // other shards.
                 summary.copied = summary.copied.min(summary.files);
+                if !tally.taken.is_empty() && !found.is_write_only {
+                    self.report.notice(format_args!(
+                        "another program has taken {} of the delivered files from the destination",
+                        tally.taken.count()
+                    ));
+                }
+
                 // Make the copies durable even if the deletion fails, and only then return its error.
                 let deleted = self.mirror(&mut found);
                 self.finish(found)?;

@@ -279,6 +279,10 @@ pub trait Sink: fmt::Debug + Send + Sync {
         Ok(self.compare(existing, source) == Comparison::Same)
     }
 
+    /// Asks the store whether it has a file or symlink at the path of `entry`. Unlike a listing, this also finds
+    /// one that it keeps under another spelling of that path.
+    fn has(&self, entry: &Entry) -> Result<bool, Error>;
+
     /// Returns what this sink cannot keep of a file. The engine reports the loss.
     fn losses(&self, source: &Entry) -> Vec<Loss> {
         Loss::all_properties(source)

@@ -14,6 +14,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
+use super::deliveries::Delivery;
 use super::failures::concerns_one_entry;
 use super::links::Links;
 use super::listing::{Pair, Support};
@@ -41,8 +42,8 @@ pub(super) struct Findings {
     pub(super) surplus: Surplus,
     /// The source's directories, whose attributes are set last.
     pub(super) directories: Sorter,
-    /// The private directories above the current entry that are not selected and do not exist yet, outermost first.
-    private_parents: Vec<FileJob>,
+    /// The directories above the current entry that are created only for the sake of their contents, outermost first.
+    missing_parents: Vec<FileJob>,
     exposure: Option<Exposure>,
     pub(super) links: Links,
 }
@@ -93,14 +94,17 @@ impl Transfer<'_> {
         // Every pass checks this, because a server may ignore the mode of a directory that the first one creates.
         found.exposure = Exposure::find(self.endpoints)?;
 
+        let mut deliveries = self.deliveries.cursor()?;
         while let Some(pair) = pairs.next()? {
             match pair {
                 Pair::Source { source, existing, has_children } => {
-                    self.compare_entry(pass, found, FileJob { source, existing }, has_children)?;
+                    let delivery = deliveries.find(&source)?;
+                    self.compare_entry(pass, found, FileJob { source, existing, delivery }, has_children)?;
                 }
                 Pair::Added { .. } => {}
                 Pair::Removed { source, existing } => {
-                    self.record_removed(found, &FileJob { source, existing })?
+                    let delivery = deliveries.find(&source)?;
+                    self.record_removed(found, &FileJob { source, existing, delivery })?;
                 }
                 Pair::Surplus(existing) => self.record_surplus(pass, found, &existing)?,
             }
@@ -116,10 +120,10 @@ impl Transfer<'_> {
         job: FileJob,
         has_children: bool,
     ) -> Result<(), Error> {
-        let FileJob { source, existing } = &job;
+        let FileJob { source, existing, .. } = &job;
         let is_own = self.is_in_shard(source);
         self.record_listed(found, &job)?;
-        found.private_parents.retain(|dir| source.path_bytes().starts_with(dir.source.path_bytes()));
+        found.missing_parents.retain(|dir| source.path_bytes().starts_with(dir.source.path_bytes()));
         if let Some(exposure) = &mut found.exposure {
             exposure.visit(source);
         }
@@ -134,7 +138,7 @@ impl Transfer<'_> {
         if !belongs_at_destination {
             // Any existing copy is left in place.
             if self.is_missing_private_dir(&job) {
-                found.private_parents.push(job);
+                found.missing_parents.push(job);
             }
             return Ok(());
         }
@@ -149,9 +153,17 @@ impl Transfer<'_> {
             exposure.check(source, self.spec)?;
         }
 
+        // A directory that the receiver has taken away comes back only if something is written to it.
+        if source.is_dir() && job.is_missing_after_delivery() {
+            found.missing_parents.push(job);
+            return Ok(());
+        }
+
         // A write would create these directories with the default mode.
-        for parent in found.private_parents.drain(..) {
-            self.create_directory(pass, &parent)?;
+        if !job.is_missing_after_delivery() {
+            for parent in found.missing_parents.drain(..) {
+                self.create_directory(pass, &parent)?;
+            }
         }
 
         if source.is_dir() {
@@ -185,14 +197,14 @@ impl Transfer<'_> {
         let needs_all_properties = self.options.exact && pass.is_first;
         if self.comparison(&job) == Comparison::Same && !needs_all_properties {
             self.record_present(pass, &job.source);
-            return Ok(());
+            return self.record_found(&job);
         }
         pass.work.add(job)
     }
 
     /// Returns `true` if an existing symlink is to be replaced for the sake of its attributes. Only the first pass
     /// asks, because it may not be possible to set them.
-    fn is_stale_symlink(&self, FileJob { source, existing }: &FileJob) -> bool {
+    fn is_stale_symlink(&self, FileJob { source, existing, .. }: &FileJob) -> bool {
         let sink = &self.endpoints.sink;
         let is_stale = |existing: &Entry| sink.compare(existing, source) == Comparison::Different;
         sink.capabilities().attributes
@@ -203,7 +215,7 @@ impl Transfer<'_> {
 
     /// Records an entry of the source's listing, whether or not it will be copied.
     fn record_listed(&self, found: &mut Findings, job: &FileJob) -> Result<(), Error> {
-        let FileJob { source, existing } = job;
+        let FileJob { source, existing, .. } = job;
         if !source.is_dir() && self.filter.matches_path(&source.path) {
             found.has_files = true;
             found.surplus.total += u64::from(self.is_in_shard(source) && existing.is_some());
@@ -234,7 +246,7 @@ impl Transfer<'_> {
     /// Counts a file that has left the source since the first listing, or reports it if it was not copied in time.
     /// Mirroring keeps its copy, because the file may have moved to a path that this transfer does not cover.
     fn record_removed(&self, found: &mut Findings, job: &FileJob) -> Result<(), Error> {
-        let FileJob { source, existing } = job;
+        let FileJob { source, existing, .. } = job;
         if source.is_dir() || !self.filter.matches(source)? || self.support(source) != Ok(Support::Copy) {
             return Ok(());
         }
@@ -244,6 +256,7 @@ impl Transfer<'_> {
         // transfer.
         found.has_files |= self.options.mirror.is_none();
         let is_copied = match (self.comparison(job), existing) {
+            _ if job.delivery.has_arrived() => true,
             (Comparison::Unknown, Some(existing)) => self.endpoints.sink.inspect(existing, source)?,
             (comparison, _) => comparison == Comparison::Same,
         };
@@ -273,12 +286,13 @@ impl Transfer<'_> {
         }
 
         let created = self.endpoints.sink.create(&job.source);
+        let created = created.and_then(|()| self.deliveries.record(&job.source, Delivery::Written));
         pass.work.record(&job.source, created.map(|()| JobOutcome::Directory))
     }
 
     /// Compares a file or symlink with the destination's entry, without any I/O.
     pub(super) fn comparison(&self, job: &FileJob) -> Comparison {
-        let FileJob { source, existing: Some(existing) } = job else { return Comparison::Different };
+        let FileJob { source, existing: Some(existing), .. } = job else { return Comparison::Different };
         if source.kind != existing.kind || source.size != existing.size {
             return Comparison::Different;
         }
@@ -293,6 +307,14 @@ impl Transfer<'_> {
             return Comparison::Same;
         }
         comparison
+    }
+
+    /// Remembers that the destination has had a current copy, so that it is not sent if its receiver takes it.
+    pub(super) fn record_found(&self, job: &FileJob) -> Result<(), Error> {
+        if job.delivery.has_arrived() {
+            return Ok(());
+        }
+        self.deliveries.record(&job.source, Delivery::Found)
     }
 
     /// Counts a file that needs no copying.

@@ -34,7 +34,7 @@ impl Transfer<'_> {
     /// Deals with a selected name of a file that has several. Returns `false` if it is to be treated like any other
     /// file.
     pub(super) fn link(&self, pass: &Pass<'_>, links: &mut Links, job: &FileJob) -> Result<bool, Error> {
-        let FileJob { source, existing } = job;
+        let FileJob { source, existing, .. } = job;
         let Some(id) = self.link_id(source) else { return Ok(false) };
 
         // A new link changes the version of a file, so what is known about it is also kept under its ID.

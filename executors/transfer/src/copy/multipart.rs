@@ -3,8 +3,8 @@
 //! 1. `begin` asks the destination which parts it already has, from an earlier attempt or from another
 //!    *shard* (one of the tasks among which a transfer is divided).
 //! 2. For each missing part, a worker calls `read_next`, `put` and `complete_part`.
-//! 3. The worker that completes the last part calls `finish`, provided that no other shard's parts are
-//!    missing.
+//! 3. The worker that completes the last part calls `finish`, provided that it belongs to the first shard, and
+//!    that no other shard's parts are missing.
 //!
 //! Three kinds of hash are involved. Berth's own digest is BLAKE3, a tree hash, so the *chaining values* of
 //! the parts combine into the file's digest without reading it again. The source's checksum, if it has one,
@@ -171,6 +171,12 @@ impl<'a> MultipartFile<'a> {
 
     fn is_in_shard(&self, number: u32) -> bool {
         self.shard.is_none_or(|shard| shard.has_part(number))
+    }
+
+    /// Returns `true` if this process may finish the file. Of several shards only the first does, so that none
+    /// delivers a file again that another has delivered.
+    pub(super) fn may_finish(&self) -> bool {
+        self.shard.is_none_or(|shard| shard.index == 0)
     }
 
     /// Returns the number of parts that no worker has taken yet.

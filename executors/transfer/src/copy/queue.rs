@@ -13,6 +13,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use super::PART_SIZE;
 use super::compare::is_unreadable;
+use super::deliveries::Delivery;
 use super::failures::{Failures, concerns_one_entry};
 use super::multipart::MultipartFile;
 use crate::error::{Error, Rejections};
@@ -29,6 +30,18 @@ const MAX_QUEUED_ATTRIBUTES: usize = 4 << 20;
 pub(super) struct FileJob {
     pub(super) source: Entry,
     pub(super) existing: Option<Entry>,
+    pub(super) delivery: Delivery,
+}
+
+impl FileJob {
+    /// Returns the job with a more complete description of its source.
+    pub(super) fn with_source(&self, source: Entry) -> FileJob {
+        FileJob { source, existing: self.existing.clone(), delivery: self.delivery }
+    }
+
+    pub(super) fn is_missing_after_delivery(&self) -> bool {
+        self.existing.is_none() && self.delivery.has_arrived()
+    }
 }
 
 /// A unit of work: a whole file, or the next part of a large file.
@@ -74,6 +87,8 @@ pub(super) enum JobOutcome {
     ShardDone(u64),
     /// The source or destination changed, so the work was discarded.
     Changed,
+    /// The file has been delivered, and another program has taken it away since.
+    Taken,
 }
 
 /// The results of the jobs of one pass.
@@ -84,6 +99,8 @@ pub(super) struct Tally {
     pub(super) changed: u64,
     /// The paths that were written or that changed, so that only another pass can show that they match.
     pub(super) unsettled: Rejections,
+    /// The delivered paths that the destination no longer has.
+    pub(super) taken: Rejections,
     /// Number of parts that other shards have yet to copy.
     pub(super) pending_parts: u64,
     pub(super) failures: Failures,
@@ -109,6 +126,8 @@ impl State<'_> {
         let tally = &mut self.tally;
         match outcome {
             Ok(JobOutcome::Nothing) => {}
+            Ok(JobOutcome::Taken) if tally.taken.has_overflowed() => {}
+            Ok(JobOutcome::Taken) => tally.taken.add(source.path.clone()),
             Ok(JobOutcome::ShardDone(missing)) => tally.pending_parts += missing,
             Ok(outcome @ (JobOutcome::File | JobOutcome::Directory | JobOutcome::Changed)) => {
                 tally.copied += u64::from(outcome == JobOutcome::File);

@@ -2,7 +2,7 @@
 //!
 //! Each file is assigned to one task by a hash of its path, so the tasks need no coordination. If the store
 //! supports concurrent writers, each task uploads some of the parts of a large file, and the first task
-//! ensures that the file is completed.
+//! completes the file.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};

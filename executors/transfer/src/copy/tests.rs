@@ -45,6 +45,10 @@ struct Store {
     is_unsorted: bool,
     /// Simulates another program that changes the store right after each listing.
     after_listing: Option<fn(&Store)>,
+    /// Simulates another program that changes the store right after each write.
+    after_write: Option<fn(&Store)>,
+    /// Returns the name under which the store keeps a path.
+    spelling: Option<fn(&str) -> String>,
 }
 
 impl Store {
@@ -88,16 +92,24 @@ impl Store {
         }))
     }
 
+    fn name(&self, entry: &Entry) -> String {
+        self.spelling.map_or_else(|| entry.path.clone(), |spell| spell(&entry.path))
+    }
+
     fn write(&self, source: &Entry, bytes: Vec<u8>, existing: Option<&Entry>) -> Result<WriteOutcome, Error> {
+        let name = self.name(source);
         let mut state = self.state();
-        let now = state.objects.get(&source.path).map(|object| object.version.to_string());
+        let now = state.objects.get(&name).map(|object| object.version.to_string());
         if now != existing.map(|existing| existing.version.clone()) {
             return Ok(WriteOutcome::Changed);
         }
         state.writes += 1;
         let object = Object { bytes, version: state.writes, fingerprint: source.fingerprint() };
-        state.objects.insert(source.path.clone(), object);
+        state.objects.insert(name, object);
         drop(state);
+        if let Some(change) = self.after_write {
+            change(self);
+        }
         // The process can crash before it receives the response.
         self.step()?;
         Ok(WriteOutcome::DONE)
@@ -139,6 +151,10 @@ impl Sink for Store {
 
     fn capabilities(&self) -> Capabilities {
         Capabilities { shared_upload: true, ..Capabilities::default() }
+    }
+
+    fn has(&self, entry: &Entry) -> Result<bool, Error> {
+        Ok(self.state().objects.contains_key(&self.name(entry)))
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {
@@ -564,4 +580,60 @@ fn mirror_copies_a_file_that_its_first_listing_missed_under_both_names() {
     let (summary, warnings) = mirror_and_verify(&source, &sink, None);
     assert_eq!((summary.copied, summary.deleted, warnings.len()), (1, 1, 0));
     assert_eq!(sink.contents(), source.contents());
+}
+
+/// Returns a destination whose receiver takes each file at once. Its `writes` count the deliveries.
+fn collecting_sink() -> Store {
+    Store { after_write: Some(|store| store.state().objects.clear()), ..Store::default() }
+}
+
+#[test]
+fn collected_files_are_delivered_once() {
+    let source = Store::default();
+    (0..9).for_each(|n| source.add(&format!("f{n}"), content(n, if n < 5 { 10 } else { 3000 })));
+    let sink = collecting_sink();
+
+    let summary = copy(&source, &sink, i64::MAX, &Options::default()).0.unwrap();
+    assert_eq!((summary.files, summary.copied, sink.state().writes), (9, 9, 9));
+}
+
+#[test]
+fn file_that_an_earlier_attempt_delivered_is_not_sent_when_it_is_collected() {
+    let source = Store::default();
+    let sink = Store::default();
+    source.add("a", vec![1]);
+    copy(&source, &sink, i64::MAX, &Options::default()).0.unwrap();
+
+    source.add("b", vec![2]);
+    let sink = Store { state: sink.state, ..collecting_sink() };
+    copy(&source, &sink, i64::MAX, &Options::default()).0.unwrap();
+    assert_eq!(sink.state().writes, 2);
+}
+
+#[test]
+fn shards_deliver_a_shared_file_once() {
+    let source = Store::default();
+    source.add("large", content(0, 20_000));
+    let sink = collecting_sink();
+
+    for index in [1, 2, 0, 1] {
+        let options = Options { shard: Some(Shard { index, count: 3 }), ..Options::default() };
+        copy(&source, &sink, i64::MAX, &options).0.unwrap();
+    }
+    assert_eq!(sink.state().writes, 1);
+}
+
+#[test]
+fn renamed_or_changed_copy_fails_without_a_second_delivery() {
+    let source = Store::default();
+    source.add("A", vec![1]);
+    let truncate: fn(&Store) = |store| store.state().objects.get_mut("A").unwrap().bytes.clear();
+
+    for sink in [
+        Store { spelling: Some(str::to_lowercase), ..Store::default() },
+        Store { after_write: Some(truncate), ..Store::default() },
+    ] {
+        let error = copy(&source, &sink, i64::MAX, &Options::default()).0.unwrap_err();
+        assert_eq!((error.kind, sink.state().writes), (Kind::Conflict, 1), "{error}");
+    }
 }

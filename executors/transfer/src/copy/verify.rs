@@ -12,6 +12,7 @@ use std::thread;
 
 use super::Transfer;
 use super::compare::{is_unreadable, obstruction};
+use super::deliveries::Delivery;
 use super::failures::concerns_one_entry;
 use super::listing::Pair;
 use super::worker::resize;
@@ -19,6 +20,10 @@ use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind, Rejections};
 use crate::store::{Entry, EntryKind, Source};
 use crate::task::shutdown;
+
+/// Why a file that its receiver has taken fails verification.
+const TAKEN: &str =
+    "it was delivered, and then taken away; remove `verify: read_back` if the receiver collects files";
 
 /// The result of a successful verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -170,6 +175,7 @@ impl Transfer<'_> {
     ) -> Result<(), Error> {
         let list = || crate::store::empty_if_missing(destination.list(self.filter.prune()));
         let mut pairs = self.list_both(false, list)?;
+        let mut deliveries = self.deliveries.cursor()?;
         while let Some(pair) = pairs.next()? {
             // `unchecked` is the destination's entry if it is neither verified nor rejected. Such a file is
             // no error, but the data version would not cover it, and is therefore withheld.
@@ -186,8 +192,10 @@ impl Transfer<'_> {
                 Pair::Added { existing } | Pair::Removed { existing, .. } => existing,
                 Pair::Source { source, existing, .. } if !self.should_verify(&source) => existing,
                 Pair::Source { source, existing, has_children } => {
+                    let delivery = deliveries.find(&source)?;
                     match (self.admit(&source, has_children), existing) {
                         (Ok(false), existing) => existing,
+                        (Ok(true), existing) if delivery == Delivery::Withheld => existing,
                         (Ok(true), Some(copied)) if copied.is_dir() => None,
                         (Ok(true), Some(copied)) => {
                             // The data version goes by paths, whereas the names of one file share a shard.
@@ -197,7 +205,8 @@ impl Transfer<'_> {
                             None
                         }
                         (Ok(true), None) => {
-                            results.reject(&self.at_destination(source), "missing");
+                            let reason = if delivery.has_arrived() { TAKEN } else { "missing" };
+                            results.reject(&self.at_destination(source), reason);
                             None
                         }
                         (Err(error), _) => {

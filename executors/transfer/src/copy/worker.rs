@@ -7,15 +7,17 @@
 //!
 //! A file that has changed since it was listed is not an error. Reads then return `None`, the job ends as
 //! `JobOutcome::Changed`, and the transfer's next *pass* (round of comparing and copying) tries again.
+//! A version of a file that has been delivered is never written again, whatever has become of its copy.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::deliveries::Delivery;
 use super::failures::concerns_one_entry;
 use super::multipart::MultipartFile;
 use super::queue::{FileJob, Job, JobOutcome};
 use super::{Pass, Transfer};
-use crate::error::Error;
+use crate::error::{Error, Kind};
 use crate::spec::options::ServerSide;
 use crate::store::{Comparison, Entry, WriteOutcome};
 
@@ -27,6 +29,11 @@ impl<'a> Transfer<'a> {
             let outcome = match &job {
                 Job::Whole(job) => self.copy_entry(pass, job, &mut buffer),
                 Job::Part(file) => self.copy_part(file, &mut buffer).inspect_err(|_| file.abandon()),
+            };
+
+            let outcome = match outcome {
+                Ok(JobOutcome::File) => self.deliveries.record(job.source(), Delivery::Written).and(outcome),
+                outcome => outcome,
             };
 
             // A very large file has larger parts, whose memory must not stay allocated.
@@ -53,7 +60,12 @@ impl<'a> Transfer<'a> {
             let complete =
                 if self.options.exact && source.is_file() { self.with_properties(source)? } else { None };
             self.record_present(pass, complete.as_ref().unwrap_or(source));
+            self.record_found(job)?;
             return Ok(JobOutcome::Nothing);
+        }
+
+        if job.delivery == Delivery::Written || job.is_missing_after_delivery() {
+            return self.explain_lost_copy(job);
         }
 
         if job.existing.is_some() && !self.options.replace {
@@ -66,6 +78,7 @@ impl<'a> Transfer<'a> {
                 pass,
                 &Entry { properties: Default::default(), attributes: Default::default(), ..source.clone() },
             );
+            self.deliveries.record(source, Delivery::Withheld)?;
             return Ok(JobOutcome::Nothing);
         }
 
@@ -90,9 +103,30 @@ impl<'a> Transfer<'a> {
         }
     }
 
+    /// Finds out why the destination's listing lacks the copy of a file that has been delivered.
+    fn explain_lost_copy(&self, job: &FileJob) -> Result<JobOutcome, Error> {
+        let has_path = match self.endpoints.sink.has(&self.at_destination(job.source.clone())) {
+            // The credentials for an inbox may only allow writing and listing.
+            Err(Error { kind: Kind::AccessDenied, .. }) => job.existing.is_some(),
+            has_path => has_path?,
+        };
+        if !has_path {
+            return Ok(JobOutcome::Taken);
+        }
+
+        // Either the listing is late, or it has the file under another name. The following passes tell.
+        if job.existing.is_none() {
+            return Ok(JobOutcome::Changed);
+        }
+
+        let cause = "it was delivered, and then changed at the destination; stop the other writer, rename files \
+            whose names differ only in case, or set `verify: none` if the receiver changes files";
+        Err(Error::new(Kind::Conflict, format!("cannot copy {}: {cause}", job.source.path)))
+    }
+
     /// Returns `true` if the destination has the file already, asking the stores if the listings do not tell.
     fn is_present(&self, job: &FileJob, buffer: &mut Vec<u8>) -> Result<bool, Error> {
-        let FileJob { source, existing: Some(existing) } = job else { return Ok(false) };
+        let FileJob { source, existing: Some(existing), .. } = job else { return Ok(false) };
         let named = self.at_destination(source.clone());
         let is_present = match self.comparison(job) {
             Comparison::Same => true,
@@ -117,7 +151,7 @@ impl<'a> Transfer<'a> {
         }
 
         let Some(source) = self.with_properties(&job.source)? else { return Ok(None) };
-        Ok(Some(FileJob { source, existing: job.existing.clone() }))
+        Ok(Some(job.with_source(source)))
     }
 
     fn has_same_content(
@@ -186,7 +220,7 @@ impl<'a> Transfer<'a> {
         buffer: &mut Vec<u8>,
     ) -> Result<JobOutcome, Error> {
         let Some(source) = self.with_properties(&job.source)? else { return Ok(JobOutcome::Changed) };
-        let file = self.begin(FileJob { source, existing: job.existing.clone() })?;
+        let file = self.begin(job.with_source(source))?;
         self.add_progress(file.resumed_bytes());
 
         let unread = file.unread();
@@ -220,6 +254,10 @@ impl<'a> Transfer<'a> {
     fn finish_parts(&self, file: &MultipartFile<'_>, buffer: &mut Vec<u8>) -> Result<JobOutcome, Error> {
         if file.is_abandoned() {
             return Ok(JobOutcome::Changed);
+        }
+
+        if !file.may_finish() {
+            return Ok(JobOutcome::ShardDone(file.missing_overall()));
         }
 
         // Any missing parts belong to other shards, which may have uploaded them by now. Resuming the upload

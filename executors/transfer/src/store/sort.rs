@@ -99,7 +99,7 @@ impl Sorter {
         self.into_listing()?.entries()
     }
 
-    fn into_listing(mut self) -> Result<SortedListing, Error> {
+    pub(crate) fn into_listing(mut self) -> Result<SortedListing, Error> {
         if self.runs.is_empty() {
             self.sort();
         } else {

@@ -430,6 +430,10 @@ impl Sink for Azure {
         self.copy_server_side(reference, source, existing)
     }
 
+    fn has(&self, entry: &Entry) -> Result<bool, Error> {
+        Ok(self.api.head(&self.blob(entry))?.is_some())
+    }
+
     fn remove(&self, existing: &Entry) -> Result<(), Error> {
         self.delete(&self.blob(existing), &existing.version)
     }

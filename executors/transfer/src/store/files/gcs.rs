@@ -186,6 +186,10 @@ impl Sink for Gcs {
         Ok(Box::new(Upload::resume(self, source, part, existing)?))
     }
 
+    fn has(&self, entry: &Entry) -> Result<bool, Error> {
+        Ok(self.bucket.get(&self.scope.name(&entry.path))?.is_some())
+    }
+
     fn remove(&self, existing: &Entry) -> Result<(), Error> {
         self.bucket.delete(&self.scope.name(&existing.path), Version::of(existing).generation)
     }

@@ -151,7 +151,8 @@ impl Hdfs {
             return Ok(WriteOutcome::Changed);
         }
 
-        self.client.rename(partial, path, replaces)?;
+        // If the partial file has gone since, a try whose response was lost has renamed it.
+        unless(Kind::NotFound, self.client.rename(partial, path, replaces))?;
         Ok(WriteOutcome::Done { version: Some(written.version(path)) })
     }
 }
@@ -324,6 +325,10 @@ impl Sink for Hdfs {
                 _ => error,
             }
         })
+    }
+
+    fn has(&self, entry: &Entry) -> Result<bool, Error> {
+        Ok(unless(Kind::NotFound, self.status(&self.path(entry)?))?.is_some())
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {

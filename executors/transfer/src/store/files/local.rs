@@ -565,6 +565,13 @@ impl Sink for Files {
         }
     }
 
+    fn has(&self, entry: &Entry) -> Result<bool, Error> {
+        let path = self.path(entry.path_bytes());
+        let found = berth_durable::if_exists(fs::symlink_metadata(&path))
+            .map_err(|error| Error::from_disk(format!("read {}", path.display()), &error))?;
+        Ok(found.is_some())
+    }
+
     fn remove(&self, existing: &Entry) -> Result<(), Error> {
         let target = match Target::open(&self.dir, existing, Parents::MustExist) {
             Err(Error { kind: Kind::NotFound, .. }) => return Ok(()),

@@ -359,6 +359,10 @@ impl Sink for S3 {
         self.copy_object(reference, source, existing)
     }
 
+    fn has(&self, entry: &Entry) -> Result<bool, Error> {
+        Ok(self.api.head(&self.scope.name(&entry.path))?.is_some())
+    }
+
     fn remove(&self, existing: &Entry) -> Result<(), Error> {
         let key = self.scope.name(&existing.path);
         let response = self.api.send(&Request::delete(&key))?;

@@ -25,7 +25,7 @@ use error::{SftpError, Status};
 use handle::{FileHandle, OpenMode};
 use partial::{PartialFile, hidden_sibling};
 use server::Server;
-use session::{Session, Symlinks};
+use session::Symlinks;
 use version::{Settling, TimeSupport};
 
 mod adapter;
@@ -258,11 +258,22 @@ impl Sftp {
 
     /// Renames a finished partial file into place. The outcome has the file's version, because a server may
     /// have rounded or ignored the time that was set.
-    fn commit(&self, session: &Session, partial: &str, path: &str) -> Result<WriteOutcome, SftpError> {
-        session.rename(partial, path)?;
-        // An upload-only server may forbid `stat`, or may have moved the file away already.
-        let found = session.stat(path, Symlinks::NoFollow).ok();
-        Ok(WriteOutcome::Done { version: found.map(|found| self.version(path, &found)) })
+    ///
+    /// A lost connection repeats only this step. Repeating the upload would deliver the file twice.
+    fn commit(&self, partial: &str, path: &str) -> Result<Result<WriteOutcome, Status>, Error> {
+        let mut tries = 0;
+        self.server.run(|session| {
+            tries += 1;
+            match session.rename(partial, path) {
+                // An earlier try has succeeded, but its response was lost.
+                Err(SftpError::Status(status)) if status.is_not_found() && tries > 1 => {}
+                renamed => renamed?,
+            }
+
+            // An upload-only server may forbid `stat`, or may have moved the file away already.
+            let found = session.stat(path, Symlinks::NoFollow).ok();
+            Ok(WriteOutcome::Done { version: found.map(|found| self.version(path, &found)) })
+        })
     }
 
     /// Converts the status of a failed write into an error that explains the cause.
@@ -393,10 +404,14 @@ impl Sink for Sftp {
             } else {
                 file.finish(version::times_for(source))?;
             }
-            self.commit(session, &partial, &path)
+            Ok(())
         })?;
 
-        written.map_err(|status| {
+        let committed = match written {
+            Ok(()) => self.commit(&partial, &path)?,
+            Err(status) => Err(status),
+        };
+        committed.map_err(|status| {
             // The partial file may never have been created, and the error of the write matters more.
             let _ = self.server.run(|session| session.remove(&partial));
             self.write_error(&path, &status)
@@ -433,6 +448,12 @@ impl Sink for Sftp {
             kind: Kind::Rejected,
             ..self.server.status_error("restrict", &path, &status)
         })
+    }
+
+    fn has(&self, entry: &Entry) -> Result<bool, Error> {
+        let path = self.remote_path(entry)?;
+        // Servers disagree on the status for a missing file, and an upload-only one refuses the request.
+        Ok(self.server.run(|session| session.stat(&path, Symlinks::NoFollow))?.is_ok())
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {

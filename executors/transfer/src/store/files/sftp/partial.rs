@@ -190,23 +190,29 @@ impl Parts for PartialFile<'_> {
     }
 
     fn finish(&self, _: &[ChainingValue], _: &blake3::Hash) -> Result<WriteOutcome, Error> {
-        let finished = self.store.server.run(|session| {
+        let completed = self.store.server.run(|session| {
             let file = session.open_file(&self.partial_path, OpenMode::Write)?;
             let is_complete = file.stat()?.size == self.source.size;
-            let outcome = if is_complete {
+            if is_complete {
                 file.finish(version::times_for(&self.source))?;
-                self.store.commit(session, &self.partial_path, &self.path)?
-            } else {
-                WriteOutcome::Changed
-            };
-            ignore_not_found(session.remove(&self.manifest_path))?;
-            Ok(outcome)
+            }
+            Ok(is_complete)
         })?;
 
+        let finished = match completed {
+            Ok(true) => self.store.commit(&self.partial_path, &self.path)?,
+            Ok(false) => Ok(WriteOutcome::Changed),
+            Err(status) => Err(status),
+        };
+
         match finished {
-            Ok(outcome) => Ok(outcome),
-            // An earlier request may already have completed the file, with its response lost in transit.
-            // Report the file as changed, so that the transfer's next pass checks it again.
+            Ok(outcome) => {
+                let removed =
+                    self.store.server.run(|session| ignore_not_found(session.remove(&self.manifest_path)))?;
+                removed.map_err(|status| self.store.write_error(&self.path, &status))?;
+                Ok(outcome)
+            }
+            // Another transfer has completed or discarded the file. The next pass compares it again.
             Err(status) if status.is_not_found() => Ok(WriteOutcome::Changed),
             Err(status) => Err(self.store.write_error(&self.path, &status)),
         }
