@@ -22,6 +22,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
+use jiff::Timestamp;
+
 use crate::error::{Error, Kind, Origin, Rejections};
 use crate::report::Report;
 use crate::spec::TransferSpec;
@@ -36,6 +38,7 @@ use crate::task::progress::Counts;
 use compare::{Confirmed, Findings};
 use deliveries::Deliveries;
 use failures::Operation;
+use mirror::Reach;
 pub use plan::Plan;
 use queue::{Tally, WorkQueue};
 use shard::OtherShards;
@@ -150,6 +153,7 @@ pub struct Transfer<'a> {
     report: &'a Report,
     filter: Filter,
     counts: &'a Counts,
+    started: Timestamp,
     part_size: u64,
     rate_limiter: RateLimiter,
     /// Waits for the parts that other shards have yet to upload.
@@ -161,6 +165,8 @@ pub struct Transfer<'a> {
     first_listing: OnceLock<SortedListing>,
     /// A mirror has found files to delete.
     has_surplus: AtomicBool,
+    /// A mirror has left some of them, because other shards have files to copy.
+    has_kept_surplus: AtomicBool,
     /// The union of the first listing and the next one. It replaces `first_listing` once `has_surplus` is set.
     extended_listing: OnceLock<SortedListing>,
 }
@@ -194,6 +200,7 @@ impl<'a> Transfer<'a> {
             report,
             filter: Filter::new(options)?,
             counts,
+            started: Timestamp::now(),
             part_size: PART_SIZE,
             rate_limiter: RateLimiter::new(options.shard_rate()),
             other_shards: OtherShards::default(),
@@ -201,6 +208,7 @@ impl<'a> Transfer<'a> {
             deliveries: Deliveries::default(),
             first_listing: OnceLock::new(),
             has_surplus: AtomicBool::new(false),
+            has_kept_surplus: AtomicBool::new(false),
             extended_listing: OnceLock::new(),
         })
     }
@@ -213,6 +221,7 @@ impl<'a> Transfer<'a> {
         let mut summary = Summary::default();
         let mut passes = 0;
         let mut is_first = true;
+        let mut reach = Reach::Own;
 
         loop {
             let (mut found, tally) =
@@ -256,9 +265,21 @@ impl<'a> Transfer<'a> {
             }
 
             // What this pass has written is "unsettled" until a later pass finds it up to date. Without
-            // verification, that confirming pass is skipped.
-            let is_settled = tally.unsettled.is_empty() || self.options.verify == Verify::None;
+            // verification, that confirming pass is skipped, unless a shard has to see whether it is the last.
+            let awaits_shards = self.options.shard.is_some() && found.surplus.files > 0;
+            let is_settled =
+                tally.unsettled.is_empty() || (self.options.verify == Verify::None && !awaits_shards);
             if tally.changed == 0 && is_settled && !found.links.has_deferred {
+                // Other shards may have finished too early to delete their files. Another pass shows which remain.
+                let has_foreign_files = reach == Reach::Own && found.surplus.has_foreign_files();
+                let deleted = self.mirror(&mut found, reach);
+                if has_foreign_files && let Ok(files) = &deleted {
+                    summary.deleted += files;
+                    reach = Reach::All;
+                    passes -= 1;
+                    continue;
+                }
+
                 // Count each file at most once, even if it was copied again after a change or was shared with
                 // other shards.
                 summary.copied = summary.copied.min(summary.files);
@@ -270,7 +291,6 @@ impl<'a> Transfer<'a> {
                 }
 
                 // Make the copies durable even if the deletion fails, and only then return its error.
-                let deleted = self.mirror(&mut found);
                 self.finish(found)?;
                 summary.deleted += deleted?;
                 return Ok(summary);

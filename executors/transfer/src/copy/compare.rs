@@ -180,6 +180,13 @@ impl Transfer<'_> {
     fn compare_file(&self, pass: &Pass<'_>, found: &mut Findings, mut job: FileJob) -> Result<(), Error> {
         // Another shard's file concerns this one only if its parts are divided among all shards.
         let (is_own, own_parts) = self.shard_of(&job.source);
+        if !is_own || own_parts.is_some() {
+            self.record_awaited(found, &job)?;
+        }
+
+        // Include new files in the destination's total, so that a dry run, every pass and every shard compute the
+        // same percentage of files to delete.
+        found.surplus.total += u64::from(job.existing.is_none());
         if !is_own && own_parts.is_none() {
             return Ok(());
         }
@@ -218,7 +225,7 @@ impl Transfer<'_> {
         let FileJob { source, existing, .. } = job;
         if !source.is_dir() && self.filter.matches_path(&source.path) {
             found.has_files = true;
-            found.surplus.total += u64::from(self.is_in_shard(source) && existing.is_some());
+            found.surplus.total += u64::from(existing.is_some());
         }
 
         if source.is_dir()
@@ -235,12 +242,6 @@ impl Transfer<'_> {
         let share = self.share_of(&job.source);
         found.files += share.files;
         found.bytes += share.bytes;
-
-        // Include new files in the destination's total, so that a dry run and every pass compute the same
-        // percentage of files to delete.
-        if job.existing.is_none() {
-            found.surplus.total += share.files;
-        }
     }
 
     /// Counts a file that has left the source since the first listing, or reports it if it was not copied in time.
@@ -262,7 +263,7 @@ impl Transfer<'_> {
         };
 
         let share = self.share_of(source);
-        found.surplus.total += share.files;
+        found.surplus.total += 1;
         if is_copied {
             found.files += share.files;
             found.bytes += share.bytes;

@@ -6,14 +6,26 @@
 //! Two checks guard against a wrong or unmounted source. Nothing is deleted if the source has no files
 //! (unless `allow_empty` is set), or if the surplus exceeds the percentage in the `mirror` option. With a
 //! limit of 10% and 200 selected files at the destination, 20 can be deleted, whereas 21 fail the transfer.
+//!
+//! The tasks of an array list the source at different times, so one may see a renamed file under its new name, while
+//! the task that would copy that name has only seen the old one. A task therefore deletes only if its listings show
+//! that the others have copied its source files too. The last one to finish deletes what the others have had to leave.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::compare::{Findings, is_unreadable, obstruction};
 use super::failures::{Failures, Operation, concerns_one_entry};
+use super::queue::FileJob;
 use super::{Pass, Transfer};
 use crate::error::{Error, Kind};
 use crate::spec::filter::empty_source_error;
-use crate::store::Entry;
 use crate::store::sort::Sorter;
+use crate::store::{Comparison, Entry};
+use crate::task::progress;
+
+/// Maximum number of sizes in [`Awaited`]. Beyond it, nothing is deleted.
+const MAX_AWAITED_SIZES: usize = 100_000;
 
 /// The entries that mirroring deletes.
 #[derive(Debug, Default)]
@@ -23,6 +35,42 @@ pub(super) struct Surplus {
     pub(super) files: u64,
     /// Number of selected files at the destination.
     pub(super) total: u64,
+    /// Number of `files` that are assigned to this shard.
+    pub(super) own_files: u64,
+    awaited: Awaited,
+}
+
+/// The source files that other shards have yet to copy. A surplus file may be the only copy of one of them.
+#[derive(Debug, Default)]
+struct Awaited {
+    /// One of them is missing although it is older than this attempt. Any surplus file may be a version of it.
+    has_old_file: bool,
+    /// The sizes of the others, which are new or replace a file. A source that is in use always has some, so they
+    /// protect only the files that may have the same content.
+    sizes: HashSet<u64>,
+}
+
+impl Awaited {
+    fn protects(&self, surplus: &Entry) -> bool {
+        self.has_old_file
+            || self.sizes.len() >= MAX_AWAITED_SIZES
+            || (!surplus.is_dir() && self.sizes.contains(&surplus.size))
+    }
+}
+
+impl Surplus {
+    /// Returns `true` if there are files of other shards that may be safe to delete.
+    pub(super) fn has_foreign_files(&self) -> bool {
+        self.files > self.own_files && !self.awaited.has_old_file
+    }
+}
+
+/// The surplus entries that a shard deletes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// Those that are assigned to it, so that shards which finish together share the work.
+    Own,
+    All,
 }
 
 /// What a deletion removed.
@@ -41,9 +89,7 @@ impl Transfer<'_> {
         found: &mut Findings,
         entry: &Entry,
     ) -> Result<(), Error> {
-        // If the transfer is divided among several tasks (shards), each deletes only its own files. All of
-        // them try to delete a directory, because any may be the one that empties it.
-        if self.options.mirror.is_none() || !(entry.is_dir() || self.has_path(entry)) {
+        if self.options.mirror.is_none() {
             return Ok(());
         }
 
@@ -63,7 +109,41 @@ impl Transfer<'_> {
         let files = u64::from(!entry.is_dir());
         found.surplus.total += files;
         found.surplus.files += files;
+        found.surplus.own_files += u64::from(!entry.is_dir() && self.has_path(entry));
         found.surplus.entries.push(entry)
+    }
+
+    /// Notes a selected file that another shard completes, if the destination does not have it yet.
+    pub(super) fn record_awaited(&self, found: &mut Findings, job: &FileJob) -> Result<(), Error> {
+        let FileJob { source, existing, .. } = job;
+        let awaited = &mut found.surplus.awaited;
+        if self.options.mirror.is_none() || awaited.has_old_file || awaited.sizes.len() >= MAX_AWAITED_SIZES {
+            return Ok(());
+        }
+
+        let is_old = source.modified.is_none_or(|modified| modified < self.started);
+        if existing.is_none() && is_old {
+            awaited.has_old_file = true;
+        } else if existing.is_none() || (self.options.replace && self.is_outdated(job)?) {
+            awaited.sizes.insert(source.size);
+        }
+        Ok(())
+    }
+
+    /// Returns `true` if another shard has yet to replace an existing file. The stores are asked only if something is
+    /// to be deleted, and the source has changed after the time of its copy.
+    fn is_outdated(&self, job: &FileJob) -> Result<bool, Error> {
+        let FileJob { source, existing: Some(existing), .. } = job else { return Ok(false) };
+        let comparison = self.comparison(job);
+        if comparison != Comparison::Unknown {
+            return Ok(comparison == Comparison::Different);
+        }
+        if !self.has_surplus.load(Relaxed) || source.changed.or(source.modified) < existing.modified {
+            return Ok(false);
+        }
+
+        let Some(source) = self.with_properties(source)? else { return Ok(true) };
+        Ok(!self.endpoints.sink.inspect(existing, &source)?)
     }
 
     /// Returns `true` for an entry that the backup which is being restored may have left out on purpose.
@@ -90,9 +170,22 @@ impl Transfer<'_> {
         Some(Error::new(Kind::Conflict, message))
     }
 
-    /// Deletes all surplus entries, and returns the number of files among them.
-    pub(super) fn mirror(&self, found: &mut Findings) -> Result<u64, Error> {
-        Ok(self.remove_surplus(found, |_| true)?.files)
+    /// Deletes the surplus entries that are safe to delete, and returns the number of files among them.
+    pub(super) fn mirror(&self, found: &mut Findings, reach: Reach) -> Result<u64, Error> {
+        let awaited = std::mem::take(&mut found.surplus.awaited);
+
+        // Every shard tries to delete a directory, because any may be the one that empties it.
+        let is_in_reach = |entry: &Entry| reach == Reach::All || entry.is_dir() || self.has_path(entry);
+        let removed =
+            self.remove_surplus(found, |entry| is_in_reach(entry) && !awaited.protects(entry))?.files;
+
+        let expected = if reach == Reach::All { found.surplus.files } else { found.surplus.own_files };
+        if removed < expected && !self.has_kept_surplus.swap(true, Relaxed) {
+            progress::note(
+                "other tasks have files to copy; deleting is left to them, or to the next transfer",
+            );
+        }
+        Ok(removed)
     }
 
     /// Deletes the surplus entries that prevented a write, because a file has become a directory or the reverse.

@@ -99,15 +99,15 @@ impl Transfer<'_> {
 
         let planned = planned.0.into_inner().unwrap_or_else(PoisonError::into_inner);
         let rejection = self.deletion_error(&found).map(|error| error.message);
-        let surplus = found.surplus.files;
+        let surplus = found.surplus.own_files;
         let others = |prefix: &str, count: u64| {
             let more = count.saturating_sub(MAX_LISTED as u64);
             (more > 0).then(|| format!("{prefix}{more} more"))
         };
 
         // List deletions first, because they cannot be undone.
-        let deleted =
-            found.surplus.entries.finish()?.filter(|entry| !entry.as_ref().is_ok_and(Entry::is_dir));
+        let is_left_out = |entry: &Entry| entry.is_dir() || !self.has_path(entry);
+        let deleted = found.surplus.entries.finish()?.filter(|entry| !entry.as_ref().is_ok_and(is_left_out));
         let deleted = deleted.take(MAX_LISTED).map(|entry| Ok(format!("{DELETE}{}", entry?.path)));
         let mut lines = deleted.collect::<Result<Vec<String>, Error>>()?;
         lines.extend(others(DELETE, surplus));

@@ -637,3 +637,42 @@ fn renamed_or_changed_copy_fails_without_a_second_delivery() {
         assert_eq!((error.kind, sink.state().writes), (Kind::Conflict, 1), "{error}");
     }
 }
+
+fn mirror_shard(source: &Store, sink: &Store, index: u32) -> Summary {
+    mirror_and_verify(source, sink, Some(Shard { index, count: 3 })).0
+}
+
+#[test]
+fn last_shard_deletes_what_the_others_had_to_leave() {
+    let source = Store::default();
+    let sink = Store::default();
+    for n in 0..12 {
+        source.add(&format!("new{n}"), vec![n]);
+        sink.add(&format!("old{n}"), vec![n]);
+    }
+
+    assert_eq!([2, 0, 1].map(|index| mirror_shard(&source, &sink, index).deleted), [0, 0, 12]);
+    assert_eq!(sink.contents(), source.contents());
+}
+
+#[test]
+fn divided_mirror_keeps_a_file_that_is_renamed_over_another() {
+    let source = Store::default();
+    let sink = Store::default();
+    for n in 0..12 {
+        source.add(&format!("next{n}"), vec![n]);
+        source.add(&format!("current{n}"), vec![100 + n]);
+    }
+    mirror_and_verify(&source, &sink, None);
+
+    mirror_shard(&source, &sink, 0);
+    for n in 0..12 {
+        source.state().objects.remove(&format!("next{n}"));
+        source.add(&format!("current{n}"), vec![n]);
+    }
+    mirror_shard(&source, &sink, 1);
+    mirror_shard(&source, &sink, 2);
+
+    let copies: Vec<Vec<u8>> = sink.contents().into_values().collect();
+    assert!((0..12).all(|n| copies.contains(&vec![n])), "{copies:?}");
+}

@@ -7,6 +7,7 @@
 //! Verification also yields the *data version*, a digest of the names and contents of the destination's
 //! selected files. It is a sum of per-file digests, so the order in which workers finish does not matter.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 
@@ -182,6 +183,7 @@ impl Transfer<'_> {
             let unchecked = match pair {
                 Pair::Surplus(existing)
                     if self.options.mirror.is_some()
+                        && !self.has_kept_surplus.load(Relaxed)
                         && self.is_in_data_version(&existing)
                         && !self.is_omitted_from_source(&existing) =>
                 {
