@@ -53,6 +53,7 @@ mod mirror;
 mod multipart;
 mod ordered_md5;
 mod plan;
+mod private;
 mod verify;
 mod queue;
 mod shard;

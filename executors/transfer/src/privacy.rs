@@ -1,11 +1,13 @@
-//! An output lets no user read content that its source kept from them, or the transfer says so (`docs/design/transfers.md`).
+//! An output lets no user read content that its source kept from them (`docs/design/transfers.md#private-files`).
 //!
-//! A copy of a file or directory gets the mode of its source. This module covers what has no such counterpart:
-//! temporary directories, files that are made from several others, and the destination directory itself.
+//! A copy of a file or directory gets the mode of its source. Wherever that is not enough, or there is no such
+//! counterpart, [`limit_mode`] derives the mode from the source's [`Audience`]: for a file that only a directory has
+//! kept private, one that is made from several others, and temporary files.
 
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::mem::discriminant;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
 use berth_transfer_spec::Store;
@@ -19,7 +21,9 @@ use crate::store::acl::Acl;
 use crate::store::{Entry, PrivateRoot, Prune};
 
 /// The mode of a directory that only its owner can use.
-pub(crate) const PRIVATE_DIR: u32 = 0o700;
+pub(crate) const PRIVATE_DIR: u32 = limit_mode(0o777, None, Audience::Owner);
+/// The mode of a file whose source has none.
+const DEFAULT_FILE: u32 = 0o644;
 /// The permission to read a file or list a directory.
 pub(crate) const READ: u32 = 0o4;
 /// The permission to reach the entries of a directory.
@@ -101,17 +105,20 @@ impl Audience {
     }
 
     fn includes(self, other: Audience) -> bool {
-        self.intersect(other).mask() == other.mask()
+        discriminant(&self.intersect(other)) == discriminant(&other)
     }
+}
 
-    /// Returns the bits of a mode that grant nothing to other users.
-    pub(crate) fn mask(self) -> u32 {
-        match self {
-            Audience::Owner => 0o700,
-            Audience::Group(_) => 0o770,
-            Audience::All => 0o777,
-        }
-    }
+/// Returns `mode` without the rights that it would give to users outside `audience`. `gid` is the group of the file or
+/// directory that gets the mode, if that is known.
+pub(crate) const fn limit_mode(mode: u32, gid: Option<u32>, audience: Audience) -> u32 {
+    let outsiders = match (audience, gid) {
+        (Audience::All, _) => 0,
+        (Audience::Group(Some(allowed)), Some(own)) if allowed != own => 0o077,
+        (Audience::Group(_), _) => 0o007,
+        (Audience::Owner, _) => 0o077,
+    };
+    mode & !outsiders
 }
 
 /// Returns `true` if the mode of a file keeps some users from reading it.
@@ -156,7 +163,8 @@ fn restrict(output: &Path, audience: Audience) -> Result<(), Error> {
     };
 
     let restricted = fs::metadata(output).and_then(|found| {
-        fs::set_permissions(output, Permissions::from_mode(found.permissions().mode() & audience.mask()))
+        let mode = limit_mode(found.mode(), Some(found.gid()), audience);
+        fs::set_permissions(output, Permissions::from_mode(mode))
     });
     restricted.map_err(|error| Error::from_disk(format!("restrict access to {}", output.display()), &error))
 }
@@ -185,74 +193,98 @@ fn find_readers(spec: &TransferSpec) -> Result<Audience, Error> {
     Ok(readers)
 }
 
-/// Finds the files that more users can read at the destination than at the source. Entries keep their modes, so that
-/// takes a destination directory that admits more users. It is not changed, because it may hold other files.
+/// Follows a sorted listing of the source, and narrows the modes of the files that only a directory keeps private, where
+/// the destination has no such directory. The destination directory is not changed, because it may hold other files.
 #[derive(Debug)]
-pub(crate) struct Exposure {
-    /// The users who can enter the source directory.
-    source: Audience,
-    /// The paths of the directories above the current entry, outermost first, and who can reach their copies.
-    parents: Vec<(Vec<u8>, Audience)>,
+pub(crate) struct Narrowing {
+    root: Level,
+    /// The directories above the current entry, outermost first.
+    parents: Vec<(Vec<u8>, Level)>,
+    keeps_directories: bool,
     keeps_acls: bool,
 }
 
-impl Exposure {
-    /// Returns `None` if the destination directory admits nobody whom the source directory keeps out.
-    pub(crate) fn find(endpoints: &Endpoints) -> Result<Option<Exposure>, Error> {
-        if !endpoints.sink.capabilities().directories {
-            return Ok(None);
-        }
+/// Who can reach the entries of a directory.
+#[derive(Debug, Clone, Copy)]
+struct Level {
+    /// As far as the source's directories decide whose modes the destination does not have.
+    source: Audience,
+    destination: Audience,
+}
+
+impl Narrowing {
+    pub(crate) fn new(endpoints: &Endpoints) -> Result<Narrowing, Error> {
+        let capabilities = endpoints.sink.capabilities();
         let source = Audience::of_root(endpoints.source.private_root()?, ENTER);
-        if source == Audience::All {
-            return Ok(None);
-        }
 
-        let destination = endpoints.sink.audience()?;
-        let keeps_acls = endpoints.sink.capabilities().attributes;
-        Ok((!source.includes(destination)).then(|| Exposure {
-            source,
-            parents: vec![(Vec::new(), destination)],
-            keeps_acls,
-        }))
-    }
-
-    /// Follows the sorted listing of the source. Call it for every entry, whether or not that is selected.
-    pub(crate) fn visit(&mut self, entry: &Entry) {
-        self.parents.retain(|(path, _)| entry.path_bytes().starts_with(path));
-        if entry.is_dir() {
-            self.parents.push((entry.path_bytes().to_vec(), self.at_destination(entry, ENTER)));
-        }
-    }
-
-    /// Warns if the copy of the entry that was visited last has more readers than its source.
-    ///
-    /// # Errors
-    /// Returns an error in that case if the transfer is `exact`.
-    pub(crate) fn check(&self, entry: &Entry, spec: &TransferSpec) -> Result<(), Error> {
-        let readers = self.at_destination(entry, READ);
-        if !entry.is_file() || self.source.includes(readers) {
-            return Ok(());
-        }
-
-        let (users, classes) = match (readers, self.source) {
-            (Audience::All, Audience::Group(_)) => ("all users", "o"),
-            (Audience::All, _) => ("all users", "go"),
-            _ => ("a group", "go"),
+        // An object can be downloaded to any directory.
+        let destination = if capabilities.directories && source != Audience::All {
+            endpoints.sink.audience()?
+        } else {
+            Audience::All
         };
-        spec.report.warn(format_args!(
-            "the source is private, but {users} can read its files in {}; restrict that directory with `chmod {classes}-rwx`",
-            spec.to
-        ));
-        spec.report.ensure_exact()
+
+        Ok(Narrowing {
+            root: Level { source, destination },
+            parents: Vec::new(),
+            keeps_directories: capabilities.directories,
+            keeps_acls: capabilities.attributes,
+        })
     }
 
-    fn at_destination(&self, entry: &Entry, permissions: u32) -> Audience {
-        let parent = self.parents.last().map_or(Audience::All, |(_, audience)| *audience);
-        parent.intersect(match entry.attributes.acl() {
+    /// Takes the next entry of the listing, whether or not it is selected. Returns `true` if it has narrowed its mode.
+    pub(crate) fn visit(&mut self, entry: &mut Entry) -> bool {
+        self.parents.retain(|(path, _)| entry.path_bytes().starts_with(path));
+        let mut level = self.parents.last().map_or(self.root, |(_, level)| *level);
+
+        if entry.is_dir() {
+            if self.keeps_directories {
+                level.destination = level.destination.intersect(self.audience_of_copy(entry, ENTER));
+            } else {
+                level.source = level.source.intersect(Audience::of_entry(entry, ENTER));
+            }
+            self.parents.push((entry.path_bytes().to_vec(), level));
+            return false;
+        }
+
+        if !entry.is_file() || level.source == Audience::All {
+            return false;
+        }
+        if level.source.includes(level.destination.intersect(self.audience_of_copy(entry, READ))) {
+            return false;
+        }
+
+        let gid = entry.owner.map(|owner| owner.gid);
+        entry.mode = Some(limit_mode(entry.file_mode().unwrap_or(DEFAULT_FILE), gid, level.source));
+        if self.keeps_acls {
+            entry.attributes.remove_acl();
+        }
+        true
+    }
+
+    /// Notes that the copy of `dir`, which was visited last, cannot get its mode.
+    pub(crate) fn leave_open(&mut self, dir: &Entry) {
+        self.parents.pop();
+        let mut level = self.parents.last().map_or(self.root, |(_, level)| *level);
+        level.source = level.source.intersect(Audience::of_entry(dir, ENTER));
+        self.parents.push((dir.path_bytes().to_vec(), level));
+    }
+
+    fn audience_of_copy(&self, entry: &Entry, permissions: u32) -> Audience {
+        match entry.attributes.acl() {
             Some(acl) if self.keeps_acls => {
                 Audience::of_acl(&acl, entry.owner.map(|owner| owner.gid), permissions)
             }
             _ => Audience::of_entry(entry, permissions),
-        })
+        }
     }
+}
+
+/// Returns the mode to which an existing copy must be restricted, if it grants `permissions` to more users than the mode
+/// of `source` does.
+pub(crate) fn restricted_mode(existing: &Entry, source: &Entry, permissions: u32) -> Option<u32> {
+    let mode = existing.mode?;
+    let allowed = Audience::of(source.mode?, None, permissions);
+    let is_exposed = !allowed.includes(Audience::of(mode, None, permissions));
+    is_exposed.then(|| limit_mode(mode, None, allowed))
 }

@@ -321,6 +321,11 @@ pub trait Sink: fmt::Debug + Send + Sync {
         Ok(LinkOutcome::Refused { cause: "the destination has no hard links".to_owned() })
     }
 
+    /// Gives a listed file or directory a narrower mode, if the destination has [`Capabilities::directories`].
+    fn restrict(&self, _existing: &Entry, _mode: u32) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Gives a directory the mode, owner and time of `source`, if it exists. It is called after the last
     /// change to the directory's contents.
     fn finish_directory(&self, _source: &Entry) -> Result<(), Error> {

@@ -22,7 +22,7 @@ use super::mirror::Surplus;
 use super::queue::{FileJob, JobOutcome};
 use super::{Pass, Transfer};
 use crate::error::{Error, Kind};
-use crate::privacy::{self, Exposure};
+use crate::privacy::{self, Narrowing};
 use crate::spec::options::Verify;
 use crate::store::sort::Sorter;
 use crate::store::{Comparison, Entry, EntryKind, Loss};
@@ -44,7 +44,6 @@ pub(super) struct Findings {
     pub(super) directories: Sorter,
     /// The directories above the current entry that are created only for the sake of their contents, outermost first.
     missing_parents: Vec<FileJob>,
-    exposure: Option<Exposure>,
     pub(super) links: Links,
 }
 
@@ -92,14 +91,15 @@ impl Transfer<'_> {
         })?;
 
         // Every pass checks this, because a server may ignore the mode of a directory that the first one creates.
-        found.exposure = Exposure::find(self.endpoints)?;
+        let mut narrowing = Narrowing::new(self.endpoints)?;
 
         let mut deliveries = self.deliveries.cursor()?;
         while let Some(pair) = pairs.next()? {
             match pair {
                 Pair::Source { source, existing, has_children } => {
                     let delivery = deliveries.find(&source)?;
-                    self.compare_entry(pass, found, FileJob { source, existing, delivery }, has_children)?;
+                    let job = FileJob { source, existing, delivery };
+                    self.compare_entry(pass, found, &mut narrowing, job, has_children)?;
                 }
                 Pair::Added { .. } => {}
                 Pair::Removed { source, existing } => {
@@ -117,16 +117,19 @@ impl Transfer<'_> {
         &self,
         pass: &Pass<'_>,
         found: &mut Findings,
-        job: FileJob,
+        narrowing: &mut Narrowing,
+        mut job: FileJob,
         has_children: bool,
     ) -> Result<(), Error> {
+        let is_narrowed = narrowing.visit(&mut job.source);
+        if job.source.is_dir() && !self.close_directory(pass, &job)? {
+            narrowing.leave_open(&job.source);
+        }
+
         let FileJob { source, existing, .. } = &job;
         let is_own = self.is_in_shard(source);
         self.record_listed(found, &job)?;
         found.missing_parents.retain(|dir| source.path_bytes().starts_with(dir.source.path_bytes()));
-        if let Some(exposure) = &mut found.exposure {
-            exposure.visit(source);
-        }
 
         let belongs_at_destination = match self.admit(source, has_children) {
             Ok(belongs) => belongs,
@@ -149,8 +152,8 @@ impl Transfer<'_> {
             return pass.work.reject(existing, &error);
         }
 
-        if let Some(exposure) = &found.exposure {
-            exposure.check(source, self.spec)?;
+        if is_narrowed && is_own {
+            self.protect_file(pass, &job)?;
         }
 
         // A directory that the receiver has taken away comes back only if something is written to it.

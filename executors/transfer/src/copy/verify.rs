@@ -19,6 +19,7 @@ use super::listing::Pair;
 use super::worker::resize;
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind, Rejections};
+use crate::privacy::Narrowing;
 use crate::store::{Entry, EntryKind, Source};
 use crate::task::shutdown;
 
@@ -177,7 +178,12 @@ impl Transfer<'_> {
         let list = || crate::store::empty_if_missing(destination.list(self.filter.prune()));
         let mut pairs = self.list_both(false, list)?;
         let mut deliveries = self.deliveries.cursor()?;
-        while let Some(pair) = pairs.next()? {
+        let mut narrowing = Narrowing::new(self.endpoints)?;
+        while let Some(mut pair) = pairs.next()? {
+            if let Pair::Source { source, .. } = &mut pair {
+                narrowing.visit(source);
+            }
+
             // `unchecked` is the destination's entry if it is neither verified nor rejected. Such a file is
             // no error, but the data version would not cover it, and is therefore withheld.
             let unchecked = match pair {

@@ -147,14 +147,15 @@ fn extract(spec: &TransferSpec, path: &Path, name: &str) -> Result<Contents, Err
         if let Some(inner) = compression::inner_name(name) {
             let modified = metadata.modified().ok().and_then(|time| Timestamp::try_from(time).ok());
             // The entry gets the group of this process.
-            let own_group = Audience::Group(Some(rustix::process::getegid().as_raw()));
-            let mode = (readers != Audience::All).then(|| own_mode & readers.intersect(own_group).mask());
+            let gid = Some(rustix::process::getegid().as_raw());
+            let mode =
+                (readers != Audience::All).then(|| privacy::limit_mode(own_mode & 0o777, gid, readers));
             let attributes = Attributes { mode, modified };
             return contents.add_file(inner.as_bytes(), attributes, &mut from).map(drop);
         }
 
         if readers != Audience::All {
-            contents.root_mode = 0o755 & readers.mask();
+            contents.root_mode = privacy::limit_mode(0o755, None, readers);
         }
         if tar::is_header(&start) {
             return untar::read(from, &mut contents);

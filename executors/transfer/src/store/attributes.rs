@@ -105,6 +105,11 @@ impl Attributes {
         Acl::parse(&BASE64.decode(self.extended.get(acl::ACCESS)?).ok()?)
     }
 
+    /// Removes the access ACL.
+    pub(crate) fn remove_acl(&mut self) {
+        self.extended.remove(acl::ACCESS);
+    }
+
     /// Returns `true` if `copy` has the same extended attributes of every class.
     pub(crate) fn are_kept_in(&self, copy: &Attributes) -> bool {
         Class::ALL.into_iter().all(|class| self.is_kept_in(copy, class))

@@ -317,10 +317,14 @@ impl Sink for Hdfs {
         if self.dir_mode(&path)?.is_none_or(|found| found & 0o777 & !mode == 0) {
             return Ok(());
         }
+        self.restrict(source, mode)
+    }
 
+    fn restrict(&self, existing: &Entry, mode: u32) -> Result<(), Error> {
+        let path = self.path(existing)?;
         self.client.run(&Operation::put("SETPERMISSION", &path).with_mode(Some(mode))).map_err(|error| {
             match error.kind {
-                // The directory belongs to another user.
+                // It belongs to another user.
                 Kind::AccessDenied => Error { kind: Kind::Rejected, ..error },
                 _ => error,
             }

@@ -553,6 +553,11 @@ impl Sink for Files {
         target.create_link(&first, original).map_err(|error| target.abandon(&error))
     }
 
+    fn restrict(&self, existing: &Entry, mode: u32) -> Result<(), Error> {
+        let target = Target::open(&self.dir, existing, Parents::MustExist)?;
+        target.restrict(mode).map_err(|error| target.error(&error))
+    }
+
     fn finish_directory(&self, source: &Entry) -> Result<(), Error> {
         let target = match Target::open(&self.dir, source, Parents::MustExist) {
             Err(Error { kind: Kind::NotFound | Kind::Rejected, .. }) => return Ok(()),

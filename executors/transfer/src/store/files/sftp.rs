@@ -442,7 +442,11 @@ impl Sink for Sftp {
         if self.dir_mode(&path, Symlinks::NoFollow)?.is_none_or(|found| found & 0o777 & !mode == 0) {
             return Ok(());
         }
+        self.restrict(source, mode)
+    }
 
+    fn restrict(&self, existing: &Entry, mode: u32) -> Result<(), Error> {
+        let path = self.remote_path(existing)?;
         let changed = self.server.run(|session| session.set_mode(&path, mode))?;
         changed.map_err(|status| Error {
             kind: Kind::Rejected,

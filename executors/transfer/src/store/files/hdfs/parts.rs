@@ -13,6 +13,7 @@ use blake3::hazmat::ChainingValue;
 use super::client::Operation;
 use super::{Hdfs, changed_if_overtaken};
 use crate::error::Error;
+use crate::privacy;
 use crate::store::files::walk::{self, PARTIAL_SUFFIX, manifest_line, parse_manifest_line};
 use crate::store::{Entry, Parts, WriteOutcome};
 
@@ -42,7 +43,8 @@ impl<'a> Upload<'a> {
         let path = store.path(source)?;
         let dir = parts_dir(&path);
         let prefix = format!("{}-{part} ", source.fingerprint());
-        store.create_dir(&dir, None)?;
+        // The parts may be outside the directory that keeps their file private.
+        store.create_dir(&dir, Some(privacy::PRIVATE_DIR))?;
 
         let mut completed = BTreeMap::new();
         for found in store.children(dir.clone())? {

@@ -88,7 +88,7 @@ pub(super) fn create_closed(dir: &Path) -> io::Result<Option<File>> {
     if let Some(parent) = dir.parent() {
         fs::create_dir_all(parent)?;
     }
-    match DirBuilder::new().mode(0o700).create(dir) {
+    match DirBuilder::new().mode(privacy::PRIVATE_DIR).create(dir) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(None),
         created => created?,
     }

@@ -26,7 +26,7 @@ use super::attributes::{self, Inode};
 use super::root::{GROUP_BITS, must_close_to_group};
 use super::{SET_ID_BITS, version};
 use crate::error::{Error, Kind};
-use crate::privacy;
+use crate::privacy::{self, Audience};
 use crate::store::files::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, check_path, partial_name};
 use crate::store::{Entry, LinkOutcome, Owner};
 
@@ -176,8 +176,8 @@ impl Target {
 
         // The new file may have another group, and an inherited ACL, which the group bits would admit.
         let shared = source.file_mode().unwrap_or(0o666) & 0o777;
-        let shared = if privacy::is_private_file(shared) { shared & !GROUP_BITS } else { shared };
-        let mode = Mode::from_raw_mode(shared | OWNER_READ_WRITE);
+        let audience = if privacy::is_private_file(shared) { Audience::Owner } else { Audience::All };
+        let mode = Mode::from_raw_mode(privacy::limit_mode(shared, None, audience) | OWNER_READ_WRITE);
         Ok(self.modify(|| rustix::fs::openat(&self.parent, &name, flags, mode))?.into())
     }
 
@@ -303,6 +303,13 @@ impl Target {
             }
             created => Ok(created?),
         }
+    }
+
+    /// Sets the mode of what has this name, and removes an ACL that would admit other users.
+    pub(super) fn restrict(&self, mode: u32) -> io::Result<()> {
+        let file = File::from(self.open_existing(OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC)?);
+        file.set_permissions(Permissions::from_mode(mode))?;
+        attributes::remove_inherited_acl(&file)
     }
 
     /// Gives a directory the attributes of its source, as far as that is permitted.

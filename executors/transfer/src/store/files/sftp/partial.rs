@@ -95,7 +95,7 @@ impl<'a> PartialFile<'a> {
                 .collect();
             let text = format!("{header}\n{lines}");
             session
-                .open_file(&manifest_path, OpenMode::Truncate { mode: None })?
+                .open_file(&manifest_path, OpenMode::Truncate { mode: source.remote_mode() })?
                 .write(0, text.as_bytes())?;
             session.open_file(&partial_path, OpenMode::Create { mode: source.remote_mode() })?;
             Ok((completed, text.len() as u64))
