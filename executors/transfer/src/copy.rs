@@ -34,7 +34,7 @@ use crate::store::PART_SIZE;
 use crate::store::sort::SortedListing;
 use crate::store::{Entry, Source};
 use crate::task::RateLimiter;
-use crate::task::progress::Counts;
+use crate::task::progress::{self, Counts};
 use compare::{Confirmed, Findings};
 use deliveries::Deliveries;
 use failures::Operation;
@@ -284,12 +284,7 @@ impl<'a> Transfer<'a> {
                 // Count each file at most once, even if it was copied again after a change or was shared with
                 // other shards.
                 summary.copied = summary.copied.min(summary.files);
-                if !tally.taken.is_empty() && !found.is_write_only {
-                    self.report.notice(format_args!(
-                        "another program has taken {} of the delivered files from the destination",
-                        tally.taken.count()
-                    ));
-                }
+                self.explain_differences(&found, &tally);
 
                 // Make the copies durable even if the deletion fails, and only then return its error.
                 self.finish(found)?;
@@ -319,6 +314,23 @@ impl<'a> Transfer<'a> {
         });
 
         Ok((found, pass.work.into_tally()?))
+    }
+
+    /// Says why the destination of a complete transfer does not look like its source.
+    fn explain_differences(&self, found: &Findings, tally: &Tally) {
+        if !tally.taken.is_empty() && !found.is_write_only {
+            let count = tally.taken.count();
+            self.report.notice(format_args!(
+                "another program has taken {count} of the delivered files from the destination"
+            ));
+        }
+
+        // This is usual for every shard but the last, so it is not in the report.
+        if self.has_kept_surplus.load(Relaxed) {
+            progress::warn(
+                "other tasks have files to copy; deleting is left to them, or to the next transfer",
+            );
+        }
     }
 
     /// Gives directories their attributes, and makes everything durable.

@@ -14,6 +14,8 @@
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;
 
+use jiff::Timestamp;
+
 use super::compare::{Findings, is_unreadable, obstruction};
 use super::failures::{Failures, Operation, concerns_one_entry};
 use super::queue::FileJob;
@@ -22,7 +24,6 @@ use crate::error::{Error, Kind};
 use crate::spec::filter::empty_source_error;
 use crate::store::sort::Sorter;
 use crate::store::{Comparison, Entry};
-use crate::task::progress;
 
 /// Maximum number of sizes in [`Awaited`]. Beyond it, nothing is deleted.
 const MAX_AWAITED_SIZES: usize = 100_000;
@@ -131,14 +132,18 @@ impl Transfer<'_> {
     }
 
     /// Returns `true` if another shard has yet to replace an existing file. The stores are asked only if something is
-    /// to be deleted, and the source has changed after the time of its copy.
+    /// to be deleted, and the times suggest it.
     fn is_outdated(&self, job: &FileJob) -> Result<bool, Error> {
         let FileJob { source, existing: Some(existing), .. } = job else { return Ok(false) };
         let comparison = self.comparison(job);
         if comparison != Comparison::Unknown {
             return Ok(comparison == Comparison::Different);
         }
-        if !self.has_surplus.load(Relaxed) || source.changed.or(source.modified) < existing.modified {
+
+        let millisecond = |entry: &Entry| entry.modified.map(Timestamp::as_millisecond);
+        let is_suspect = millisecond(source) != millisecond(existing)
+            && source.changed.or(source.modified) >= existing.modified;
+        if !is_suspect || !self.has_surplus.load(Relaxed) {
             return Ok(false);
         }
 
@@ -179,12 +184,7 @@ impl Transfer<'_> {
         let removed =
             self.remove_surplus(found, |entry| is_in_reach(entry) && !awaited.protects(entry))?.files;
 
-        let expected = if reach == Reach::All { found.surplus.files } else { found.surplus.own_files };
-        if removed < expected && !self.has_kept_surplus.swap(true, Relaxed) {
-            progress::note(
-                "other tasks have files to copy; deleting is left to them, or to the next transfer",
-            );
-        }
+        self.has_kept_surplus.store(removed < found.surplus.files, Relaxed);
         Ok(removed)
     }
 
