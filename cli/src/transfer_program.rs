@@ -8,7 +8,7 @@ use berth_durable::write_private_file;
 use berth_transfer_spec::Store;
 use berth_transfer_spec::azure::SasUrl;
 use berth_transfer_spec::document::{Document, ENCRYPTION_KEY_FILE, Mode, Transfer, Value as OptionValue};
-use berth_transfer_spec::secrets;
+use berth_transfer_spec::{provenance, secrets};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -83,6 +83,8 @@ pub(crate) fn transfer_command(dir: &TempDir) -> Result<Command, Failure> {
     // Remove the run ID and the logical date that `berth cp` inherits when it runs inside a task. They would
     // make separate transfers look like the same one.
     command.env_remove("BERTH_RUN_ID").env_remove("BERTH_LOGICAL_DATE");
+    command.env_remove(provenance::DATA_DATE).env_remove(provenance::GENERATIONS);
+    command.envs(std::env::var_os("BERTH_RUN_ID").map(|run| (provenance::CALLER_RUN, run)));
     Ok(command)
 }
 

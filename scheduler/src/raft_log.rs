@@ -18,6 +18,7 @@ pub(crate) mod admission;
 pub mod audit;
 pub(crate) mod disk_space;
 mod feature_level;
+mod identity;
 mod peer_requests;
 mod poison_entries;
 pub mod rate_limit;

@@ -14,6 +14,7 @@ pub mod options;
 pub mod parquet;
 mod remote_job;
 pub mod plan;
+pub mod provenance;
 pub mod rules;
 pub mod secrets;
 pub mod selection;

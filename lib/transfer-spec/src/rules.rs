@@ -143,7 +143,7 @@ const RULES: &[Rule] = &[
     rule("keep_daily", |o| o.keep_daily > 0, |t| t.options.generations.is_some(), "`generations`"),
     rule("keep_weekly", |o| o.keep_weekly > 0, |t| t.options.generations.is_some(), "`generations`"),
     rule("keep_monthly", |o| o.keep_monthly > 0, |t| t.options.generations.is_some(), "`generations`"),
-    rule("series", |o| o.series.is_some(), |t| t.options.generations.is_some(), "`generations`"),
+    rule("series", |o| o.series.is_some(), |t| t.is_backup_or_restore(), "`generations` or `restore`"),
     rule("restore", |o| o.restore.is_some(), |t| t.from.has_files(), "a backup directory as the source"),
     rule("encryption_key", |o| o.encryption_key.is_some(), |t| t.is_backup_or_restore() || t.options.mode == Mode::Generations,
         "`generations` or `restore`, because only backups are encrypted"),

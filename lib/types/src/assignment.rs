@@ -17,7 +17,7 @@ use crate::model::{RunOrigin, Tenant, Writes};
 use crate::reason::EndReason;
 use crate::time::Millis;
 
-pub use berth_transfer_spec::document;
+pub use berth_transfer_spec::{document, provenance};
 
 pub use crate::model::Labels;
 

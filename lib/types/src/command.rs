@@ -317,7 +317,7 @@ pub enum Command {
     },
     /// Records that these tokens were just used.
     RecordTokenUse(Vec<TokenHash>),
-    /// Starts the series of scheduled backups, unless the cluster has one.
+    /// Gives the cluster its identity, unless it has one. From feature level 2, that is taken from the idempotency key.
     StartBackups,
     /// Records that a scheduled backup with every change before this time has been stored.
     RecordBackup(Timestamp),

@@ -138,6 +138,7 @@ impl Runner {
 
     async fn drive_leader(&mut self, term: u64) -> Result<Infallible, LeadershipEnded> {
         self.log.init_feature_level(term).await;
+        self.log.init_identity(term).await;
 
         // Stalls are detected as gaps between inputs, which misses one between the election and the first
         // input. Confirm the leadership as if there had been one.

@@ -186,7 +186,7 @@ impl Plan {
 
     /// Writes the data directory and preserves its previous contents in `before-EPOCH`. `epoch` defaults to
     /// the current Unix time, so that a second restore of the same backup gets a higher epoch. For a trial
-    /// restore, `random` is used as the new cluster ID.
+    /// restore, `random` is used as the new cluster ID and identity.
     ///
     /// # Errors
     /// Fails if the epoch is out of range or a file cannot be written.
@@ -226,6 +226,7 @@ impl Plan {
         } else {
             state.restored(epoch)
         };
+        let state = state.identified(random, trial);
         offline::initialize(dir.path(), identity, membership, entry, ClusterStateMachine::from(state))?;
 
         // The new log must be durable before the marker of an unfinished restore goes away.

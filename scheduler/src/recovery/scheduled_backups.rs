@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use berth_daemon::metrics::{Gauge, Registry};
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_transfer_spec::document::{Document, ENCRYPTION_KEY_FILE, Transfer, Tree, Value};
+use berth_transfer_spec::provenance;
 use berth_types::command::Command;
 use berth_types::model::BackupSeries;
 use berth_types::time::{Millis, Timestamp};
@@ -247,7 +248,7 @@ impl ScheduledBackups {
             .envs(env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"BERTH_")));
 
         // Date the generation by its state, so that a former leader's late backup does not become the latest.
-        command.env("BERTH_LOGICAL_DATE", as_of.rfc3339());
+        command.env(provenance::DATA_DATE, as_of.rfc3339());
         // The staged file is the same source in every server's directory.
         command.env("BERTH_RUN_DIR", &dir);
         command.env("BERTH_OUTPUT", dir.join(OUTPUTS_FILE));

@@ -60,7 +60,7 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     cluster::record_term(&mut cx, at);
     let compaction_before = cx.state.next_to_compact().map(|(at, _)| at);
 
-    let reply = match dispatch(&mut cx, envelope.command) {
+    let reply = match dispatch(&mut cx, envelope.command, envelope.request) {
         Ok(reply) => reply,
         // Rejections are not cached, so a retry of the same request may succeed.
         Err(rejection) => return rejected(rejection),
@@ -98,7 +98,7 @@ pub fn cached_reply(state: &State, key: RequestId, command: &Command) -> Option<
     }
 }
 
-fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
+fn dispatch(cx: &mut Change<'_>, command: Command, key: Option<RequestId>) -> Result<Reply, Rejection> {
     match command {
         Command::ApplyTenants { tenants, force, admin } => {
             cluster::apply_tenants(cx, &tenants, force, admin.as_deref())
@@ -193,7 +193,7 @@ fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
             cluster::revoke_token_only(cx, &tenant, &name)
         }
         Command::RecordTokenUse(tokens) => Ok(cluster::record_token_use(cx, &tokens)),
-        Command::StartBackups => Ok(recovery::start_backups(cx)),
+        Command::StartBackups => Ok(recovery::start_backups(cx, key)),
         Command::RecordBackup(as_of) => Ok(recovery::record_backup(cx, as_of)),
         Command::RecordRecoveredAttempts(traces) => recovery::store_recovered_attempts(cx, traces),
         Command::Resume { force, catch_up } => recovery::resume(cx, force, catch_up),

@@ -184,7 +184,7 @@ fn list(
 fn generations(session: &Session, location: &str, key_file: Option<&Path>) -> Result<Exit, Failure> {
     let generations = transfer_program::list(location, Mode::Generations, None, key_file)?;
     let table = || {
-        let mut table = Table::new(["GENERATION", "TIME", "FILES", "SIZE", "STATE"]).right([2, 3]);
+        let mut table = Table::new(["GENERATION", "TIME", "FILES", "SIZE", "STATE", "SERIES"]).right([2, 3]);
         for generation in &generations {
             let number = |name: &str| generation[name].as_u64().unwrap_or_default();
             let state = if generation["damaged"] == true {
@@ -202,6 +202,7 @@ fn generations(session: &Session, location: &str, key_file: Option<&Path>) -> Re
                 number("files").to_string(),
                 units::bytes(number("bytes")),
                 state.to_owned(),
+                generation["full_series"].as_str().unwrap_or_default().to_owned(),
             ]);
         }
         table.render()

@@ -321,7 +321,7 @@ const BACKUP: &[Definition] = &[
     Definition::new("series", Kind::Template)
         .help(
             "Names the series of backups that the destination belongs to, so that it can continue after the \
-             job, the host or the source has changed.",
+             job, the host or the source has changed. With `restore`, it chooses one of several series.",
         )
         .flags(&[Flag::value("series", "NAME")]),
     Definition::new("restore", Kind::Template)

@@ -39,7 +39,7 @@ pub struct Header {
     /// Whether every request needs a certificate or token. This overrides the servers' own settings.
     pub auth_required: bool,
     pub restore: Option<Restore>,
-    /// `None` until a leader has scheduled backups configured.
+    /// `None` until a leader has drawn the cluster's identity.
     pub backups: Option<BackupSeries>,
     /// The most recent timestamp that was assigned to a dataset's time window record or to a trigger event.
     /// These timestamps order changes, so a clock reset does not move them back.
@@ -76,16 +76,32 @@ canonical!(Header {
     20: auth_required,
 });
 
-/// The scheduled backups of a cluster and of the clusters that are restored from it (`docs/design/recovery.md`).
+/// The identity and the scheduled backups of a cluster, and of the clusters that are restored from it
+/// (`docs/design/recovery.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackupSeries {
-    /// Distinguishes clusters with the same ID, so that one that starts empty never deletes an earlier one's backups.
+    /// Distinguishes clusters with the same ID, so that none deletes another's backups, or those of its tasks.
     pub id: u64,
     /// The newest stored backup has every change before this time.
     pub newest: Option<Timestamp>,
 }
 
 canonical!(BackupSeries { 1: id, 2: newest });
+
+impl BackupSeries {
+    /// The bit of `id` that marks a trial restore.
+    const TRIAL: u64 = 1 << 63;
+
+    /// Starts a series whose ID is taken from a random number.
+    pub fn new(random: u128, is_trial: bool) -> BackupSeries {
+        let id = u64::try_from(random % u128::from(Self::TRIAL)).expect("the remainder has 63 bits");
+        BackupSeries { id: if is_trial { id | Self::TRIAL } else { id }, newest: None }
+    }
+
+    pub fn is_trial(self) -> bool {
+        self.id & Self::TRIAL != 0
+    }
+}
 
 /// The discontinuities of cluster time (`docs/design/replication.md#cluster-time`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

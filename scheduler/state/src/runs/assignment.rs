@@ -5,6 +5,7 @@ pub(super) mod context;
 mod description;
 mod inputs;
 mod level1;
+mod provenance;
 mod syntax;
 #[cfg(test)]
 pub(super) mod tests;

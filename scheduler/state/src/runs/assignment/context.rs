@@ -206,6 +206,7 @@ impl<'a> LaunchContext<'a> {
         for (name, value) in IDENTITY_ENV {
             env.push((name.to_owned(), value(self)?));
         }
+        env.extend(self.provenance_env());
         env.append(&mut launch.env);
 
         if let Program::Container { image, .. } = &launch.program {

@@ -11,7 +11,7 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptUpdate, Command, DrainRequest, Placement, Registration, RetryRun};
 use berth_types::encoding::level;
 use berth_types::fixtures::{test_job, test_node, test_options, test_task};
-use berth_types::id::{RunHandle, RunId, TaskHandle};
+use berth_types::id::{RequestId, RunHandle, RunId, TaskHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     Count, ExecutorKind, FakeProgram, JobSpec, Metadata, OptionTree, Param, ParamKind, ProgramSpec, Remote,
@@ -277,6 +277,7 @@ fn standard_variables_precede_and_override_spec_env() {
     BERTH_TASK_COUNT=1
     BERTH_ATTEMPT=1
     BERTH_NODE=n1
+    BERTH_CLUSTER=
     BERTH_RUN_DIR=/srv/berth/runs/default.0000000000000000.RUN
     MINE=i0
     ");
@@ -764,4 +765,106 @@ fn data_cannot_change_structure_of_remote_request() {
     }
     let headers = remote("headers", "X-Day: ${params.p}");
     assert!(with_param(headers, "1\nX-Admin: yes").failure(0, 0).contains("line break"));
+}
+
+/// Runs the job `dump`, whose first task backs up and names `generation`. Returns the variables of that task.
+fn run_backup(cluster: &mut Cluster, job: &JobSpec, params: &[(&str, &str)], generation: &str) -> Variables {
+    let key = RequestId(u128::from(cluster.state.tables().header.next.attempt) + 100);
+    let Command::Submit(mut submit) = testing::submit(job.clone(), Some(key)) else { unreachable!() };
+    submit.params = params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let Reply::Submitted { run: Some(id), .. } = cluster.execute(Command::Submit(submit)) else { panic!() };
+
+    let task = cluster.task(cluster.state.run_with_id(id).unwrap(), 0, 0);
+    let attempt = cluster.place(task, cluster.state.node_named("n1").unwrap()).unwrap();
+    let launch = launch_of(resolve(&cluster.state, attempt, date_in_utc).unwrap());
+    cluster.end_with_output(attempt, EndReason::Succeeded, &format!("generation={generation}\n"));
+    launch.env.into_iter().collect()
+}
+
+type Variables = std::collections::BTreeMap<String, String>;
+
+fn cluster_with_key(key: u128) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.execute(Command::RegisterNode(node()));
+    cluster.apply(Some(RequestId(key)), Command::StartBackups);
+    cluster
+}
+
+fn backup_job(transfer: &str, env: &str) -> JobSpec {
+    let params = "params: { db: { default: shop }, note: { default: none } }";
+    let task =
+        format!("name: main, env: {{ {env} }}, transfer: {{ {transfer}, backup: {{ generations: 2 }} }}");
+    testing::parse_job("dump", &format!("{params}\ntasks: [{{ {task} }}]"))
+}
+
+#[test]
+fn identity_is_random_and_only_a_trial_restore_changes_it() {
+    let job = backup_job("from: /in/, to: /bk/", "");
+    let mut cluster = cluster_with_key(0xabc);
+    cluster.apply(Some(RequestId(0xdef)), Command::StartBackups);
+    assert_eq!(run_backup(&mut cluster, &job, &[], "g1")["BERTH_CLUSTER"], "abc");
+
+    for (is_trial, identity, generations) in [(false, "abc", "g1"), (true, "8000000000000123", "")] {
+        let mut restored = cluster.with_state(cluster.state.clone().identified(0x123, is_trial));
+        let env = run_backup(&mut restored, &job, &[], "g2");
+        assert_eq!([&env["BERTH_CLUSTER"], &env["BERTH_TASK_GENERATIONS"]], [identity, generations]);
+    }
+}
+
+#[test]
+fn only_parameters_that_can_choose_the_data_make_a_variant() {
+    for (transfer, by_db, by_note) in [
+        ("from: 'pipe:./dump', to: /bk/", true, true),
+        ("from: '/in/${params.db}/', to: /bk/", true, false),
+        ("from: /in/, to: /bk/", false, false),
+        ("from: 'pipe:./dump', to: '/bk/${params.db}/'", false, true),
+    ] {
+        let job = backup_job(transfer, "");
+        let mut cluster = cluster_with_key(1);
+        let mut is_variant =
+            |params| run_backup(&mut cluster, &job, params, "g").contains_key("BERTH_VARIANT");
+        let found =
+            [is_variant(&[("db", "crm")]), is_variant(&[("note", "x")]), is_variant(&[("db", "shop")])];
+        assert_eq!(found, [by_db, by_note, false], "{transfer}");
+    }
+}
+
+#[test]
+fn backup_learns_the_generations_of_runs_with_its_parameters() {
+    let job = backup_job("from: 'pipe:./dump', to: /bk/", "");
+    let mut cluster = cluster_with_key(1);
+    let mut own =
+        |db, name| run_backup(&mut cluster, &job, &[("db", db)], name)["BERTH_TASK_GENERATIONS"].clone();
+    let found = [own("shop", "s1"), own("crm", "c1"), own("shop", "s2"), own("shop", "s3"), own("crm", "c2")];
+    assert_eq!(found, ["", "", "s1", "s2 s1", "c1"]);
+}
+
+#[test]
+fn backup_has_the_date_of_its_run_only_if_its_selection_names_it() {
+    for (selection, is_dated) in [
+        ("from: '/in/${run.date}/'", true),
+        ("from: /in/, include: ['${run.date}*']", true),
+        ("from: /in/, include: ['${run.date}*', state]", false),
+        ("from: /in/, exclude: ['${run.date}*']", false),
+        ("from: '/in/${run.id}/'", false),
+    ] {
+        let job = backup_job(&format!("{selection}, to: /bk/"), "");
+        let env = run_backup(&mut cluster_with_key(1), &job, &[], "g");
+        assert_eq!(
+            env.get("BERTH_TASK_DATA_DATE"),
+            is_dated.then(|| &env["BERTH_LOGICAL_DATE"]),
+            "{selection}"
+        );
+    }
+}
+
+#[test]
+fn script_learns_of_its_trial_and_of_the_variables_that_vary() {
+    let env = [("DAY", "${run.date}"), ("DB", "shop"), ("URL", "${secrets.db}")];
+    let env = env.map(|(name, value)| (name.to_owned(), Template::parse(value).unwrap())).to_vec();
+    let mut job = test_job("count-trial", vec![TaskSpec { env, ..exec("script", &[], &["./back-up"]) }]);
+    job.metadata.labels.insert(Metadata::COPY_OF.to_owned(), "count".to_owned());
+
+    let env: Variables = launch_of(Scenario::of_job(job).assignment(0, 0).unwrap()).env.into_iter().collect();
+    assert_eq!([&env["BERTH_TRIAL_OF"], &env["BERTH_TASK_VARYING_ENV"]], ["count", "DAY URL"]);
 }

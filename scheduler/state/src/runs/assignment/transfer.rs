@@ -131,7 +131,7 @@ impl LaunchContext<'_> {
     }
 
     /// Returns whether `matches` holds for a variable, or for one in the default that a parameter has in this run.
-    fn depends_on(&self, variable: &Variable, matches: fn(&Variable) -> bool) -> bool {
+    pub(super) fn depends_on(&self, variable: &Variable, matches: fn(&Variable) -> bool) -> bool {
         let Some(name) = variable.param() else { return matches(variable) };
         if self.run.params.as_ref().is_some_and(|values| values.contains_key(name)) {
             return false;

@@ -1,0 +1,153 @@
+//! Tells a task whose data it handles: that of which cluster, of a trial, or of a run with parameters of its own.
+//! Backups rely on this to expire only generations of the same data (`docs/design/transfers.md#series`).
+//!
+//! Only the leader renders these variables, so they are no part of the rules of `apply`.
+
+use berth_types::assignment::provenance;
+use berth_types::encoding::hash;
+use berth_types::id::{RunHandle, RunId};
+use berth_types::job_spec::template::{Template, Variable};
+use berth_types::job_spec::{
+    EVENTS_PARAM, JobSpec, Metadata, OptionValue, ProgramSpec, TaskSpec, Transfer, Values,
+};
+use berth_types::model::{BackupSeries, Run};
+use berth_types::time::Timestamp;
+
+use super::context::LaunchContext;
+
+/// The number of a job's newest runs in which a backup looks for its generations.
+const EARLIER_RUNS_MAX: usize = 200;
+
+impl LaunchContext<'_> {
+    /// Returns the variables of [`provenance`], except for those that the task sets itself.
+    pub(super) fn provenance_env(&self) -> impl Iterator<Item = (String, String)> {
+        let job = self.state.spec(self.run.spec);
+        let identity = self.state.tables().header.backups;
+        let backup = backup_of(self.spec);
+
+        // A plan or a verification runs as a copy of the job too.
+        let is_inspection = backup.is_some_and(|backup| backup.only.is_some());
+        let original = job.metadata.labels.get(Metadata::COPY_OF);
+
+        let has_dated_source = backup.is_some_and(|backup| self.has_dated_source(backup));
+        let variables = [
+            (provenance::CLUSTER, Some(identity.map(|it| format!("{:x}", it.id)).unwrap_or_default())),
+            (provenance::TRIAL_OF, original.filter(|_| !is_inspection).cloned()),
+            (provenance::VARIANT, variant(job, self.spec, self.run)),
+            (provenance::VARYING_ENV, self.varying_env()),
+            (provenance::GENERATIONS, backup.and_then(|_| self.own_generations(original))),
+            (provenance::DATA_DATE, has_dated_source.then(|| self.run.logical_date.rfc3339())),
+        ];
+
+        let is_free = |name: &str| self.spec.env.iter().all(|(own, _)| own != name);
+        variables
+            .into_iter()
+            .filter(move |(name, _)| is_free(name))
+            .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+    }
+
+    fn varying_env(&self) -> Option<String> {
+        let varies = |variable: &Variable| {
+            variable.identifies_run()
+                || variable.delivered_secret().is_some()
+                || variable.param() == Some(EVENTS_PARAM)
+                || matches!(variable, Variable::Output { .. } | Variable::NodeName)
+        };
+        let is_varying =
+            |template: &Template| template.variables().any(|it| varies(it) || self.depends_on(it, varies));
+
+        let varying = self.spec.env.iter().filter(|(_, template)| is_varying(template));
+        let names: Vec<&str> = varying.map(|(name, _)| name.as_str()).collect();
+        (!names.is_empty()).then(|| names.join(" "))
+    }
+
+    /// Returns `true` if a backup selects its files by the run's date, so that a late run reads the same ones.
+    fn has_dated_source(&self, backup: &Transfer) -> bool {
+        let is_date = |variable: &Variable| {
+            variable.is_window_variable()
+                || matches!(variable, Variable::RunLogicalDate | Variable::RunDate | Variable::Date(_))
+        };
+        let names_date = |template: &Template| template.variables().any(|it| self.depends_on(it, is_date));
+
+        let mut included = patterns(backup, "include").peekable();
+        names_date(&backup.from) || (included.peek().is_some() && included.all(names_date))
+    }
+
+    /// Returns the generations that this task has named in its outputs. A run's ID would prove nothing, because
+    /// clusters with the same schedule derive the same IDs.
+    fn own_generations(&self, original: Option<&String>) -> Option<String> {
+        // A trial restore has the records of the real cluster's runs.
+        if self.state.tables().header.backups.is_some_and(BackupSeries::is_trial) {
+            return Some(String::new());
+        }
+
+        let job = match original {
+            Some(name) => self.state.job_named(self.state.job(self.run.job).tenant, name)?,
+            None => self.run.job,
+        };
+        let all = (job, Timestamp(0), RunHandle(0))..=(job, Timestamp(u64::MAX), RunHandle(u64::MAX));
+        let newest = self.state.index.runs_of_job().range(all).rev().take(EARLIER_RUNS_MAX);
+        let names: Vec<&str> =
+            newest.filter_map(|(_, _, run)| self.generation_of(self.state.run(*run))).collect();
+
+        // The outputs of a compacted run are gone.
+        let summaries = self.state.index.summaries_of_job();
+        let first_summary = summaries.range((job, Timestamp(0), RunId(0))..).next();
+        let has_forgotten = first_summary.is_some_and(|(of, ..)| *of == job);
+        (!names.is_empty() || !has_forgotten).then(|| names.join(" "))
+    }
+
+    /// Returns the generation that this task has written in a run with the same variant.
+    fn generation_of(&self, run: &Run) -> Option<&str> {
+        let mut steps = run.step_handles().map(|step| self.state.step(step));
+        let step = steps.find(|step| self.state.task_spec(step).name == self.spec.name)?;
+        let task = self.state.task_spec(step);
+        backup_of(task)?;
+
+        let own = variant(self.state.spec(self.run.spec), self.spec, self.run);
+        if self.index >= step.size || variant(self.state.spec(run.spec), task, run) != own {
+            return None;
+        }
+
+        let outputs = self.state.tables().outputs().get(&step.task(self.index))?;
+        Some(outputs.inline.get("generation")?.last()?)
+    }
+}
+
+fn backup_of(task: &TaskSpec) -> Option<&Transfer> {
+    let ProgramSpec::Transfer(transfer) = &task.program else { return None };
+    transfer.options.get("backup")?.get("generations").map(|_| transfer)
+}
+
+fn patterns<'a>(transfer: &'a Transfer, option: &str) -> impl Iterator<Item = &'a Template> + use<'a> {
+    let list = transfer.options.get(option).and_then(OptionValue::as_list).unwrap_or_default();
+    list.iter().filter_map(OptionValue::as_text)
+}
+
+/// Identifies the parameters of a run that differ from their defaults and can choose the data of a task. A trigger's
+/// events differ in every run, so they do not count.
+fn variant(job: &JobSpec, task: &TaskSpec, run: &Run) -> Option<String> {
+    let given = run.params.as_ref()?;
+    let params = job.params.iter().filter(|it| it.name != EVENTS_PARAM && can_choose_data(task, &it.name));
+    let own: Values =
+        params.filter_map(|param| Some((param.name.clone(), param.override_in(given)?.clone()))).collect();
+    (!own.is_empty()).then(|| format!("{:016x}", hash::fingerprint(&own) >> 64))
+}
+
+/// Any command can read a parameter from its environment, and an upstream task may have written the source. A parameter
+/// of the destination does not count, because each of its values has a location of its own.
+fn can_choose_data(task: &TaskSpec, param: &str) -> bool {
+    let Some(backup) = backup_of(task) else { return true };
+    if backup.to.variables().any(|it| it.param() == Some(param)) {
+        return false;
+    }
+
+    let is_command = backup.from.to_string().starts_with("pipe:");
+
+    let selection =
+        [&backup.from].into_iter().chain(patterns(backup, "include")).chain(patterns(backup, "exclude"));
+    let mut variables = selection.flat_map(Template::variables);
+    is_command
+        || !task.after.is_empty()
+        || variables.any(|it| it.param() == Some(param) || it.is_task_value())
+}
