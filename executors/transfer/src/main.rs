@@ -19,7 +19,7 @@ use std::time::Duration;
 use berth_transfer::access::sdks;
 use berth_transfer::copy::{Plan, Summary};
 use berth_transfer::error::{Error, Kind};
-use berth_transfer::modes::backup::{Generation, Trailer};
+use berth_transfer::modes::backup::{Families, Generation, Trailer};
 use berth_transfer::modes::{Outcome, run};
 use berth_transfer::remote_job::{Finished, RemoteJob};
 use berth_transfer::report::Totals;
@@ -305,7 +305,8 @@ fn list(files: Entries<'_>) -> Result<u64, Error> {
 /// Prints one JSON line per backup generation.
 fn list_generations(generations: &[Generation]) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    generations.iter().try_for_each(|Generation { name, trailer, is_damaged, .. }| {
+    generations.iter().try_for_each(|generation| {
+        let Generation { name, trailer, is_damaged, .. } = generation;
         let Trailer { time_ms, files, bytes, complete, series, trial, .. } = trailer;
         let line = json!({
             "name": name,
@@ -315,6 +316,7 @@ fn list_generations(generations: &[Generation]) -> io::Result<()> {
             "complete": *complete && !is_damaged,
             "damaged": is_damaged,
             "series": series,
+            "full_series": Families(generations).name_of(generation),
             "trial": trial,
         });
         writeln!(out, "{line}")

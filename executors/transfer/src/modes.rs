@@ -191,10 +191,10 @@ fn list(spec: &TransferSpec) -> Result<Entries<'static>, Error> {
 
 /// Runs the transfer with a backup generation as its source.
 fn restore(spec: &TransferSpec, plan: plan::Plan, selector: &str) -> Result<Outcome, Error> {
-    let snapshot = backup::Snapshot::open(spec, selector)?;
+    let snapshot = backup::Snapshot::open(spec, selector, plan.work)?;
     let spec = snapshot.as_source_of(spec);
 
-    let mut outcome = start(&spec, plan)?;
+    let mut outcome = snapshot.restore(&spec, || start(&spec, plan))?;
     if let Outcome::Copied(summary) = &mut outcome {
         snapshot.report_lost_attributes(&spec)?;
         summary.generation = Some(snapshot.name().to_owned());

@@ -48,7 +48,7 @@ pub trait Overlay: Debug + Send + Sync {
     fn source_at(&self, location: &str) -> Option<Box<dyn Source>>;
 
     /// Returns `true` if these files may lack an entry only because a filter has left it out.
-    fn may_omit(&self, entry: &Entry, report: &Report) -> bool;
+    fn may_omit(&self, entry: &Entry) -> bool;
 }
 
 impl TransferSpec {

@@ -21,6 +21,11 @@ pub(crate) fn run_key() -> Option<String> {
     Some(format!("{}/{}", array_key()?, std::env::var("BERTH_TASK_INDEX").unwrap_or_default()))
 }
 
+/// Like [`run_key`], but also for `berth cp` in the script of a task.
+pub(crate) fn caller_key() -> Option<String> {
+    run_key().or_else(|| std::env::var(berth_transfer_spec::provenance::CALLER_RUN).ok())
+}
+
 /// Returns the key under which a database records that this task has committed. Retries share it, whereas each
 /// `rerun` (`berth run retry --from`) has its own, and therefore commits again.
 pub(crate) fn receipt_key(rerun: u64) -> Option<String> {

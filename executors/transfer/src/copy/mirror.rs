@@ -154,7 +154,7 @@ impl Transfer<'_> {
     /// Returns `true` for an entry that the backup which is being restored may have left out on purpose.
     pub(super) fn is_omitted_from_source(&self, entry: &Entry) -> bool {
         let Some(snapshot) = &self.spec.snapshot else { return false };
-        self.filter.matches_path(&entry.path) && snapshot.may_omit(entry, self.report)
+        self.filter.matches_path(&entry.path) && snapshot.may_omit(entry)
     }
 
     /// Returns the error for a deletion that the options do not allow.

@@ -16,19 +16,23 @@
 //! 3. Verify the objects, and publish the manifest. Its last line, the *trailer*, describes the generation.
 //! 4. Apply retention: delete old manifests, and *sweep* the objects that no remaining manifest names.
 
+use std::fmt::Display;
 use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
 
+use berth_transfer_spec::provenance;
 use jiff::Timestamp;
 
 use crate::copy::{Plan, Summary, Verification};
 use crate::error::{Error, Kind, Rejections};
+use crate::report::Report;
 use crate::spec::options::{Options, Verify};
 use crate::spec::{TransferSpec, location};
 use crate::store::Source;
 use crate::task;
 use crate::task::progress::Counts;
 use capture::{Capture, Tally};
-use expiry::{Ordinals, Policy};
+use expiry::{Decision, Ordinals, Policy};
 use format1::Origin;
 pub use generation::Generation;
 use generation::Selector;
@@ -37,12 +41,14 @@ pub(crate) use listing::files_of_generation;
 use listing::{Cursor, Selection};
 pub use manifest::Trailer;
 use manifest::{Manifest, SourceDirectory, Writer};
+pub use ownership::Families;
 use pieces::MAX_OBJECT_SIZE;
 use repository::Repository;
 pub use restore::Snapshot;
 use series::Scope;
 use verify::Depth;
 
+mod bookmark;
 mod capture;
 mod chunker;
 mod envelope;
@@ -56,6 +62,7 @@ mod listing;
 mod losses;
 mod manifest;
 mod owners;
+mod ownership;
 mod packer;
 mod parallel;
 mod pieces;
@@ -63,6 +70,7 @@ mod repository;
 mod restore;
 mod retention;
 mod series;
+mod variables;
 mod verify;
 
 /// Maximum number of files that a dry run names.
@@ -76,7 +84,7 @@ const MAX_PLANNED: u64 = 100;
 pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<Summary, Error> {
     let backup = Backup::new(spec)?;
     let selection = listing::select(spec, &*backup.source, counts)?;
-    backup.repository.create()?;
+    backup.repository.create(backup.was_closed)?;
     backup.repository.guard_against_format_1()?;
     if !backup.repository.is_encrypted() {
         // This is not in the report, where it would fail an `exact` backup.
@@ -129,8 +137,9 @@ pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
     let pieces = backup.repository.pieces()?;
 
     // Add the generation that a real run would write, to see which ones it would displace.
-    let generations = backup.origin.adopt(&backup.add_to(generations), &backup.trailer.scope, &spec.report);
-    let decision = expiry::decide(&generations, Policy::new(retain, &spec.options), &backup.name);
+    let generations = backup.add_to(generations);
+    let own = backup.own_among(&generations);
+    let decision = backup.decide(&own, Policy::new(retain, &spec.options));
     retention::report(spec, &backup.repository, &generations, &decision);
     let expired = decision.expired;
     let lines = expired.iter().map(|generation| format!("delete  generation {}", generation.name)).collect();
@@ -188,15 +197,12 @@ pub(crate) fn check(spec: &TransferSpec) -> Result<Verification, Error> {
     let selector = Selector::parse(spec.options.restore.as_deref().unwrap_or("latest"))?;
     let repository = Repository::open(spec, &spec.from)?;
     let generations = repository.generations_to_read(&selector, &spec.report)?;
-    let generation = selector.select(&generations, &spec.from)?;
+    let generation = selector.select(&generations, spec, &spec.from)?;
     task::progress::warn(&format!("checking generation {}", generation.name));
 
-    for caveat in selector.caveats(&generations, generation) {
-        spec.report.warn(caveat);
-    }
     let manifest = repository.manifest(generation)?;
     if !manifest.trailer.complete {
-        spec.report.warn(format_args!("generation {} is incomplete", manifest.name));
+        notify(&spec.report, format_args!("generation {} is incomplete", manifest.name))?;
     }
     check_objects(spec, &repository, &manifest)
 }
@@ -225,7 +231,7 @@ pub(crate) fn generations(spec: &TransferSpec) -> Result<Vec<Generation>, Error>
     }
 
     for generation in generations.iter().filter(|generation| generation.is_damaged) {
-        spec.report.warn(format_args!("the manifest of generation {} is damaged", generation.name));
+        notify(&spec.report, format_args!("the manifest of generation {} is damaged", generation.name))?;
     }
     Ok(generations)
 }
@@ -251,6 +257,8 @@ struct Backup<'a> {
     trailer: Trailer,
     /// Identifies the generations of format 1 that this backup continues.
     origin: Origin,
+    /// An earlier backup has closed the location's directories.
+    was_closed: bool,
 }
 
 impl<'a> Backup<'a> {
@@ -264,40 +272,40 @@ impl<'a> Backup<'a> {
         let started = Timestamp::now();
         let id = random_id();
 
+        // A source that names a date in the future cannot hold that day's data yet.
+        let source_date = date_in(provenance::DATA_DATE).filter(|date| *date <= started);
+        let time = source_date.unwrap_or(started);
+
         let mut trailer = Trailer {
+            time_ms: time.as_second() * 1000,
+            is_dated_by_source: source_date.is_some(),
+            run_date_ms: logical_date().map(Timestamp::as_millisecond),
             started_ns: started.as_nanosecond().try_into().unwrap_or(i64::MAX),
             sequence: last.unwrap_or(0).saturating_add(1),
             // A backup that was started from a shell is a run of its own.
             run: short_hash(&task::run_key().unwrap_or_else(|| id.clone())),
-            series: series::name(spec)?,
             tenant: series::tenant(),
-            trial: spec.options.backup_task.as_ref().is_some_and(|task| task.is_trial),
-            scope: Scope::new(spec, &*source, &earlier)?,
+            trial: series::is_trial(spec),
+            variables: series::variables(spec),
+            is_closed: true,
             root: source.private_root()?,
             directory: source.root()?.map(|root| SourceDirectory::of(&spec.report, root)),
             complete: true,
-            ..Trailer::default()
+            ..ownership::claim(spec, series::name(spec)?, &earlier)
         };
         series::ensure_owns(&trailer, &earlier, repository.location())?;
 
+        let own: Vec<Generation> = earlier.iter().filter(|it| trailer.owns(it)).cloned().collect();
+        trailer.scope = Scope::new(spec, &*source, &own)?;
         if let Some(root) = &mut trailer.root {
             owners::forget_temporary(&mut root.owner);
         }
 
-        let mut time = logical_date().unwrap_or(started);
-        if generation::is_future(time.as_millisecond(), &trailer) {
-            spec.report.warn(format_args!(
-                "the logical date {time} is in the future, so the generation has the current time"
-            ));
-            time = started;
-        }
-        trailer.time_ms = time.as_second() * 1000;
-
         let origin = Origin::of(spec, &*source)?;
         let name = generation::name(time, &id);
-        let mut backup = Backup { spec, source, repository, started, name, trailer, origin };
-        backup.warn_about_later(&earlier);
-        backup.trailer.ordinals = Ordinals::of(&backup.name, &backup.add_to(earlier));
+        let was_closed = earlier.iter().any(|it| it.trailer.is_closed);
+        let mut backup = Backup { spec, source, repository, started, name, trailer, origin, was_closed };
+        backup.trailer.ordinals = backup.ordinals(earlier);
         Ok(backup)
     }
 
@@ -309,29 +317,35 @@ impl<'a> Backup<'a> {
         generations
     }
 
-    /// Warns if an existing generation has a later date.
-    fn warn_about_later(&self, earlier: &[Generation]) {
-        let is_later = |Generation { trailer, .. }: &&Generation| {
-            trailer.complete
-                && !trailer.trial
-                && trailer.time_ms > self.trailer.time_ms
-                && !generation::is_future(trailer.time_ms, &self.trailer)
-        };
-        if let Some(later) = earlier.iter().rfind(is_later) {
-            let own = &self.name;
-            let later = &later.name;
-            self.spec.report.warn(format_args!(
-                "generation {own} is dated before {later}, so `restore: latest` does not select it, and it \
-                 expires first"
-            ));
-        }
+    fn owns(&self, generation: &Generation) -> bool {
+        generation.name == self.name || self.trailer.owns(generation)
+    }
+
+    /// Returns the ordinals that this backup's generation has after the `existing` ones.
+    fn ordinals(&self, mut existing: Vec<Generation>) -> Ordinals {
+        existing.retain(|it| self.owns(it));
+        Ordinals::of(&self.name, &self.add_to(existing))
+    }
+
+    /// Returns the generations to which this backup's retention applies, and reports the others.
+    fn own_among(&self, generations: &[Generation]) -> Vec<Generation> {
+        let of_source = self.origin.adopt(generations, &self.trailer.scope, &self.spec.report);
+        let (own, others): (Vec<_>, Vec<_>) = of_source.into_iter().partition(|it| self.owns(it));
+        ownership::report_others(&self.trailer, &others, &self.spec.report);
+        own
+    }
+
+    /// Decides which of its `own` generations this backup expires. A trial expires none.
+    fn decide<'b>(&self, own: &'b [Generation], policy: Policy) -> Decision<'b> {
+        if self.trailer.trial { Decision::default() } else { expiry::decide(own, policy, &self.name) }
     }
 
     /// Downloads the manifest that was last written for this source. Without one, all files are read.
     fn previous(&self, generations: &[Generation]) -> Result<Option<Manifest>, Error> {
-        let own = generations
-            .iter()
-            .filter(|it| !it.is_damaged && it.trailer.scope.source == self.trailer.scope.source);
+        let has_source = |other: &Trailer| {
+            other.scope.source == self.trailer.scope.source && self.trailer.may_share_cluster_with(other)
+        };
+        let own = generations.iter().filter(|it| !it.is_damaged && has_source(&it.trailer));
         let Some(last) = own.max_by_key(|it| (it.trailer.sequence, it.trailer.started_ns)) else {
             return Ok(None);
         };
@@ -365,9 +379,8 @@ impl<'a> Backup<'a> {
 
         let count = faults.count();
         let examples = faults.examples();
-        self.spec
-            .report
-            .warn(format_args!("missing or damaged objects were stored again ({count}): {examples}"));
+        let repaired = format!("missing or damaged objects were stored again ({count}): {examples}");
+        notify(&self.spec.report, repaired)?;
         let copied = manifest.trailer.files.min(tally.copied + repair.copied);
         Ok((manifest, Tally { copied, ..repair }))
     }
@@ -389,7 +402,7 @@ impl<'a> Backup<'a> {
         pieces.sync()?;
 
         // The backups that have finished meanwhile must not count toward this generation's age.
-        writer.set_ordinals(Ordinals::of(&self.name, &self.add_to(self.repository.generations()?)));
+        writer.set_ordinals(self.ordinals(self.repository.generations()?));
         let manifest = writer.finish(&self.name)?;
 
         // The source may have been unmounted or emptied after it was listed.
@@ -449,7 +462,21 @@ impl<'a> Backup<'a> {
 
 /// Returns the logical date of the run, unless the transfer was started from a shell.
 fn logical_date() -> Option<Timestamp> {
-    std::env::var("BERTH_LOGICAL_DATE").ok()?.parse().ok()
+    date_in("BERTH_LOGICAL_DATE")
+}
+
+fn date_in(variable: &str) -> Option<Timestamp> {
+    std::env::var(variable).ok()?.parse().ok()
+}
+
+/// Gives notice of something that leaves the result right, but that an `exact` transfer does not accept.
+fn notify(report: &Report, text: impl Display) -> Result<(), Error> {
+    if report.is_exact() {
+        return Err(Error::new(Kind::Rejected, format!("cannot make an exact copy: {text}")));
+    }
+
+    report.notice(text);
+    Ok(())
 }
 
 fn rejection(subject: &str, entries: &Rejections) -> Error {
@@ -464,6 +491,11 @@ fn workers(options: &Options) -> usize {
 
 fn as_directory(location: &str) -> String {
     if location.ends_with('/') { location.to_owned() } else { format!("{location}/") }
+}
+
+/// Returns the path of a location on a disk. That of any other location does not exist.
+fn local_path(location: &str) -> &Path {
+    Path::new(location.strip_prefix("file://").unwrap_or(location))
 }
 
 /// Returns 12 random hexadecimal digits.

@@ -5,8 +5,11 @@
 //! reading all of it and exiting successfully. If it fails, the chunk is redelivered with the same number.
 //! Delivery is at least once, and a restarted task sends all chunks again.
 
-use std::fs::File;
-use std::io::{Read, Write};
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::{Child, ChildStdin, Stdio};
 use std::time::Duration;
 
@@ -56,11 +59,17 @@ pub(crate) fn from<T>(
     let command = command(&spec.from).unwrap_or_default();
     let failed = |error| Error::from_disk("store the command's output", &error);
     let dir = privacy::temp_dir("berth-pipe-").map_err(failed)?;
-    let path = dir.path().join("output");
+
+    // Without an extension, table and index transfers recognize the row format by the content.
+    let name = if work.has_rows() { None } else { location::name_of(&spec.to) };
+    let path = dir.path().join(name.unwrap_or_else(|| "output".to_owned()));
     let file = File::create(&path).map_err(failed)?;
+    if matches!(work, Work::Backup(_)) {
+        unlink(&file, &path).map_err(failed)?;
+    }
 
     let mut shell = shell::with_pipefail(command);
-    shell.stdin(Stdio::null()).stdout(file);
+    shell.stdin(Stdio::null()).stdout(file.try_clone().map_err(failed)?);
     let mut child = shell::start(shell)?;
     if !succeeds(&mut child, command)? {
         return Err(Error::new(Kind::Failed, format!("`{command}` failed; nothing was copied")));
@@ -72,16 +81,18 @@ pub(crate) fn from<T>(
         return Err(Error::new(Kind::NotFound, format!("cannot copy the output of `{command}`: {cause}")));
     }
 
-    // Without an extension, table and index transfers recognize the row format by the content.
-    let name = if work.has_rows() { None } else { location::name_of(&spec.to) };
-    let name = name.unwrap_or_else(|| "output".to_owned());
-    let named = dir.path().join(name);
-    std::fs::rename(&path, &named).map_err(failed)?;
     next(&TransferSpec {
-        from: named.display().to_string(),
+        from: path.display().to_string(),
         staged_from: Some(spec.from.clone()),
         ..spec.clone()
     })
+}
+
+/// Replaces the name of an open file with a symlink that only this process can follow. If the process is killed, no
+/// plaintext of an encrypted backup remains.
+fn unlink(file: &File, path: &Path) -> io::Result<()> {
+    fs::remove_file(path)?;
+    symlink(format!("/proc/self/fd/{}", file.as_raw_fd()), path)
 }
 
 /// Sends all selected data to a command.
@@ -194,9 +205,6 @@ fn drains(stdin: &ChildStdin, child: &mut Child) -> Result<bool, Error> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-    use std::path::Path;
-
     use super::*;
     use crate::spec::options::Options;
 

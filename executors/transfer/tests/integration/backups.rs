@@ -8,8 +8,10 @@
 
 mod attributes;
 mod damage;
+mod dates;
 mod format;
 mod keys;
+mod ownership;
 mod policy;
 mod retention;
 mod sources;
@@ -21,6 +23,7 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
+use berth_transfer_spec::provenance::DATA_DATE;
 use serde_json::Value;
 
 use crate::support::{Run, Workspace, exit, wait_for};
@@ -132,8 +135,14 @@ impl Paused {
     }
 }
 
-/// Runs a spec as the run for a day in January 2026.
+/// Runs a spec as the run for a day in January 2026, with a source that names that day.
 fn run_on(workspace: &Workspace, day: u8, spec: &str) -> Result<Run> {
     let date = format!("2026-01-{day:02}T03:00:00Z");
-    Run::of(workspace.command(spec)?.env("BERTH_RUN_ID", &date).env("BERTH_LOGICAL_DATE", &date))
+    Run::of(
+        workspace
+            .command(spec)?
+            .env("BERTH_RUN_ID", &date)
+            .env("BERTH_LOGICAL_DATE", &date)
+            .env(DATA_DATE, &date),
+    )
 }

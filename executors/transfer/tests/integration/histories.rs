@@ -5,6 +5,7 @@
 //! `BERTH_TEST_SIZE=full` or `long` runs more seeds, and `BERTH_TEST_SEED` replays one.
 
 mod backups;
+mod clusters;
 mod files;
 mod rows;
 mod search;

@@ -60,8 +60,8 @@ pub(super) struct Tally {
 }
 
 enum Job {
-    /// An entry without content, or an unchanged file.
-    Known { record: Box<Record>, is_new: bool },
+    /// An entry without content, or an unchanged file. `recorded` are the properties that an unchanged object had.
+    Known { record: Box<Record>, is_new: bool, recorded: Option<Box<Properties>> },
     /// Reads the block of `file` with this number into `buffer`. All buffers are allocated by one thread, because
     /// the allocator keeps what each thread has needed at its peak.
     Read { file: Arc<File>, number: u64, buffer: Vec<u8> },
@@ -219,13 +219,14 @@ impl<'a> Capture<'a> {
 
     /// Returns the jobs that capture `entry`. `earlier` is its record in the previous generation.
     fn jobs(&self, earlier: Option<Record>, entry: Entry) -> Box<dyn Iterator<Item = Job>> {
-        let known =
-            |record, is_new| Box::new(std::iter::once(Job::Known { record: Box::new(record), is_new }));
+        let known = |record, is_new, recorded| {
+            Box::new(std::iter::once(Job::Known { record: Box::new(record), is_new, recorded }))
+        };
 
         if has_parent_step(&entry) {
             let reason =
                 format!("cannot back up {}: its path contains `..`, which no restore writes", entry.path);
-            return known(unreadable(&entry, reason), true);
+            return known(unreadable(&entry, reason), true, None);
         }
 
         // With `verify: read_back`, an unchanged version is not trusted, and every file with content is read
@@ -241,10 +242,12 @@ impl<'a> Capture<'a> {
             // An unchanged file keeps its recorded properties. Those of an object are fetched again by
             // `work`.
             Some(Record { entry: Entry { properties, .. }, content }) if is_known && !is_moved => {
-                let entry = if self.has_objects { entry } else { Entry { properties, ..entry } };
-                known(Record { entry, content }, false)
+                if self.has_objects && entry.is_file() {
+                    return known(Record { entry, content }, false, Some(Box::new(properties)));
+                }
+                known(Record { entry: Entry { properties, ..entry }, content }, false, None)
             }
-            _ if !entry.is_file() => known(Record::of(entry), true),
+            _ if !entry.is_file() => known(Record::of(entry), true, None),
             earlier => {
                 let earlier =
                     earlier.filter(|it| it.content.slice.is_some() && self.pieces.contains_all(&it.content));
@@ -260,12 +263,15 @@ impl<'a> Capture<'a> {
 
     fn work(&self, job: Job) -> Result<Output, Error> {
         match job {
-            Job::Known { mut record, is_new } => {
+            Job::Known { mut record, is_new, recorded } => {
                 // The tags and the tier of an object can change without its version.
-                if self.has_objects && record.entry.is_file() {
+                if let Some(recorded) = recorded {
                     match self.source.properties(&record.entry) {
                         Ok(Some(properties)) => record.entry.properties = properties,
-                        Ok(None) => self.report_change(&record.entry, "its properties may be incomplete"),
+                        Ok(None) => {
+                            record.entry.properties = *recorded;
+                            self.report_change(&record.entry, "its listed version was stored");
+                        }
                         Err(error) => *record = unreadable(&record.entry, reason_of(error)?),
                     }
                 }

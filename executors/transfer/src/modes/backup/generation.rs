@@ -3,9 +3,9 @@
 //! A *generation* is the result of one backup, and its `Trailer` holds its metadata. Three values in it
 //! matter here:
 //!
-//! - `time_ms` is the time that the generation is *dated*: the run's scheduled time, or else the backup's
-//!   start.
-//! - `finished_ms` is when the source had been *read*. For a delayed run, that can be much later.
+//! - `time_ms` is the time that the generation is *dated*: the backup's start, unless its source names the run's
+//!   date.
+//! - `finished_ms` is when the source had been *read*.
 //! - `sequence` orders backups by their start without relying on clocks.
 //!
 //! A generation is *incomplete* if some entry was unreadable, and *damaged* if its trailer cannot be read. A
@@ -16,8 +16,10 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
 
 use super::manifest::Trailer;
-use super::series;
+use super::notify;
+use super::ownership::Families;
 use crate::error::{Error, Kind};
+use crate::spec::TransferSpec;
 use crate::store::Entry;
 
 /// Number of generations that an error message offers as alternatives.
@@ -56,7 +58,7 @@ pub(super) fn time_of(name: &str) -> Option<Timestamp> {
 }
 
 /// Returns `true` if `time_ms` was in the future when the backup `observer` started.
-pub(super) fn is_future(time_ms: i64, observer: &Trailer) -> bool {
+fn is_future(time_ms: i64, observer: &Trailer) -> bool {
     let started_ms = observer.started_ns / 1_000_000;
     time_ms > started_ms + MAX_CLOCK_SKEW_MS
 }
@@ -84,10 +86,8 @@ pub(super) fn sort(generations: &mut [Generation]) {
 pub(super) enum Selector {
     Latest,
     Name(String),
-    /// The newest generation that is dated before this time, and if possible was also read before it.
+    /// The newest generation whose data is from before this time.
     Before(Timestamp),
-    /// The newest generation that is dated before this time, whenever it was read.
-    DatedBefore(Timestamp),
 }
 
 impl Selector {
@@ -106,83 +106,85 @@ impl Selector {
         })
     }
 
-    /// Returns `true` if the selector allows a generation, whatever its state.
+    /// Returns `true` if the selector allows a generation by its name or date.
     fn matches(&self, generation: &Generation) -> bool {
         match self {
             Selector::Latest => true,
             Selector::Name(name) => generation.name == *name,
-            Selector::Before(end) | Selector::DatedBefore(end) => {
-                generation.trailer.time_ms < end.as_millisecond()
-            }
+            Selector::Before(end) => generation.trailer.time_ms < end.as_millisecond(),
         }
     }
 
     /// Returns `true` if a generation may have data from after the selected time.
-    fn is_read_late(&self, generation: &Generation) -> bool {
-        matches!(self, Selector::Before(end) if generation.trailer.finished_ms >= end.as_millisecond())
+    fn is_read_late(&self, Generation { trailer, .. }: &Generation) -> bool {
+        let is_late = |end: &Timestamp| trailer.finished_ms >= end.as_millisecond();
+        !trailer.is_dated_by_source && matches!(self, Selector::Before(end) if is_late(end))
     }
 
-    /// Returns the ways in which `selected` may not be the generation that the user expects.
-    pub(super) fn caveats(&self, generations: &[Generation], selected: &Generation) -> Vec<String> {
-        let read_late = |Generation { name, trailer, .. }: &Generation| {
-            let time = Timestamp::from_millisecond(trailer.finished_ms).unwrap_or(Timestamp::MAX);
-            format!("generation {name} has data that was read after the requested time, until {time:.0}")
-        };
-
-        let mut caveats = Vec::new();
-        if self.is_read_late(selected) {
-            caveats.push(read_late(selected));
-        }
-
-        let newest = generations.iter().rfind(|other| self.matches(other) && !other.trailer.trial);
-        if let Some(newest) = newest.filter(|newest| newest.name != selected.name) {
-            let reason = if newest.trailer.complete {
-                read_late(newest)
-            } else {
-                format!("generation {} is newer but incomplete", newest.name)
-            };
-            caveats.push(format!("{reason}; restore it by its name"));
-        }
-
-        let is_ambiguous = !selected.is_damaged && !matches!(self, Selector::Name(_));
-        if is_ambiguous && selected.trailer.trial {
-            caveats.push(format!("generation {} is a trial's", selected.name));
-        }
-
-        let (other, difference) = match &selected.trailer.origin {
-            Some(origin) => (origin.find_alternative(generations), "from another source or host"),
-            None => (series::find_foreign(&selected.trailer.series, generations), "of another series"),
-        };
-        if is_ambiguous && let Some(other) = other {
-            caveats.push(format!("generation {} is {difference}; restore it by its name", other.name));
-        }
-        caveats
-    }
-
-    /// Selects the newest matching generation of a sorted list, and one that is a trial's, incomplete or read late
-    /// only if there is no other. A damaged one counts as complete, so that a restore fails instead of
-    /// returning older data.
+    /// Selects a generation of a sorted list. Unless it is named, that is the newest match in the series that `spec`
+    /// means, and an incomplete one only if there is no other. A damaged one counts as complete, so that a restore fails
+    /// instead of returning older data.
     pub(super) fn select<'a>(
         &self,
         generations: &'a [Generation],
+        spec: &TransferSpec,
         location: &str,
     ) -> Result<&'a Generation, Error> {
-        let matching = generations.iter().filter(|generation| self.matches(generation));
+        if let Selector::Name(_) = self {
+            let named = generations.iter().find(|it| self.matches(it));
+            return named.ok_or_else(|| no_match(generations, "no generation matches", location));
+        }
+
+        let mut matching = Families(generations).choose(spec.options.series.as_deref(), location)?;
+        let has_only_trials = matching.is_empty();
+        matching.retain(|it| self.matches(it));
+
         // Of several generations with the best rank, `max_by_key` returns the last, which is the newest.
-        let rank = |it: &&Generation| {
-            (!it.trailer.trial, it.trailer.complete || it.is_damaged, !self.is_read_late(it))
-        };
-        matching.max_by_key(rank).ok_or_else(|| {
-            let newest: Vec<&str> =
-                generations.iter().rev().take(MAX_SUGGESTED).map(|it| &*it.name).collect();
-            let reason = if newest.is_empty() {
-                "it has no generations; check the location".to_owned()
-            } else {
-                format!("no generation matches; the newest are {}", newest.join(", "))
+        let on_time = matching.iter().copied().filter(|it| !self.is_read_late(it));
+        let Some(selected) = on_time.max_by_key(|it| it.trailer.complete || it.is_damaged) else {
+            let cause = match matching.last() {
+                Some(late) => format!("{}, and is restored only by its name", describe_late(late)),
+                None if has_only_trials => "a trial's generation is restored only by its name".to_owned(),
+                None => "no generation matches".to_owned(),
             };
-            Error::new(Kind::NotFound, format!("cannot read a backup from {location}: {reason}"))
-        })
+            return Err(no_match(generations, &cause, location));
+        };
+
+        let origin = selected.trailer.origin.as_ref();
+        if let Some(other) = origin.and_then(|origin| origin.find_alternative(generations)) {
+            return Err(Error::invalid(format!(
+                "cannot choose a generation in {location}: generation {} is from another source or host than {}; name \
+                 the one that you mean",
+                other.name, selected.name
+            )));
+        }
+
+        if let Some(newest) = matching.last().filter(|newest| newest.name != selected.name) {
+            let reason = if newest.trailer.complete {
+                describe_late(newest)
+            } else {
+                format!("generation {} is newer but incomplete", newest.name)
+            };
+            notify(&spec.report, format_args!("{reason}; restore it by its name"))?;
+        }
+        Ok(selected)
     }
+}
+
+fn describe_late(Generation { name, trailer, .. }: &Generation) -> String {
+    let time = Timestamp::from_millisecond(trailer.finished_ms).unwrap_or(Timestamp::MAX);
+    format!("generation {name} has data that was read after the requested time, until {time:.0}")
+}
+
+/// Returns the error for a selection that has found nothing, with some generations to choose from.
+pub(super) fn no_match(generations: &[Generation], cause: &str, location: &str) -> Error {
+    let newest: Vec<&str> = generations.iter().rev().take(MAX_SUGGESTED).map(|it| &*it.name).collect();
+    let reason = if newest.is_empty() {
+        "it has no generations; check the location".to_owned()
+    } else {
+        format!("{cause}; the newest are {}", newest.join(", "))
+    };
+    Error::new(Kind::NotFound, format!("cannot read a backup from {location}: {reason}"))
 }
 
 /// Returns the end of the period that a time denotes, from a year down to a second. The default offset is UTC.

@@ -11,14 +11,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use berth_transfer_spec::selection;
 use jiff::Timestamp;
 
+use super::bookmark::is_bookmark;
 use super::manifest::{Manifest, Record};
 use super::owners;
 use crate::error::{Error, Kind};
-use crate::report::Report;
 use crate::spec::filter::Filter;
 use crate::spec::options::Options;
 use crate::spec::{TransferSpec, location};
-use crate::store::sort::Sorter;
+use crate::store::sort::{self, Sorter};
 use crate::store::{Entries, Entry, EntryKind, Source};
 use crate::task::progress::{self, Counts};
 
@@ -109,7 +109,7 @@ pub(crate) fn files_of_generation(spec: &TransferSpec) -> Result<Entries<'static
     files.finish()
 }
 
-/// Fails if the filters of a restore match nothing in a generation that has files, and warns of each `include`
+/// Fails if the filters of a restore match nothing in a generation that has files, and reports each `include`
 /// pattern that matches nothing. It looks at the files of all shards, because one shard may well have none.
 pub(super) fn ensure_matches(spec: &TransferSpec, manifest: &Manifest) -> Result<(), Error> {
     let Options { include, exclude, allow_empty, .. } = &spec.options;
@@ -142,7 +142,7 @@ pub(super) fn ensure_matches(spec: &TransferSpec, manifest: &Manifest) -> Result
         return Err(Error::new(Kind::NotFound, message));
     }
     for (pattern, _) in unmatched {
-        spec.report.warn(format_args!("`{pattern}` matches nothing in generation {name}"));
+        super::notify(&spec.report, format_args!("`{pattern}` matches nothing in generation {name}"))?;
     }
     Ok(())
 }
@@ -152,25 +152,42 @@ pub(super) fn ensure_matches(spec: &TransferSpec, manifest: &Manifest) -> Result
 pub(super) struct Omissions(Filter);
 
 impl Omissions {
-    pub(super) fn of(manifest: &Manifest) -> Result<Omissions, Error> {
-        manifest.trailer.scope.filter(Timestamp::now()).map(Omissions)
+    pub(super) fn of(Manifest { trailer, .. }: &Manifest) -> Result<Omissions, Error> {
+        let started = Timestamp::from_nanosecond(trailer.started_ns.into()).unwrap_or_default();
+        trailer.scope.filter(started).map(Omissions)
     }
 
     /// Returns `true` if the backup may have left out an entry of the destination.
-    pub(super) fn may_contain(&self, entry: &Entry, report: &Report) -> bool {
+    pub(super) fn may_contain(&self, entry: &Entry) -> bool {
         let Omissions(filter) = self;
-        if !filter.matches_path(&entry.path) {
-            return true;
+        filter.has_limits() || !filter.matches_path(&entry.path)
+    }
+
+    /// Fails if a mirror cannot tell whether to delete a file: one that the generation lacks, and that is within the
+    /// backup's size and age limits at the destination, but need not have been at the source.
+    pub(super) fn ensure_decidable(&self, spec: &TransferSpec, manifest: &Manifest) -> Result<(), Error> {
+        let Omissions(backed_up) = self;
+        if spec.options.mirror.is_none() || !backed_up.has_limits() {
+            return Ok(());
         }
 
-        // The destination's size and time say nothing about those that the source had at the time.
-        if filter.has_limits() && !entry.is_dir() {
-            report.warn(
-                "`mirror` deletes nothing, because the backup's size or age limits may have left out any file that \
-                 the generation lacks",
-            );
+        let restored = Filter::new(&spec.options)?;
+        let sink = location::open(spec)?.sink;
+        let mut cursor = Cursor::new(Some(manifest));
+        for found in sort::sorted(sink.list(restored.prune()))? {
+            let found = found?;
+            let is_selected =
+                is_counted(&found) && !is_bookmark(&found) && restored.matches_path(&found.path);
+            if is_selected && backed_up.matches(&found)? && cursor.seek(&found)?.is_none() {
+                let message = format!(
+                    "cannot mirror generation {}: it lacks {}, which the backup's size or age limits may have left \
+                     out; delete or exclude such files, or restore without `mirror`",
+                    manifest.name, found.path
+                );
+                return Err(Error::new(Kind::Conflict, message));
+            }
         }
-        filter.has_limits()
+        Ok(())
     }
 }
 

@@ -73,9 +73,15 @@ impl Format {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename = "trailer")]
 pub struct Trailer {
-    /// The logical date of the run, or else the start of the backup, in whole seconds.
+    /// The start of the backup, or else the date that its source names, in whole seconds.
     #[serde(rename = "time_ms")]
     pub time_ms: i64,
+    /// True if `time_ms` is the date that the source names, which its data has whenever it was read.
+    #[serde(rename = "dated_by_source", default, skip_serializing_if = "is_default")]
+    pub(super) is_dated_by_source: bool,
+    /// The logical date of the run. A manifest without it has that in `time_ms`, if a run has written it.
+    #[serde(rename = "run_date_ms", skip_serializing_if = "Option::is_none")]
+    pub(super) run_date_ms: Option<i64>,
     /// The start of the backup.
     #[serde(rename = "started_ns")]
     pub(super) started_ns: i64,
@@ -91,6 +97,24 @@ pub struct Trailer {
     /// The name that all generations of a location share.
     #[serde(rename = "series")]
     pub series: String,
+    /// The identity of the cluster whose task has made the backup. It is empty if that had none yet.
+    #[serde(rename = "cluster", skip_serializing_if = "Option::is_none")]
+    pub(super) cluster: Option<String>,
+    /// A hash of the run's own parameters, if any of them may have chosen the data.
+    #[serde(rename = "variant", skip_serializing_if = "Option::is_none")]
+    pub(super) variant: Option<String>,
+    /// The digest of the variables that a command uses, unless the user has named the series.
+    #[serde(rename = "variables", skip_serializing_if = "Option::is_none")]
+    pub(super) variables: Option<String>,
+    /// The generations without a cluster that this one's cluster has shown to be its own.
+    #[serde(rename = "adopted", default, skip_serializing_if = "is_default")]
+    pub(super) adopted: Vec<String>,
+    /// True if a restore takes the earlier generations without a cluster for predecessors of this one.
+    #[serde(rename = "continues", default, skip_serializing_if = "is_default")]
+    pub(super) continues: bool,
+    /// True if the backup, or an earlier one, has closed the location's directories to other users.
+    #[serde(rename = "closed", default, skip_serializing_if = "is_default")]
+    pub(super) is_closed: bool,
     /// Set in format 1, which has no series and no scope.
     #[serde(skip)]
     pub(super) origin: Option<Origin>,

@@ -16,6 +16,11 @@ fn is_temporary(owner: &Owner) -> bool {
     is_own(owner.uid) || is_own(owner.gid)
 }
 
+/// Returns `true` for the group of a run, which on an ID-mapped mount is that of its tenant.
+pub(super) fn is_group_of_run(gid: u32) -> bool {
+    RUN_IDS.contains(&gid)
+}
+
 /// Forgets an owner that is temporary, and returns whether it was.
 pub(super) fn forget_temporary(owner: &mut Option<Owner>) -> bool {
     owner.take_if(|owner| is_temporary(owner)).is_some()

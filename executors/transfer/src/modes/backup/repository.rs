@@ -4,8 +4,9 @@
 //! needs no configuration file that two first backups could both write.
 
 use std::collections::HashMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use jiff::Timestamp;
@@ -16,7 +17,7 @@ use super::keys::Keys;
 use super::manifest::{Format, Manifest, Trailer, damaged, temp_error, temp_file};
 use super::parallel::map_in_order;
 use super::pieces::Pieces;
-use super::{envelope, format1};
+use super::{envelope, format1, owners};
 use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::TransferSpec;
@@ -35,9 +36,8 @@ const PLAIN_EXTENSION: &str = "ndjson.zst";
 const ENCRYPTED_SUFFIX: &str = ".enc";
 /// Maximum number of manifests that are checked at once. Each needs several megabytes.
 const MAX_CHECKS: usize = 4;
-/// The mode of the three directories on a disk, before the umask. They hold private files, but the runs of a
-/// tenant have only their group in common.
-const DIRECTORY_MODE: u32 = 0o770;
+/// The mode of the three directories if their group is that of a tenant, whose tasks may run as different users.
+const TENANT_DIR: u32 = 0o770;
 
 /// A backup location.
 #[derive(Debug)]
@@ -85,18 +85,41 @@ impl Repository {
         &self.spec.from
     }
 
-    /// Creates the directories, if the store has any.
-    pub(super) fn create(&self) -> Result<(), Error> {
+    /// Creates the directories, if the store has any. They hold private files, so they are closed to other users. That
+    /// happens only once, unless they are missing, so that their owner can open them to someone.
+    pub(super) fn create(&self, was_closed: bool) -> Result<(), Error> {
         let sink = location::open(&self.spec)?.sink;
         if !sink.capabilities().directories {
             return Ok(());
         }
 
-        for name in [OBJECTS, GENERATIONS, LEASES] {
-            let entry = Entry::at(name.as_bytes().to_vec());
-            sink.create(&Entry { kind: EntryKind::Directory, mode: Some(DIRECTORY_MODE), ..entry })?;
+        for directory in [OBJECTS, GENERATIONS, LEASES] {
+            let named = Entry::at(directory.as_bytes().to_vec());
+            let private = Entry { kind: EntryKind::Directory, mode: Some(privacy::PRIVATE_DIR), ..named };
+            sink.create(&private)?;
+            if was_closed {
+                continue;
+            }
+
+            // The file system may have no modes, or the directory another owner.
+            let mode = if self.has_group_of_tenant(directory) { Some(TENANT_DIR) } else { private.mode };
+            match sink.finish_directory(&Entry { mode, ..private }) {
+                Err(error) if super::retention::is_refusal(&error) || error.kind == Kind::Disk => {
+                    progress::warn(&format!(
+                        "cannot close {}{directory} to other users: {error}",
+                        self.location()
+                    ));
+                }
+                closed => closed?,
+            }
         }
         Ok(())
+    }
+
+    /// Returns `true` if a directory is on a disk, and has the group that stands for this task's tenant.
+    fn has_group_of_tenant(&self, directory: &str) -> bool {
+        let found = fs::metadata(super::local_path(self.location()).join(directory));
+        found.is_ok_and(|found| owners::is_group_of_run(found.gid()))
     }
 
     /// Writes the [guard](format1::GUARD), if the location has a manifest of format 1.

@@ -8,19 +8,21 @@
 
 use std::sync::Arc;
 
+use berth_transfer_spec::plan::Work;
 use jiff::Timestamp;
 
+use super::bookmark::{Bookmark, is_bookmark};
 use super::extents::{self, Reader};
-use super::generation::Selector;
+use super::generation::{Generation, Selector};
 use super::listing::{self, Omissions};
 use super::manifest::{Manifest, Record, SourceDirectory};
 use super::repository::Repository;
 use crate::error::{Error, Kind};
-use crate::report::Report;
-use crate::spec::options::Options;
-use crate::spec::{Overlay, TransferSpec};
+use crate::spec::filter::Filter;
+use crate::spec::options::{Mode, Options};
+use crate::spec::{Overlay, TransferSpec, location};
 use crate::store::{Entries, Entry, EntryKind, PrivateRoot, Prune, Source};
-use crate::task::progress;
+use crate::task::{self, progress};
 
 /// The share of the memory limit for each worker. It holds a part of a file and an object in several forms, which
 /// takes less than half of this. The rest is for the listings and the cached bundles.
@@ -35,22 +37,30 @@ const MEMORY_PER_WORKER: u64 = 48 << 20;
 pub struct Snapshot {
     location: String,
     opened: Timestamp,
+    is_named: bool,
+    /// Set if this process restores files to a directory.
+    bookmark: Option<Arc<Bookmark>>,
     manifest: Arc<Manifest>,
     omissions: Arc<Omissions>,
     reader: Arc<Reader>,
 }
 
 impl Snapshot {
-    /// Opens the generation of `spec.from` that `selector`, the value of `restore`, denotes.
-    pub(crate) fn open(spec: &TransferSpec, selector: &str) -> Result<Snapshot, Error> {
+    /// Opens the generation of `spec.from` that `selector`, the value of `restore`, denotes. If an earlier attempt has
+    /// begun to restore files, it is that attempt's generation.
+    pub(crate) fn open(spec: &TransferSpec, selector: &str, work: Work) -> Result<Snapshot, Error> {
+        let is_first_shard = spec.options.shard.is_none_or(|shard| shard.index == 0);
+        let copies_files = work == Work::Files && spec.options.mode == Mode::Copy;
+        let bookmark = (copies_files && is_first_shard).then(|| Arc::new(Bookmark::of(spec, selector)));
+
         let selector = Selector::parse(selector)?;
         let repository = Repository::open(spec, &spec.from)?;
         let generations = repository.generations_to_read(&selector, &spec.report)?;
-        let generation = selector.select(&generations, &spec.from)?;
+        let generation = match find_begun(spec, bookmark.as_deref(), &generations)? {
+            Some(begun) => begun,
+            None => selector.select(&generations, spec, &spec.from)?,
+        };
 
-        for caveat in selector.caveats(&generations, generation) {
-            spec.report.warn(format_args!("{caveat}"));
-        }
         progress::note(&format!("from generation {}", generation.name));
         if !repository.is_encrypted() {
             // This is not in the report, where it would fail an `exact` restore.
@@ -63,6 +73,8 @@ impl Snapshot {
         Ok(Snapshot {
             location: repository.location().to_owned(),
             opened: Timestamp::now(),
+            is_named: matches!(selector, Selector::Name(_)),
+            bookmark,
             omissions: Arc::new(Omissions::of(&manifest)?),
             manifest: Arc::new(manifest),
             reader: Arc::new(Reader::new(repository.pieces()?, spec.options.memory)),
@@ -86,10 +98,70 @@ impl Snapshot {
         }
     }
 
+    /// Runs `restore`, which transfers this generation as `spec` says, and keeps its later attempts on that generation.
+    pub(crate) fn restore<T>(
+        &self,
+        spec: &TransferSpec,
+        restore: impl FnOnce() -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.omissions.ensure_decidable(spec, &self.manifest)?;
+        let Some(bookmark) = &self.bookmark else { return restore() };
+
+        location::ensure_separate(spec, &Filter::new(&spec.options)?.prune())?;
+        let sink = location::open(spec)?.sink;
+        if !self.is_named {
+            bookmark.write(&*sink, self.name())?;
+        }
+
+        // A user who repeats a command after such an error has changed something, and so starts another restore.
+        let result = restore();
+        let is_final = |error: &Error| {
+            task::caller_key().is_none()
+                && matches!(error.kind, Kind::Rejected | Kind::Invalid | Kind::NotFound | Kind::Conflict)
+        };
+        if result.as_ref().err().is_none_or(is_final)
+            && let Err(error) = bookmark.remove(&*sink)
+        {
+            let path = bookmark.location();
+            spec.report
+                .notice(format_args!("delete {path}, or the same restore selects this generation: {error}"));
+        }
+        result
+    }
+
     /// Lists the destination after a restore, and reports the attributes that it did not take.
     pub(crate) fn report_lost_attributes(&self, spec: &TransferSpec) -> Result<(), Error> {
         super::losses::report(spec, &self.manifest)
     }
+}
+
+/// Returns the generation that an earlier attempt has begun to restore, if any.
+fn find_begun<'a>(
+    spec: &TransferSpec,
+    bookmark: Option<&Bookmark>,
+    generations: &'a [Generation],
+) -> Result<Option<&'a Generation>, Error> {
+    let Some(bookmark) = bookmark else { return Ok(None) };
+    let Some(name) = bookmark.read()? else { return Ok(None) };
+
+    let begun = generations.iter().find(|generation| generation.name == name);
+    if begun.is_some() {
+        if generations.last().is_some_and(|newest| newest.name != name) {
+            spec.report.notice(format_args!("this continues the interrupted restore of generation {name}"));
+        }
+        return Ok(begun);
+    }
+
+    // A mirror deletes what the other generation has left.
+    if spec.options.mirror.is_some() {
+        return Ok(None);
+    }
+    let message = format!(
+        "cannot continue the interrupted restore of generation {name}: it has expired, and another would be mixed with \
+         its files; restore into an empty directory or with `mirror`, or accept that by deleting {}",
+        bookmark.location()
+    );
+    Err(Error::new(Kind::NotFound, message))
 }
 
 impl Overlay for Snapshot {
@@ -97,8 +169,8 @@ impl Overlay for Snapshot {
         if self.location == location { Some(Box::new(self.clone())) } else { None }
     }
 
-    fn may_omit(&self, entry: &Entry, report: &Report) -> bool {
-        self.omissions.may_contain(entry, report)
+    fn may_omit(&self, entry: &Entry) -> bool {
+        is_bookmark(entry) || self.omissions.may_contain(entry)
     }
 }
 

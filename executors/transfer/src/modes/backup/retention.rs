@@ -1,6 +1,6 @@
 //! Deletes expired generations, and then the objects that no generation names, by mark and sweep.
 
-use super::expiry::{self, Decision, Policy};
+use super::expiry::{Decision, Policy};
 use super::generation::Generation;
 use super::lease::{Lease, Purpose};
 use super::parallel::map_in_order;
@@ -12,15 +12,15 @@ use crate::spec::TransferSpec;
 /// Applies retention after a backup has written its generation. `released` is the result of deleting the
 /// backup's lease. Returns the number of deleted generations.
 ///
-/// Nothing that this reports fails an `exact` backup, because the generation is as it should be.
+/// Generations that stay longer do not fail an `exact` backup, because its own is as it should be.
 pub(super) fn apply(backup: &Backup<'_>, policy: Policy, released: Result<(), Error>) -> Result<u64, Error> {
-    let Backup { spec, repository, name: own, origin, .. } = backup;
+    let Backup { spec, repository, name: own, .. } = backup;
     let skip = |cause: &Error| spec.report.notice(format_args!("retention was skipped: {cause}"));
 
     let generations = repository.generations()?;
     let Some(written) = generations.iter().find(|generation| generation.name == *own) else {
         let cause = "a concurrent backup with a later time has already deleted it";
-        spec.report.warn(format_args!("generation {own} is not retained: {cause}"));
+        super::notify(&spec.report, format_args!("generation {own} is not retained: {cause}"))?;
         return Ok(0);
     };
     if written.is_damaged {
@@ -34,8 +34,8 @@ pub(super) fn apply(backup: &Backup<'_>, policy: Policy, released: Result<(), Er
         return Ok(0);
     }
 
-    let adopted = origin.adopt(&generations, &written.trailer.scope, &spec.report);
-    let decision = expiry::decide(&adopted, policy, own);
+    let owned = backup.own_among(&generations);
+    let decision = backup.decide(&owned, policy);
     report(spec, repository, &generations, &decision);
 
     if let Err(cause) = series::ensure_owns(&written.trailer, &generations, repository.location()) {
@@ -109,7 +109,7 @@ pub(super) fn report(
 
 /// Returns `true` for the errors with which stores refuse a deletion: for lack of permission, or because of a
 /// rule that makes objects immutable.
-fn is_refusal(error: &Error) -> bool {
+pub(super) fn is_refusal(error: &Error) -> bool {
     matches!(error.kind, Kind::AccessDenied | Kind::Conflict | Kind::Rejected)
 }
 

@@ -1,7 +1,7 @@
 //! Which backups belong together, and what each of them has selected (`docs/design/transfers.md#series`).
 //!
-//! A *series* is a name that all generations of a location share, so that two unrelated backups never expire
-//! each other's generations. A generation's [`Scope`] describes the files that its backup selected. It may
+//! A *series* has a name that all generations of a location share, so that two unrelated backups never expire
+//! each other's generations. [`super::ownership`] tells apart those with the same name. A generation's [`Scope`] describes the files that its backup selected. It may
 //! change within a series, and retention then treats the last generation of the earlier scope specially.
 //!
 //! Nothing is guessed from the look of a path. The servers say which parts of a job's source and patterns differ
@@ -13,14 +13,16 @@ use std::time::Duration;
 
 use berth_transfer_spec::document::BackupTask;
 use berth_transfer_spec::selection::Selection;
-use berth_transfer_spec::{Store, secrets};
+use berth_transfer_spec::{Store, provenance, secrets};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::generation::Generation;
 use super::manifest::Trailer;
 use super::short_hash;
+use super::variables::Variables;
 use crate::error::{Error, Kind};
+use crate::modes::pipe;
 use crate::spec::filter::Filter;
 use crate::spec::options::Limits;
 use crate::spec::{TransferSpec, location};
@@ -55,7 +57,7 @@ pub(super) fn name(spec: &TransferSpec) -> Result<String, Error> {
 
     // A job may run on any node.
     if task::run_key().is_some() {
-        let job = task.map_or_else(|| variable("BERTH_JOB"), |task| task.job.clone());
+        let job = task.map_or_else(job_name, |task| task.job.clone());
         let source = short_hash(&task.map_or_else(|| written_source(spec), |task| normalize(&task.from)));
         return Ok(format!("{}/{job}/{}/{source}", variable("BERTH_TENANT"), variable("BERTH_TASK")));
     }
@@ -65,6 +67,22 @@ pub(super) fn name(spec: &TransferSpec) -> Result<String, Error> {
         Some(place) => format!("{place}/{source}"),
         None => source,
     })
+}
+
+/// Returns the name of the job, which for a trial is that of the deployed one.
+fn job_name() -> String {
+    env::var(provenance::TRIAL_OF).unwrap_or_else(|_| variable("BERTH_JOB"))
+}
+
+pub(super) fn is_trial(spec: &TransferSpec) -> bool {
+    spec.options.backup_task.as_ref().is_some_and(|task| task.is_trial)
+        || env::var_os(provenance::TRIAL_OF).is_some()
+}
+
+/// Returns the digest of the variables that choose a command's data. Naming the series says that they do not.
+pub(super) fn variables(spec: &TransferSpec) -> Option<String> {
+    let command = pipe::command(spec.staged_from.as_ref()?)?;
+    spec.options.series.is_none().then(|| Variables::of(command).digest())
 }
 
 /// Returns the tenant whose task makes this backup, if a task does.
@@ -86,8 +104,10 @@ pub(super) fn ensure_owns(own: &Trailer, generations: &[Generation], location: &
         }
     }
 
+    let Some(foreign) = find_foreign(&own.series, generations) else {
+        return ensure_same_variables(own, generations, location);
+    };
     let own = &own.series;
-    let Some(foreign) = find_foreign(own, generations) else { return Ok(()) };
     let other = &foreign.trailer.series;
 
     let cause = if find_foreign(other, generations).is_some() {
@@ -107,8 +127,24 @@ pub(super) fn ensure_owns(own: &Trailer, generations: &[Generation], location: &
     Err(Error::new(Kind::Invalid, format!("cannot back up to {location}: {cause}")))
 }
 
+/// Fails if a command's variables differ from those of its last backup with the same cluster and parameters.
+fn ensure_same_variables(own: &Trailer, generations: &[Generation], location: &str) -> Result<(), Error> {
+    let last = generations.iter().rfind(|it| claims_location(it) && own.has_owner_of(&it.trailer));
+    let digests = own.variables.as_ref().zip(last.and_then(|last| last.trailer.variables.as_ref()));
+    if own.trial || digests.is_none_or(|(ours, theirs)| ours == theirs) {
+        return Ok(());
+    }
+
+    let series = &own.series;
+    Err(Error::invalid(format!(
+        "cannot back up to {location}: the environment variables that the command uses, such as those that it names \
+         or PGDATABASE, differ from those of the last backup, so it may print other data; use another location. If \
+         it is the same data, continue the series with `backup: {{ series: \"{series}\" }}` or `--series '{series}'`"
+    )))
+}
+
 /// Returns the newest generation that is known to be of another series than `own`.
-pub(super) fn find_foreign<'a>(own: &str, generations: &'a [Generation]) -> Option<&'a Generation> {
+fn find_foreign<'a>(own: &str, generations: &'a [Generation]) -> Option<&'a Generation> {
     generations.iter().rfind(|it| claims_location(it) && it.trailer.series != own)
 }
 
@@ -342,7 +378,7 @@ fn shell_place(spec: &TransferSpec) -> Result<Option<String>, Error> {
     }
 
     if is_in_task() || path_in_run_dir(spec).is_some() {
-        return Ok(Some(["BERTH_TENANT", "BERTH_JOB", "BERTH_TASK"].map(variable).join("/")));
+        return Ok(Some([variable("BERTH_TENANT"), job_name(), variable("BERTH_TASK")].join("/")));
     }
     host_name()
 }
@@ -357,7 +393,7 @@ fn host_name() -> Result<Option<String>, Error> {
 
 fn local_path(spec: &TransferSpec) -> Option<&Path> {
     let is_local = spec.staged_from.is_none() && Store::of(&spec.from) == Some(Store::Disk);
-    is_local.then(|| Path::new(spec.from.strip_prefix("file://").unwrap_or(&spec.from)))
+    is_local.then(|| super::local_path(&spec.from))
 }
 
 /// Returns the source's path within the run's directory, if it is there. The servers stage their backups in such a

@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::ToSpan as _;
-
 use super::capture::report_omission;
 use super::chunker::Zeros;
-use super::generation::{Generation, Selector};
+use super::generation::{self, Generation, Selector};
 use super::keys::Keys;
 use super::listing::{Cursor, Selection};
-use super::manifest::{Manifest, Record, Slice, buffer_of};
+use super::manifest::{Manifest, Record, Slice, Trailer, buffer_of};
+use super::ownership;
 use super::parallel::map_in_order;
 use super::pieces::{Digest, Piece, Pieces};
 use crate::error::{Error, Kind, Origin, Rejections};
@@ -46,8 +45,10 @@ pub(super) fn select<'a>(
     generations: &'a [Generation],
 ) -> Result<&'a Generation, Error> {
     let Some(data_version) = &spec.options.data_version else {
-        let end = super::logical_date().and_then(|date| date.checked_add(1.millisecond()).ok());
-        return end.map_or(Selector::Latest, Selector::DatedBefore).select(generations, &spec.to);
+        return match super::logical_date() {
+            Some(date) => select_for_run(spec, generations, date.as_millisecond()),
+            None => Selector::Latest.select(generations, spec, &spec.to),
+        };
     };
 
     let found = generations.iter().rfind(|generation| generation.trailer.sha256.to_string() == *data_version);
@@ -55,6 +56,24 @@ pub(super) fn select<'a>(
         let cause = "the generation of that run has been deleted or damaged; verify a later run";
         Error::new(Kind::NotFound, format!("cannot verify the backup in {}: {cause}", spec.to))
     })
+}
+
+/// Selects the generation of this cluster's run with a logical date, or else of the last run before it.
+fn select_for_run<'a>(
+    spec: &TransferSpec,
+    generations: &'a [Generation],
+    date_ms: i64,
+) -> Result<&'a Generation, Error> {
+    let own = ownership::of_this_task();
+    let is_own = |other: &Trailer| {
+        own.may_share_cluster_with(other) && (other.cluster.is_none() || other.variant == own.variant)
+    };
+    let run_date = |it: &Generation| it.trailer.run_date_ms.unwrap_or(it.trailer.time_ms);
+
+    let earlier = generations.iter().filter(|it| is_own(&it.trailer) && run_date(it) <= date_ms);
+    let found =
+        earlier.max_by_key(|it| (!it.trailer.trial, it.trailer.complete || it.is_damaged, run_date(it)));
+    found.ok_or_else(|| generation::no_match(generations, "no generation is of that run", &spec.to))
 }
 
 /// A file whose content is expected in a bundle.

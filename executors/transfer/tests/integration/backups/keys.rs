@@ -202,3 +202,18 @@ fn decrypted_manifest_has_no_name_that_could_outlive_the_restore() -> Result<()>
     ensure!(workspace.read("named")?.is_empty());
     Ok(())
 }
+
+#[test]
+fn killed_backup_leaves_no_plaintext_of_its_command() -> Result<()> {
+    let workspace = source("mkdir ../tmp")?;
+    let spec = keyed(&workspace, "from pipe:echo top secret\nto bk/\ngenerations 1\n")?;
+
+    // The backup waits for this sweep once it has the command's output.
+    workspace.write("bk/leases/sweep.elsewhere.1.0", "\n")?;
+    let backup = super::Background(workspace.command(&spec)?.env("TMPDIR", workspace.path("tmp")).spawn()?);
+    crate::support::wait_for("the backup's lease", || workspace.sh("ls bk/leases/backup.*").ok())?;
+    drop(backup);
+
+    ensure!(workspace.sh("find tmp -type f")?.is_empty());
+    Ok(())
+}

@@ -22,7 +22,7 @@ fn run_with(workspace: &Workspace, variables: &[(&str, &str)], spec: &str) -> Re
 /// Runs a spec as the run of the job `acme/nightly` for a date, with some of its variables replaced.
 fn run_job(workspace: &Workspace, date: &str, changes: &[(&str, &str)], spec: &str) -> Result<Run> {
     let time = format!("{date}T03:00:00Z");
-    let run = [("BERTH_RUN_ID", date), ("BERTH_LOGICAL_DATE", &time), ("BERTH_NODE", "n1")];
+    let run = [("BERTH_RUN_ID", date), ("BERTH_TASK_DATA_DATE", &time), ("BERTH_NODE", "n1")];
     let task = [("BERTH_TENANT", "acme"), ("BERTH_JOB", "nightly"), ("BERTH_TASK", "files")];
     run_with(workspace, &[&run[..], &task, changes].concat(), spec)
 }
@@ -284,7 +284,8 @@ fn location_with_two_series_names_the_manifest_to_delete() -> Result<()> {
         workspace.sh("cp other/generations/* bk/generations/; cd other; printf %s generations/*")?;
 
     workspace.run(&own)?.expect(exit::INVALID, &foreign)?;
-    workspace.run(RESTORE)?.expect(exit::OK, "is of another series")?;
+    workspace.run(RESTORE)?.expect(exit::INVALID, "several series")?;
+    workspace.run(&format!("{RESTORE}series one"))?.expect(exit::OK, "")?;
     workspace.sh(&format!("rm bk/{foreign}"))?;
     workspace.run(&own)?.expect(exit::OK, "").map(drop)
 }
@@ -603,7 +604,7 @@ fn mirroring_restore_keeps_what_the_backup_left_out() -> Result<()> {
 
 /// The copy of `c` at the destination is within the limits, whereas the source's no longer is.
 #[test]
-fn mirroring_restore_deletes_nothing_if_the_backup_had_limits() -> Result<()> {
+fn mirroring_restore_fails_if_the_limits_of_the_backup_may_have_left_out_a_file() -> Result<()> {
     for (limit, change) in
         [("max_size 4", "echo larger > s/c"), ("newer_than 3600000", "touch -d '1 day ago' s/c")]
     {
@@ -615,7 +616,11 @@ fn mirroring_restore_deletes_nothing_if_the_backup_had_limits() -> Result<()> {
 
         workspace.sh(change)?;
         workspace.run(&format!("{BACKUP}{limit}"))?.expect(exit::OK, "")?;
-        mirror()?.expect(exit::OK, "`mirror` deletes nothing")?.expect_output("deleted", 0)?;
+        workspace.run(&format!("{RESTORE}mirror 100"))?.expect(exit::CONFLICT, "it lacks c")?;
+
+        // The source's own file is outside the limits, so the backup has left it out.
+        workspace.sh("cp -p s/c out/c")?;
+        mirror()?.expect_output("deleted", 0)?;
         ensure!(files_in(&workspace, "out")? == "c db/a logs/b.log", "{limit}");
     }
     Ok(())

@@ -163,3 +163,19 @@ fn copy_reports_the_lost_attributes_of_a_directory() -> Result<()> {
     let run = workspace.run("from s/\nto copy/")?;
     run.expect(exit::OK, "altered tagged/")?.expect_output("altered", 1).map(drop)
 }
+
+#[test]
+fn location_is_closed_to_the_group_of_its_directory() -> Result<()> {
+    // The second location is open already, as those of earlier releases are.
+    for prepare in ["true", "mkdir -m 2770 ../bk/objects ../bk/generations ../bk/leases"] {
+        let workspace = source(&format!("echo 1 > a; chmod 600 a; mkdir -m 2775 ../bk; {prepare}"))?;
+        let open = "find bk -mindepth 1 -maxdepth 1 -perm /077 -printf '%f '";
+        workspace.run(BACKUP)?.expect(exit::OK, "")?;
+        ensure!(workspace.sh(open)?.is_empty(), "{prepare}");
+
+        workspace.sh("chmod g+rx bk/objects")?;
+        workspace.run(BACKUP)?.expect(exit::OK, "")?;
+        ensure!(workspace.sh(open)? == "objects ", "the owner may open it");
+    }
+    Ok(())
+}

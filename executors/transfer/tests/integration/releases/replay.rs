@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 
 use super::forwarder::Forwarder;
 use crate::databases::servers::Databases;
-use crate::support::{Azurite, AzuriteOptions, Server, Workspace, stdout_of};
+use crate::support::{Azurite, AzuriteOptions, Server, Workspace, exit, stdout_of};
 
 const CLIENTS: &str = include_str!("../../../../../tests/releases/record/transfers/clients.sh");
 /// Runs its arguments with the directory `$0` at /srv.
@@ -55,9 +55,33 @@ struct Step {
     found: String,
 }
 
+impl Step {
+    /// Replaces the results that have changed on purpose since they were recorded.
+    fn allow_for_changes(&mut self, release: &str) {
+        match self.about.as_str() {
+            // It could mean either source, so it asks which.
+            "a restore of `latest` mentions the other source" => {
+                (self.code, self.outputs) = (exit::INVALID, Vec::new());
+                (self.check, self.found) = (String::new(), String::new());
+            }
+            // A variable chooses the data of these commands, and nothing says which value their old generations had.
+            "the latest generation of backups/shell-pipe/ is the new one"
+            | "the latest generation of backups/dump/ is the new one"
+                if release == "61f700a1c" =>
+            {
+                let names = self.check.split(" -e ").skip(1).filter_map(|rest| rest.split(' ').next());
+                self.found = names.map(|name| format!("{name}\n")).collect();
+            }
+            _ => {}
+        }
+    }
+}
+
 /// Replays a part, unless one of its servers is not installed.
 pub(super) fn run(path: &Path) -> Result<()> {
-    let part: Part = serde_json::from_slice(&fs::read(path)?)?;
+    let mut part: Part = serde_json::from_slice(&fs::read(path)?)?;
+    let release = path.ancestors().nth(2).and_then(Path::file_name).unwrap_or_default().to_string_lossy();
+    part.steps.iter_mut().for_each(|step| step.allow_for_changes(&release));
     let workspace = super::unpack(path)?;
 
     // The program must find the scripted connectors next to itself, and not a real one.

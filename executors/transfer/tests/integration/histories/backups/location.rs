@@ -39,7 +39,7 @@ pub(super) struct Location<'a> {
     pub(super) workspace: &'a Workspace,
     pub(super) azure: Option<(&'a AzureAccount, &'a Proxy)>,
     pub(super) name: String,
-    /// The day in January 2020 that is the logical date of backups. Without one, they have the current time.
+    /// The day in January 2020 that the source of a backup stands for. Without one, they have the current time.
     pub(super) day: Option<usize>,
 }
 
@@ -54,7 +54,7 @@ impl Location<'_> {
     /// Returns the command that runs a backup.
     pub(super) fn command(&self, spec: &str) -> Result<Command> {
         let mut command = self.workspace.command(spec)?;
-        command.envs(self.day.map(|day| ("BERTH_LOGICAL_DATE", format!("2020-01-{day:02}T03:00:00Z"))));
+        command.envs(self.day.map(|day| ("BERTH_TASK_DATA_DATE", format!("2020-01-{day:02}T03:00:00Z"))));
         Ok(command)
     }
 

@@ -1,0 +1,242 @@
+//! Whose data a generation holds (`docs/design/transfers.md#series`).
+//!
+//! The name of a [series](super::series) comes from a spec, which two clusters, or two runs with different parameters,
+//! have in common. So a trailer also has the *cluster* and the *variant*, a hash of those parameters. Each combination
+//! is a series of its own in the same location: it expires only its own generations, and a restore must tell which it
+//! means.
+//!
+//! A generation is *unmarked* if it names no cluster. A cluster *adopts* those that it can show to be its own, and never
+//! expires the others.
+
+use std::collections::BTreeMap;
+use std::env;
+
+use berth_transfer_spec::provenance;
+
+use super::generation::Generation;
+use super::manifest::Trailer;
+use crate::error::Error;
+use crate::report::Report;
+use crate::spec::TransferSpec;
+
+/// Stands for the cluster of unmarked generations, next to marked ones.
+const UNKNOWN_CLUSTER: &str = "unknown";
+
+impl Trailer {
+    /// Returns the identity of the cluster, if it is known.
+    fn known_cluster(&self) -> Option<&str> {
+        self.cluster.as_deref().filter(|cluster| !cluster.is_empty())
+    }
+
+    /// Returns `true` if both backups have run in the same place with the same parameters. Clusters without an identity
+    /// cannot be told apart, so they do not even match themselves.
+    pub(super) fn has_owner_of(&self, other: &Trailer) -> bool {
+        self.cluster.as_deref() != Some("") && self.cluster == other.cluster && self.variant == other.variant
+    }
+
+    /// Returns `true` if the backup with this trailer may count and expire a generation.
+    pub(super) fn owns(&self, generation: &Generation) -> bool {
+        let has_same_variables = match (&self.variables, &generation.trailer.variables) {
+            (Some(own), Some(other)) => own == other,
+            (Some(own), None) => own.is_empty(),
+            (None, _) => true,
+        };
+        self.adopted.contains(&generation.name)
+            || (self.has_owner_of(&generation.trailer) && has_same_variables)
+    }
+
+    /// Returns `true` unless a generation is known to be another cluster's.
+    pub(super) fn may_share_cluster_with(&self, other: &Trailer) -> bool {
+        other.known_cluster().is_none_or(|cluster| self.known_cluster() == Some(cluster))
+    }
+
+    /// Returns the name of the series, with its cluster and variant.
+    fn full_series(&self, default_cluster: Option<&str>) -> String {
+        let mut name = self.series.clone();
+        for (mark, part) in [('@', self.known_cluster().or(default_cluster)), ('+', self.variant.as_deref())]
+        {
+            name.extend(part.map(|part| format!("{mark}{part}")));
+        }
+        name
+    }
+}
+
+/// Returns a trailer with the cluster and the variant of this process.
+pub(super) fn of_this_task() -> Trailer {
+    Trailer {
+        cluster: env::var(provenance::CLUSTER).ok(),
+        variant: env::var(provenance::VARIANT).ok().filter(|variant| !variant.is_empty()),
+        ..Trailer::default()
+    }
+}
+
+/// Returns a trailer that says whose generation a backup of the series `name` writes after the sorted `earlier`.
+pub(super) fn claim(spec: &TransferSpec, name: String, earlier: &[Generation]) -> Trailer {
+    let mut own = Trailer { series: name, ..of_this_task() };
+    if spec.options.series.is_some()
+        && let Some(continued) = find_named(&own, earlier)
+    {
+        own.series.clone_from(&continued.series);
+        own.cluster.clone_from(&continued.cluster);
+        own.variant = own.variant.or_else(|| continued.variant.clone());
+    }
+    if own.cluster.is_none() {
+        return own;
+    }
+
+    // The cluster forgets its runs, so each generation passes on what is known.
+    let listed = env::var(provenance::GENERATIONS).ok();
+    let predecessors = || earlier.iter().map(|it| &it.trailer).filter(|it| own.has_owner_of(it));
+    let is_shown = |name: &String| {
+        listed.iter().flat_map(|names| names.split(' ')).any(|listed| listed == name)
+            || predecessors().any(|it| it.adopted.contains(name))
+    };
+    let unmarked = || earlier.iter().filter(|it| !it.is_damaged && it.trailer.known_cluster().is_none());
+    let adopted: Vec<String> = unmarked().map(|it| it.name.clone()).filter(is_shown).collect();
+
+    // If the cluster knows its generations, and none of a task's is among them, that task ran elsewhere.
+    let has_other_task = unmarked().any(|it| it.trailer.tenant.is_some() && !it.trailer.trial);
+    let is_stranger = listed.is_some() && has_other_task && adopted.is_empty();
+    let continues = own.variant.is_none() && (!is_stranger || predecessors().any(|it| it.continues));
+    Trailer { adopted, continues, ..own }
+}
+
+/// Returns a generation of the cluster's series that the user has named: by its full name, or in a shell by a name that
+/// only one cluster uses.
+fn find_named<'a>(own: &Trailer, generations: &'a [Generation]) -> Option<&'a Trailer> {
+    let marked = || generations.iter().filter(|it| is_marked(it)).map(|it| &it.trailer);
+    if let Some(named) = marked().find(|it| it.full_series(None) == own.series) {
+        return Some(named);
+    }
+
+    let first =
+        marked().find(|it| own.cluster.is_none() && it.series == own.series && it.variant.is_none())?;
+    marked().all(|it| it.cluster == first.cluster).then_some(first)
+}
+
+fn is_marked(generation: &Generation) -> bool {
+    generation.trailer.known_cluster().is_some() && !generation.trailer.trial
+}
+
+/// Reports the generations that stay because they may hold other data.
+pub(super) fn report_others(own: &Trailer, others: &[Generation], report: &Report) {
+    let intact = || others.iter().filter(|it| !it.is_damaged);
+    let unmarked: Vec<&Generation> = intact().filter(|it| it.trailer.known_cluster().is_none()).collect();
+    if let Some(Generation { name, file, .. }) = unmarked.last() {
+        report.notice(format_args!(
+            "generations that this backup cannot show to be its own never expire ({}, up to {name}); delete their \
+             manifests, such as generations/{}, once you no longer need them",
+            unmarked.len(),
+            file.path
+        ));
+    }
+
+    let mut marked = intact().filter(|it| is_marked(it)).map(|it| &it.trailer);
+    let (difference, other) = match own.variant {
+        Some(_) => ("cluster or parameters", marked.next_back()),
+        None => ("cluster", marked.rfind(|it| it.cluster != own.cluster)),
+    };
+    if let Some(other) = other {
+        report.notice(format_args!(
+            "this backup has the series `{}`, apart from `{}`, which differs in its {difference}; name it in `series` \
+             to restore it",
+            own.full_series(None),
+            other.full_series(None)
+        ));
+    }
+}
+
+/// The series of the generations in a location, as a restore sees them.
+#[derive(Debug, Clone, Copy)]
+pub struct Families<'a>(pub &'a [Generation]);
+
+impl<'a> Families<'a> {
+    /// Returns the full name of a generation's series. It is empty in format 1, and if the manifest is damaged.
+    pub fn name_of(self, generation: &Generation) -> String {
+        if generation.trailer.series.is_empty() {
+            return String::new();
+        }
+
+        let has_marked = self.0.iter().any(is_marked);
+        self.head_of(generation).full_series(has_marked.then_some(UNKNOWN_CLUSTER))
+    }
+
+    /// Returns the trailer that decides a generation's series. An unmarked one belongs to the series that has adopted
+    /// it, or else to the only one that continues it.
+    fn head_of<'b>(self, generation: &'b Generation) -> &'b Trailer
+    where
+        'a: 'b,
+    {
+        let Generation { name, trailer, .. } = generation;
+        if trailer.known_cluster().is_some() {
+            return trailer;
+        }
+
+        let marked = || self.0.iter().filter(|it| is_marked(it)).map(|it| &it.trailer);
+        if let Some(adopter) = marked().find(|it| it.adopted.contains(name)) {
+            return adopter;
+        }
+
+        let is_heir = |it: &&Trailer| {
+            it.continues
+                && it.sequence > trailer.sequence
+                && it.series == trailer.series
+                && trailer.variant.is_none()
+        };
+        let mut heirs = marked().filter(is_heir);
+        heirs.next().filter(|first| heirs.all(|other| other.cluster == first.cluster)).unwrap_or(trailer)
+    }
+
+    /// Returns the generations among which `latest` or a time selects: those of the only series, or of the one that
+    /// `requested` names, and those whose series is unknown. A run with parameters of its own counts only if it is
+    /// requested, or if no run has the defaults.
+    ///
+    /// # Errors
+    /// Returns an error that lists the series, unless exactly one fits.
+    pub(super) fn choose(
+        self,
+        requested: Option<&str>,
+        location: &str,
+    ) -> Result<Vec<&'a Generation>, Error> {
+        let real = || self.0.iter().filter(|it| !it.trailer.trial);
+        let mut newest: BTreeMap<String, &Generation> = real().map(|it| (self.name_of(it), it)).collect();
+        newest.remove("");
+
+        let mut fitting: Vec<(&String, &Trailer)> =
+            newest.iter().map(|(name, generation)| (name, self.head_of(generation))).collect();
+        if let Some(requested) = requested {
+            let is_full_name = newest.contains_key(requested);
+            fitting.retain(
+                |(name, head)| if is_full_name { *name == requested } else { head.series == requested },
+            );
+        }
+
+        // Unmarked generations may have had any parameters, so a cluster's variant does not give way to them.
+        let defaults: Vec<&Trailer> =
+            fitting.iter().map(|it| it.1).filter(|it| it.variant.is_none()).collect();
+        let gives_way = |head: &Trailer| {
+            let outranks =
+                |default: &&Trailer| default.known_cluster().is_some() || head.known_cluster().is_none();
+            head.variant.is_some() && defaults.iter().any(outranks)
+        };
+        fitting.retain(|(_, head)| !gives_way(head));
+
+        let chosen = match (fitting.as_slice(), requested) {
+            ([(name, _)], _) => name.as_str(),
+            ([], None) => "",
+            (several, _) => {
+                let cause =
+                    if several.is_empty() { "it has no such series" } else { "it has several series" };
+                let series: String = newest
+                    .iter()
+                    .map(|(series, newest)| format!("\n  {series}, up to {}", newest.name))
+                    .collect();
+                return Err(Error::invalid(format!(
+                    "cannot choose a generation in {location}: {cause}; name a generation, or one of these in \
+                     `backup.series` (`--series`):{series}"
+                )));
+            }
+        };
+        Ok(real().filter(|it| [chosen, ""].contains(&self.name_of(it).as_str())).collect())
+    }
+}
