@@ -24,7 +24,6 @@ use berth_proto::convert::status::from_invalid;
 use berth_proto::convert::{job_spec, optional_timestamp};
 use berth_proto::v1::jobs_server::Jobs;
 use berth_proto::v1::{self, ErrorCode};
-use berth_state::State;
 use berth_state::services::with_current_scale;
 use berth_state::{State, assignment};
 use berth_types::command::reply::Reply;
