@@ -84,17 +84,13 @@ impl Report {
         }
     }
 
-    /// Records a reason to doubt the result that cannot be attributed to particular files or rows.
-    pub fn warn(&self, text: impl Display) {
-        self.add(&text.to_string(), |_| {});
-    }
-
-    /// Records a warning that does not concern the copied data, and therefore does not fail an `exact` transfer.
+    /// Records information that does not concern the copied data, and therefore does not fail an `exact` transfer.
     pub fn notice(&self, text: impl Display) {
         self.entries().notices.push(printable(&text.to_string()));
     }
 
-    /// Records, once, a notice about something that the transfer cannot check, such as what an ingest pipeline does.
+    /// Records, once, a notice that an `exact` transfer does not accept, such as that an ingest pipeline may change
+    /// documents. A result that may be wrong for a reason that the transfer could check is an error instead.
     ///
     /// # Errors
     /// Returns an error instead if the spec is `exact`.

@@ -16,7 +16,6 @@
 //! 3. Verify the objects, and publish the manifest. Its last line, the *trailer*, describes the generation.
 //! 4. Apply retention: delete old manifests, and *sweep* the objects that no remaining manifest names.
 
-use std::fmt::Display;
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
@@ -25,7 +24,6 @@ use jiff::Timestamp;
 
 use crate::copy::{Plan, Summary, Verification};
 use crate::error::{Error, Kind, Rejections};
-use crate::report::Report;
 use crate::spec::options::{Options, Verify};
 use crate::spec::{TransferSpec, location};
 use crate::store::Source;
@@ -202,7 +200,7 @@ pub(crate) fn check(spec: &TransferSpec) -> Result<Verification, Error> {
 
     let manifest = repository.manifest(generation)?;
     if !manifest.trailer.complete {
-        notify(&spec.report, format_args!("generation {} is incomplete", manifest.name))?;
+        spec.report.notice_unless_exact(format_args!("generation {} is incomplete", manifest.name))?;
     }
     check_objects(spec, &repository, &manifest)
 }
@@ -231,7 +229,8 @@ pub(crate) fn generations(spec: &TransferSpec) -> Result<Vec<Generation>, Error>
     }
 
     for generation in generations.iter().filter(|generation| generation.is_damaged) {
-        notify(&spec.report, format_args!("the manifest of generation {} is damaged", generation.name))?;
+        spec.report
+            .notice_unless_exact(format_args!("the manifest of generation {} is damaged", generation.name))?;
     }
     Ok(generations)
 }
@@ -380,7 +379,7 @@ impl<'a> Backup<'a> {
         let count = faults.count();
         let examples = faults.examples();
         let repaired = format!("missing or damaged objects were stored again ({count}): {examples}");
-        notify(&self.spec.report, repaired)?;
+        self.spec.report.notice_unless_exact(repaired)?;
         let copied = manifest.trailer.files.min(tally.copied + repair.copied);
         Ok((manifest, Tally { copied, ..repair }))
     }
@@ -467,16 +466,6 @@ fn logical_date() -> Option<Timestamp> {
 
 fn date_in(variable: &str) -> Option<Timestamp> {
     std::env::var(variable).ok()?.parse().ok()
-}
-
-/// Gives notice of something that leaves the result right, but that an `exact` transfer does not accept.
-fn notify(report: &Report, text: impl Display) -> Result<(), Error> {
-    if report.is_exact() {
-        return Err(Error::new(Kind::Rejected, format!("cannot make an exact copy: {text}")));
-    }
-
-    report.notice(text);
-    Ok(())
 }
 
 fn rejection(subject: &str, entries: &Rejections) -> Error {

@@ -22,7 +22,7 @@ use crate::spec::options::{Options, RowsMode};
 use crate::spec::{Connection, TransferSpec};
 use crate::store::rows::connector::{Batch, Connector};
 use crate::table::checkpoint::{self, Checkpoint, Position};
-use crate::table::{self, rejected};
+use crate::table::{self, Table as _, rejected};
 
 pub(super) use continuity::count_rows;
 use files::Directory;

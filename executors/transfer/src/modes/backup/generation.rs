@@ -16,7 +16,6 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
 
 use super::manifest::Trailer;
-use super::notify;
 use super::ownership::Families;
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
@@ -165,7 +164,7 @@ impl Selector {
             } else {
                 format!("generation {} is newer but incomplete", newest.name)
             };
-            notify(&spec.report, format_args!("{reason}; restore it by its name"))?;
+            spec.report.notice_unless_exact(format_args!("{reason}; restore it by its name"))?;
         }
         Ok(selected)
     }

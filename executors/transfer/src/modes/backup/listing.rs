@@ -142,7 +142,7 @@ pub(super) fn ensure_matches(spec: &TransferSpec, manifest: &Manifest) -> Result
         return Err(Error::new(Kind::NotFound, message));
     }
     for (pattern, _) in unmatched {
-        super::notify(&spec.report, format_args!("`{pattern}` matches nothing in generation {name}"))?;
+        spec.report.notice_unless_exact(format_args!("`{pattern}` matches nothing in generation {name}"))?;
     }
     Ok(())
 }

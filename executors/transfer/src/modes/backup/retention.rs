@@ -20,7 +20,7 @@ pub(super) fn apply(backup: &Backup<'_>, policy: Policy, released: Result<(), Er
     let generations = repository.generations()?;
     let Some(written) = generations.iter().find(|generation| generation.name == *own) else {
         let cause = "a concurrent backup with a later time has already deleted it";
-        super::notify(&spec.report, format_args!("generation {own} is not retained: {cause}"))?;
+        spec.report.notice_unless_exact(format_args!("generation {own} is not retained: {cause}"))?;
         return Ok(0);
     };
     if written.is_damaged {

@@ -81,6 +81,14 @@ impl Json {
         }
     }
 
+    /// Calls `visit` with the text of the value, or of each of its elements.
+    pub(super) fn visit_texts(&self, visit: &mut dyn FnMut(&str)) {
+        match self {
+            Json::Array(items) => items.iter().for_each(|item| item.visit_texts(visit)),
+            value => value.to_cell().iter().for_each(|text| visit(text)),
+        }
+    }
+
     /// Returns the value as a cell of the common row format.
     pub(super) fn to_cell(&self) -> Option<String> {
         match self {
