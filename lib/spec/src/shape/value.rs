@@ -1,6 +1,6 @@
 //! Values of parameters and of array items. Lists and maps are stored as JSON text.
 
-use berth_types::job_spec::template::Template;
+use berth_types::job_spec::template::{Template, find_variable, unescape_variables};
 use serde_json::{Value, json};
 
 use crate::code::Code;
@@ -9,6 +9,8 @@ use crate::reader::Reader;
 use crate::shape::Shape;
 use crate::shape::template::{self, Argument, ValueText};
 use crate::syntax::tree::{self, Node, ScalarKind};
+
+const ESCAPE_HELP: &str = "write the value itself, or escape a literal `${` as `$${`";
 
 /// A non-empty string without variables, or a number or boolean exactly as written.
 #[derive(Debug)]
@@ -83,9 +85,18 @@ impl Shape for Json {
                 format!("[{}]", Vec::from_iter(items).join(","))
             }
             tree::Value::Map(_) => {
-                let fields =
-                    reader.entries(node, "a map", "", |entry, reader| Json::read(&entry.value, reader))?;
-                let fields = fields.iter().map(|(name, field)| format!("{}:{}", json!(name), field.value.0));
+                let fields = reader.entries(node, "a map", "", |entry, reader| {
+                    if find_variable(&entry.key).is_some() {
+                        let message = "a key cannot contain variables";
+                        return reader.reject(
+                            Diagnostic::new(Code::Variable, entry.key_span, message).help(ESCAPE_HELP),
+                        );
+                    }
+                    Json::read(&entry.value, reader)
+                })?;
+                let fields = fields
+                    .iter()
+                    .map(|(name, field)| format!("{}:{}", json!(unescape_variables(name)), field.value.0));
                 format!("{{{}}}", Vec::from_iter(fields).join(","))
             }
         }))
@@ -99,6 +110,6 @@ impl Shape for Json {
 pub(super) fn without_variables(template: &Template, node: &Node, reader: &mut Reader<'_>) -> Option<String> {
     template.to_literal().or_else(|| {
         let diagnostic = Diagnostic::new(Code::Variable, node.span, "this value cannot contain variables");
-        reader.reject(diagnostic.help("write the value itself, or escape a literal `${` as `$${`"))
+        reader.reject(diagnostic.help(ESCAPE_HELP))
     })
 }
