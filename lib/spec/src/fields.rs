@@ -179,7 +179,7 @@ object! {
         optional kind as "type": ParamType = "text", aka "kind";
         /// Value used when a run does not supply one. May reference run variables, except for a choice, a list
         /// or the `count` of a task. A parameter without a default is required.
-        optional default: ParamDefault, aka "value";
+        optional default: ParamDefault, with Variables, aka "value";
         /// Allowed values of a `choice`, or of the items of a `list`.
         optional options: OneOrMore<Literal>, aka "enum", aka "choices", aka "values";
         /// Human-readable description.
@@ -343,6 +343,7 @@ pub(crate) fn layouts() -> Vec<Layout> {
     ];
     layouts.extend(transfer::layouts());
     layouts.extend([
+        transfer::LookupFields::LAYOUT,
         SqlFields::LAYOUT,
         DuckDbFields::LAYOUT,
         ApprovalFields::LAYOUT,

@@ -11,7 +11,7 @@ use berth_types::code::{Code, catalog};
 use serde_json::{Value, json};
 
 use crate::fields::{JobFields, layouts, service};
-use crate::reader::object::{Field, Object, Presence};
+use crate::reader::object::{EXPANDS, Field, Object, Presence};
 use crate::shape::job::API_VERSION;
 
 pub fn json_schema() -> Value {
@@ -51,7 +51,7 @@ pub fn reference() -> String {
 }
 
 /// The template variables, and what each stands for.
-const VARIABLES: [(&str, &str); 27] = [
+const VARIABLES: [(&str, &str); 28] = [
     ("tenant", "The tenant's name."),
     ("job.name", "The job's name."),
     ("run.id", "The run's ID."),
@@ -85,13 +85,23 @@ const VARIABLES: [(&str, &str); 27] = [
         "A [setting of a connection](../guides/connections.md), which is treated as a secret.",
     ),
     (
+        "raw:params.NAME",
+        "With `raw:`, any of the above is substituted [as code](../concepts/jobs.md#passing-data-to-scripts), without escaping.",
+    ),
+    (
         "spec.dir",
-        "The directory that was uploaded with the spec, or else the spec's own. It is replaced when the spec is read.",
+        "The directory that was uploaded with the spec, or else the spec's own. It is replaced in every field when the spec is read.",
     ),
 ];
 
 fn variables_markdown() -> String {
-    let mut text = "## Variables\n\nWrite a variable as `${NAME}`, and a literal `${` as `$${`.\n\n| Variable | Value |\n|---|---|\n".to_owned();
+    let mut text = format!(
+        "## Variables\n\nWrite a variable as `${{NAME}}`, and a literal `${{` as `$${{`. A field whose description ends with \
+         \"{EXPANDS}\" takes them in its strings, but not in the keys of a map. A few, such as `for_each` and `inputs`, \
+         take only certain variables, and a `description` keeps them as text. All other fields reject them. In patterns \
+         and in plain text such as `entrypoint`, a name that is not Berth's, like `${{JAVA_HOME}}`, stays as it is.\n\n\
+         | Variable | Value |\n|---|---|\n"
+    );
     for (name, value) in VARIABLES {
         let _ = writeln!(text, "| `${{{name}}}` | {value} |");
     }
@@ -114,7 +124,7 @@ fn fields_markdown() -> String {
 
         for field in layout.public_fields() {
             let default = describe_default(field);
-            let row = format!("| `{}` | {default} | {} |\n", field.name, field.summary());
+            let row = format!("| `{}` | {default} | {} |\n", field.name, field.description());
             if let Some(&title) = first_titles.get(&row) {
                 repeated.entry(title).or_default().push(field.name);
             } else {

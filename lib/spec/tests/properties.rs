@@ -6,6 +6,9 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
+#[path = "properties/variables.rs"]
+mod variables;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};

@@ -11,7 +11,7 @@ object! {
     /// Waits until a user runs `berth run approve` or `berth run reject`. Its outputs are `approver` and `comment`.
     ApprovalFields, "approval" {
         /// Question for the approver, shown with the run and in the notification. Variables are expanded.
-        optional message: TemplateText, aka "subject", aka "prompt", aka "description", aka "body";
+        optional message: TemplateText, with Variables, aka "subject", aka "prompt", aka "description", aka "body";
         /// Lowest role that may decide: `submitter`, `admin` or `operator`.
         optional role: ApproverWord = "submitter", aka "approvers", aka "reviewers", aka "assigned_users";
         /// Result if nobody decides within the task's `timeout`: `fail`, `skip` or `approve`.
@@ -35,7 +35,7 @@ object! {
         /// Name of the job.
         required name: Name, aka "job", aka "trigger_dag_id", aka "template";
         /// Parameter values by name. Variables are expanded.
-        optional params: ChildParams, aka "parameters", aka "arguments", aka "conf", aka "with";
+        optional params: ChildParams, with Variables, aka "parameters", aka "arguments", aka "conf", aka "with";
         /// Task of that job whose outputs become the outputs of this task.
         optional outputs_from: TaskName, aka "outputs", aka "output", aka "result";
         /// Whether to wait for the run's result. If false, the task succeeds as soon as the run is created.
@@ -51,7 +51,8 @@ object! {
         /// A day or an RFC 3339 timestamp, such as `${run.date-1d}`. A day stands for all of the job's scheduled times
         /// on it, or else its last earlier one. A timestamp stands for its last scheduled time until then. For a job
         /// without scheduled times, it is the exact logical date. Defaults to this run's logical date.
-        optional date: TemplateText, aka "logical_date", aka "as_of", aka "execution_date", aka "execution_delta";
+        optional date: TemplateText, with Variables, aka "logical_date", aka "as_of", aka "execution_date",
+            aka "execution_delta";
     }
 }
 

@@ -16,7 +16,7 @@ object! {
     /// except where the two are merged key by key. `services` inherit all but `retry`, `timeout` and `semaphores`.
     DefaultsFields, "defaults" {
         /// Environment variables. Merged.
-        optional env: Env;
+        optional env: Env, with Variables;
         /// Connections to pass as environment variables, for `exec`, `container` and `transfer` tasks.
         optional connections: Connections;
         /// Resource requests and limits, for `exec`, `container` and `transfer` tasks. Merged.
@@ -33,7 +33,7 @@ object! {
         /// defaults for `exec` tasks.
         optional python: PythonFields;
         /// Files to create, for `exec` and `container` tasks. Merged.
-        optional files: FileMap;
+        optional files: FileMap, with Variables;
         /// Additional privileges, for `exec` and `container` tasks.
         optional security: RightsFields;
         /// Grace period between the stop signal and SIGKILL.

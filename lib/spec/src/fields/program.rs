@@ -17,7 +17,7 @@ object! {
     ExecFields, "exec" {
         /// Executable and arguments. They are not interpreted by a shell. An argument that contains
         /// `${params.NAME[*]}` or `${tasks.NAME.outputs.KEY[*]}` is repeated for each value of the list.
-        required command: Command, aka "cmd", aka "args", aka "argv", aka "script", aka "run";
+        required command: Command, with Variables, aka "cmd", aka "args", aka "argv", aka "script", aka "run";
     }
 }
 
@@ -25,12 +25,12 @@ object! {
     /// Runs an image, as `docker run` does.
     ContainerFields, "container" {
         /// Image name and tag. Required, unless the job's `defaults` set it.
-        optional image: TemplateText, aka "img", aka "container";
+        optional image: TemplateText, with Variables, aka "img", aka "container";
         /// Name of a secret with credentials for the image's registry: `USER:PASSWORD`, or the contents of the
         /// `config.json` that `docker login` writes.
         optional pull_secret: SecretName, aka "image_pull_secret", aka "imagepullsecrets", aka "auth";
         /// Overrides the image's command.
-        optional command: Command, aka "cmd", aka "args", aka "argv";
+        optional command: Command, with Variables, aka "cmd", aka "args", aka "argv";
         /// Overrides the image's entrypoint, and with it the image's command. `[]` clears both.
         optional entrypoint: Entrypoint, aka "entry_point";
         /// Working directory. Defaults to the image's. If that sets none, the task starts where its upload or its
@@ -113,7 +113,7 @@ object! {
     /// A file created for the task, from `text`, `output`, `outputs`, or `url` and `checksum`.
     FileFields, "file" {
         /// File contents. Variables are expanded.
-        optional text: AnyText, aka "content", aka "data";
+        optional text: AnyText, with Variables, aka "content", aka "data";
         /// One value of an output, such as `tasks.train.outputs.model` or `task.value`. The file gets its text,
         /// or its contents if it was written as `KEY<PATH`.
         optional output: OutputReference;
@@ -121,7 +121,7 @@ object! {
         /// value. A value that is a file is listed as `blob:NAME`, and is in the directory as `NAME`.
         optional outputs: OutputReference;
         /// HTTP or HTTPS URL that the node downloads the file from.
-        optional url: TemplateText, aka "source", aka "from";
+        optional url: TemplateText, with Variables, aka "source", aka "from";
         /// Expected checksum: `sha256:` followed by 64 hexadecimal digits.
         optional checksum: Checksum, aka "sha256", aka "hash", aka "digest";
         /// Extracts an `output` or a download into a directory. It must be a tar archive, optionally compressed

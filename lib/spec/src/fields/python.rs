@@ -18,7 +18,7 @@ object! {
         /// Source code to run. Variables are not expanded in it: pass them in `args` or `env`.
         optional code: FreeText, aka "source", aka "run";
         /// Arguments of the program. Variables are expanded as in `exec.command`.
-        optional args: Vec<Spanned<Argument>>, aka "arguments", aka "argv";
+        optional args: Vec<Spanned<Argument>>, with Variables, aka "arguments", aka "argv";
         /// Packages to install in addition to `dependencies`, such as `["pandas>=2"]`.
         optional requirements: Vec<Spanned<FreeText>>, aka "packages", aka "pip", aka "with";
         /// Path of a `pyproject.toml`, a requirements file, or a script with inline metadata (PEP 723). Defaults

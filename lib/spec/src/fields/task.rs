@@ -97,7 +97,7 @@ object! {
         executor transfer: TransferShape, aka "copy", aka "cp", aka "sync";
         /// Waits for conditions (a sensor), using minimal resources. Accepts a location that must exist, such
         /// as `az://lake/in/_SUCCESS`, a list of conditions, or a map with `for` and `timeout`.
-        executor wait: WaitShape, aka "sensor", aka "wait_for", aka "until";
+        executor wait: WaitShape, with Variables, aka "sensor", aka "wait_for", aka "until";
         /// Waits until a job has succeeded for a logical date: `load`, or `{ job: load, date: "${run.date-1d}" }`. It runs on
         /// no node and holds no resources.
         executor wait_for_run: AwaitedRunShape, aka "external_task_sensor", aka "wait_for_job";
@@ -123,7 +123,7 @@ object! {
         optional resources: ResourceFields = "{}", in Service, aka "resource", aka "limits", aka "requests";
         /// Environment variables. `${...}` variables in strings are expanded, and numbers are passed exactly
         /// as written.
-        optional env: Env, in Service, aka "environment", aka "envs", aka "variables", aka "vars";
+        optional env: Env, with Variables, in Service, aka "environment", aka "envs", aka "variables", aka "vars";
         /// Connections to pass as environment variables. `[crm]` sets `CRM_HOST`, `CRM_PORT`, `CRM_DATABASE`,
         /// `CRM_USER`, `CRM_PASSWORD`, `CRM_SSLMODE` and `CRM_URL`. A map chooses the prefixes: `{ crm: PG }`
         /// sets `PGHOST`, `PGPASSWORD` and so on. Variables in `env` take precedence.
@@ -165,8 +165,8 @@ object! {
         /// Files to create in the working directory before the task starts, keyed by relative path. Each is
         /// either a string, in which variables are expanded, or a download: `{ url: "https://...", checksum:
         /// "sha256:..." }`. A `container` task can also use absolute paths, which are inside its image.
-        optional files: FileMap, in Service, aka "file", aka "templates", aka "template", aka "artifacts",
-            aka "artifact", aka "configs";
+        optional files: FileMap, with Variables, in Service, aka "file", aka "templates", aka "template",
+            aka "artifacts", aka "artifact", aka "configs";
         /// Anti-affinity. With `node`, each node runs at most one task of the array at a time.
         optional distinct: DistinctWord, in Service, aka "distinct_hosts", aka "anti_affinity";
         /// Spreads the array's running tasks across the values of a node attribute, as capacity allows: `{
@@ -190,10 +190,10 @@ object! {
         optional outputs: OneOrMore<OutputShape>, aka "writes", aka "outlets";
         /// Conditions that must hold before the task starts, in the same format as `wait`. A generated task,
         /// `NAME-ready`, waits for them.
-        optional preconditions: WaitShape, aka "precondition", aka "pre", aka "requires_files";
+        optional preconditions: WaitShape, with Variables, aka "precondition", aka "pre", aka "requires_files";
         /// Conditions that must hold after the task finishes. Otherwise, downstream tasks and jobs treat it as failed.
         /// A generated task, `NAME-check`, checks them.
-        optional postconditions: WaitShape, aka "postcondition", aka "post", aka "ensures";
+        optional postconditions: WaitShape, with Variables, aka "postcondition", aka "post", aka "ensures";
     }
 }
 

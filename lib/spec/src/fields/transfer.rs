@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::sync::LazyLock;
 
-use berth_transfer_spec::definition::{self, Definition, GENERAL, GROUPS, Group};
+use berth_transfer_spec::definition::{self, Definition, GENERAL, GROUPS, Group, Kind};
 
 use crate::reader::object::{Field, Layout, Object, Presence, object};
 use crate::shape::builtin::Location;
@@ -17,9 +17,9 @@ object! {
         /// Source: a path on the node, or `az://CONNECTION/CONTAINER/PATH` with a connection created by
         /// `berth connection set`. A trailing slash copies a directory recursively. `pipe:COMMAND` reads the
         /// standard output of a command.
-        required from: Location, aka "source", aka "src";
+        required from: Location, with Variables, aka "source", aka "src";
         /// Destination, in the same format as `from`.
-        required to: Location, aka "destination", aka "dest", aka "dst", aka "target";
+        required to: Location, with Variables, aka "destination", aka "dest", aka "dst", aka "target";
     }
 }
 
@@ -27,7 +27,7 @@ object! {
     /// Joins columns from another table on a common key.
     LookupFields, "lookup" {
         /// Table or CSV file to look up values in.
-        required from: Location, aka "table", aka "source";
+        required from: Location, with Variables, aka "table", aka "source";
         /// Key column, present on both sides.
         required by: FreeText, aka "on", aka "key", aka "using";
         /// Columns to add from the lookup table.
@@ -75,10 +75,17 @@ fn option_field(option: &'static Definition) -> Field {
         doc: slice::from_ref(&option.help),
         presence: Presence::Optional,
         default: option.default,
+        expands: expands_variables(option),
         also_in: None,
         aka: option.aka,
         schema: &option.kind,
     }
+}
+
+fn expands_variables(option: &Definition) -> bool {
+    // The values of the other maps are keywords or types, which are checked when the spec is read.
+    matches!(option.kind, Kind::Template | Kind::Patterns)
+        || (option.kind == Kind::Map && matches!(option.name, "rename" | "add"))
 }
 
 fn group_field(group: &'static Group) -> Field {
@@ -87,6 +94,7 @@ fn group_field(group: &'static Group) -> Field {
         doc: slice::from_ref(&group.help),
         presence: Presence::Optional,
         default: Some("{}"),
+        expands: false,
         also_in: None,
         aka: &[],
         schema: group,

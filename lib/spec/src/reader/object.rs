@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 use crate::diagnostic::wording::nearest;
 use crate::reader::{CheckedMap, Reader};
 
+/// Ends the documentation of a field that expands variables.
+pub(crate) const EXPANDS: &str = "Expands variables.";
+
 /// One field of a layout.
 #[derive(Debug, Clone)]
 pub(crate) struct Field {
@@ -19,6 +22,8 @@ pub(crate) struct Field {
     pub(crate) presence: Presence,
     /// The default value, as source text that is parsed if the field is absent.
     pub(crate) default: Option<&'static str>,
+    /// True if any variable can be used in the field's strings. `tests/properties/variables.rs` checks it.
+    pub(crate) expands: bool,
     pub(crate) also_in: Option<Scope>,
     /// Common incorrect names for the field, used for suggestions.
     pub(crate) aka: &'static [&'static str],
@@ -82,6 +87,11 @@ impl Field {
         join_lines(self.doc)
     }
 
+    /// Returns the text for the reference and the schema.
+    pub(crate) fn description(&self) -> String {
+        if self.expands { format!("{} {EXPANDS}", self.summary()) } else { self.summary() }
+    }
+
     /// Returns an example value for the field: its schema's constant or first enum value, if any.
     pub(crate) fn example(&self) -> Option<String> {
         let schema = self.schema.to_json();
@@ -91,7 +101,7 @@ impl Field {
 
     fn schema(&self) -> Value {
         let mut schema = self.schema.to_json();
-        schema["description"] = self.summary().into();
+        schema["description"] = self.description().into();
         if let Some(default) = self.default
             && default != "{}"
         {
@@ -189,7 +199,7 @@ fn join_lines(doc: &[&str]) -> String {
 ///
 /// ```text
 /// /// User documentation.
-/// presence name [as "key"]: Shape [= "default"] [, in Scope] [, aka "incorrect name"]*;
+/// presence name [as "key"]: Shape [= "default"] [, with Variables] [, in Scope] [, aka "incorrect name"]*;
 /// ```
 ///
 /// Also generates a struct with a [`Slot`](crate::reader::Slot) for each field. Each field is parsed by its
@@ -201,7 +211,7 @@ macro_rules! object {
             $(
                 $(#[doc = $doc:literal])+
                 $presence:ident $field:ident $(as $key:literal)? : $shape:ty $(= $default:literal)?
-                    $(, in $scope:ident)? $(, aka $aka:literal)*;
+                    $(, with $variables:ident)? $(, in $scope:ident)? $(, aka $aka:literal)*;
             )+
         }
     ) => {
@@ -226,6 +236,7 @@ macro_rules! object {
                     doc: &[$($doc),+],
                     presence: object!(@presence $presence),
                     default: object!(@option $($default)?),
+                    expands: object!(@expands $($variables)?),
                     also_in: object!(@option $($crate::reader::object::Scope::$scope)?),
                     aka: &[$($aka),*],
                     schema: &(<$shape as $crate::shape::Shape>::schema as fn() -> serde_json::Value),
@@ -259,6 +270,8 @@ macro_rules! object {
     (@key $field:ident) => { stringify!($field) };
     (@option $value:expr) => { Some($value) };
     (@option) => { None };
+    (@expands Variables) => { true };
+    (@expands) => { false };
     (@other $other:ty) => { $other };
     (@other) => { $crate::shape::Nothing };
     (@presence required) => { $crate::reader::object::Presence::Required };

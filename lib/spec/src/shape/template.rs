@@ -176,7 +176,7 @@ fn undefined_variable(name: &str, span: Span) -> Diagnostic {
     let known = PLAIN_VARIABLES.iter().map(|(name, _)| *name);
     let mut diagnostic = Diagnostic::new(Code::Variable, span, format!("undefined variable {}", quote(name)))
         .why(format!(
-            "available variables: {}, and `tasks.NAME.outputs.KEY` for upstream tasks",
+            "available variables: {}, and `tasks.NAME.outputs.KEY` for upstream tasks; `raw:NAME` substitutes one as code",
             list(known.clone())
         ));
 
