@@ -117,10 +117,22 @@ fn files_are_copied_to_and_from_a_cluster() -> Result<()> {
     archives_and_backups_work(&cluster)?;
     tables_are_exported_and_loaded(&cluster)?;
     private_files_stay_private(&cluster)?;
+    inbox_gets_each_file_once(&cluster)?;
     errors_name_a_remedy(&cluster)?;
     open_file_is_not_truncated(&cluster)?;
     completed_parts_are_kept(&cluster)?;
     killed_uploads_leave_nothing_missing(&cluster)
+}
+
+fn inbox_gets_each_file_once(cluster: &Cluster) -> Result<()> {
+    crate::deliveries::check_inbox(&cluster.workspace()?, "hdfs://lake/inbox/", |name, to| {
+        let path = format!("/inbox/{name}");
+        if cluster.shell(&["-test", "-e", &path]).is_ok() {
+            cluster.shell(&["-get", "-ignoreCrc", &path, &to.to_string_lossy()])?;
+            cluster.shell(&["-rm", &path])?;
+        }
+        Ok(())
+    })
 }
 
 fn private_files_stay_private(cluster: &Cluster) -> Result<()> {
