@@ -22,9 +22,8 @@ pub enum Language {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     Bare,
-    Quoted,
-    /// At the start of a command, which matters only for `sed`.
-    Start,
+    /// In a string or a pattern, which this character ends.
+    Delimited(char),
 }
 
 pub(crate) fn check(draft: &mut Draft<'_>, language: Language, runner: &'static str) {
@@ -38,17 +37,18 @@ pub(crate) fn check_holes<'h, 'v: 'h>(
     language: Language,
     runner: &'static str,
 ) {
-    let unused = String::from_iter(PUNCTUATION.chars().filter(|c| !code.contains(*c)));
-    for (hole, place) in holes.zip(places(code)) {
+    let places = if language == Language::Sed { sed_places(code) } else { places(code) };
+    for (hole, place) in holes.zip(places) {
         let Some(value) = hole.value.filter(|value| value.origin != Origin::Berth) else { continue };
 
         let is_inert = |item: &str| match (language, place) {
-            (Language::Sed, Place::Start) => is_integer(item),
-            (Language::Sed, _) => has_only(item, &format!("_-. {unused}")),
-            (Language::Shell, Place::Bare | Place::Start) => has_only(item, PUNCTUATION),
-            (Language::Perl, Place::Quoted) if item.contains('@') => false,
-            (_, Place::Quoted) => has_only(item, &format!("{PUNCTUATION} ")),
-            (_, Place::Bare | Place::Start) => is_word(item),
+            (Language::Perl, Place::Delimited(_)) if item.contains('@') => false,
+            (_, Place::Delimited(end)) => {
+                item.split(' ').all(|word| has_only(word, PUNCTUATION)) && !item.contains(end)
+            }
+            (Language::Sed, Place::Bare) => is_integer(item),
+            (Language::Shell, Place::Bare) => has_only(item, PUNCTUATION),
+            (Language::Perl | Language::Other, Place::Bare) => is_word(item),
         };
 
         // Only a shell takes the items of a list for what they are.
@@ -74,12 +74,10 @@ fn places(code: &str) -> Vec<Place> {
     let mut places = Vec::new();
     let mut quote = None;
     let mut is_escaped = false;
-    let mut is_at_start = true;
 
     for character in code.chars() {
         match character {
-            HOLE if quote.is_some() => places.push(Place::Quoted),
-            HOLE => places.push(if is_at_start { Place::Start } else { Place::Bare }),
+            HOLE => places.push(quote.map_or(Place::Bare, Place::Delimited)),
             '\n' => quote = None,
             '"' | '\'' if !is_escaped && quote.is_none() => quote = Some(character),
             _ if !is_escaped && quote == Some(character) => quote = None,
@@ -87,8 +85,51 @@ fn places(code: &str) -> Vec<Place> {
         }
 
         is_escaped = character == '\\' && !is_escaped;
-        let is_address = character.is_ascii_digit() || matches!(character, HOLE | ',' | ' ');
-        is_at_start = matches!(character, '\n' | ';' | '{') || (is_at_start && is_address);
+    }
+    places
+}
+
+/// Returns the place of each hole in a `sed` script. Addresses, commands and flags are bare.
+fn sed_places(script: &str) -> Vec<Place> {
+    let mut places = Vec::new();
+    let mut characters = script.chars();
+    // After `s/a/b/`, a letter such as `i` is a flag.
+    let mut is_in_flags = false;
+
+    while let Some(character) = characters.next() {
+        let (delimiter, parts) = match character {
+            HOLE => (HOLE, 0),
+            ';' | '\n' | '}' => {
+                is_in_flags = false;
+                continue;
+            }
+            // The rest of the line is a comment, the name of a file, or text.
+            '#' | 'w' | 'W' => ('\n', 1),
+            _ if is_in_flags => continue,
+            'a' | 'c' | 'i' | 'r' | 'R' => ('\n', 1),
+            '/' => ('/', 1),
+            '\\' => (characters.next().unwrap_or('\n'), 1),
+            's' | 'y' => (characters.next().unwrap_or('\n'), 2),
+            _ => continue,
+        };
+        if delimiter == HOLE {
+            places.push(Place::Bare);
+            continue;
+        }
+
+        is_in_flags = parts == 2;
+        let mut open_parts = parts;
+        let mut is_escaped = false;
+        while open_parts > 0
+            && let Some(character) = characters.next()
+        {
+            if character == HOLE {
+                places.push(Place::Delimited(delimiter));
+            } else if character == delimiter && !is_escaped {
+                open_parts -= 1;
+            }
+            is_escaped = character == '\\' && !is_escaped;
+        }
     }
     places
 }

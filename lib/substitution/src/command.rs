@@ -8,7 +8,7 @@ use self::usage::analyze;
 use crate::draft::Draft;
 use crate::{Error, Part, Problem, Segment, Shape, Syntax, Value, substitute};
 
-pub(crate) const NOT_A_HOST: &str = "starts with `-`, so `ssh` would take it for an option";
+pub(crate) const NOT_AN_OPERAND: &str = "starts with `-`, so `ssh` would take it for an option";
 
 /// Returns the arguments that follow a container's `entrypoint`, or the whole command if there is none. An ordinary
 /// argument with a `[*]` variable is repeated for each item.
@@ -16,7 +16,7 @@ pub(crate) const NOT_A_HOST: &str = "starts with `-`, so `ssh` would take it for
 /// # Errors
 /// Returns the first value that could change code.
 pub fn substitute_all(entrypoint: &[String], arguments: &[Vec<Segment>]) -> Result<Vec<String>, Error> {
-    let (syntaxes, host) = analyze_arguments(entrypoint, arguments);
+    let (syntaxes, operands) = analyze_arguments(entrypoint, arguments);
 
     let mut words = Vec::new();
     for (position, (segments, syntax)) in arguments.iter().zip(syntaxes).enumerate() {
@@ -31,11 +31,11 @@ pub fn substitute_all(entrypoint: &[String], arguments: &[Vec<Segment>]) -> Resu
             _ => words.push(text_of(substitute(syntax, segments)?)),
         }
 
-        if host == Some(position)
+        if operands.contains(&position)
             && let Some(Segment::Value(value)) = segments.first()
             && words[first..].iter().any(|word| word.starts_with('-'))
         {
-            return Err(Error { variable: value.variable.clone(), problem: Problem::Value(NOT_A_HOST) });
+            return Err(Error { variable: value.variable.clone(), problem: Problem::Value(NOT_AN_OPERAND) });
         }
     }
     Ok(words)
@@ -46,8 +46,8 @@ pub fn syntaxes(entrypoint: &[String], arguments: &[Vec<Segment>]) -> Vec<Syntax
     analyze_arguments(entrypoint, arguments).0
 }
 
-/// Also returns the position of the host of `ssh`.
-fn analyze_arguments(entrypoint: &[String], arguments: &[Vec<Segment>]) -> (Vec<Syntax>, Option<usize>) {
+/// Also returns the positions of [`usage::Usage::operands`].
+fn analyze_arguments(entrypoint: &[String], arguments: &[Vec<Segment>]) -> (Vec<Syntax>, Vec<usize>) {
     let mut words = entrypoint.to_vec();
     words.extend(arguments.iter().map(|segments| Draft::new(segments).text));
     if let Some([Segment::Value(program)]) = arguments.first().map(Vec::as_slice) {
@@ -55,7 +55,9 @@ fn analyze_arguments(entrypoint: &[String], arguments: &[Vec<Segment>]) -> (Vec<
     }
 
     let mut usage = analyze(&words, entrypoint.len());
-    (usage.words.split_off(entrypoint.len()), usage.host.and_then(|host| host.checked_sub(entrypoint.len())))
+    let operands =
+        usage.operands.iter().filter_map(|operand| operand.checked_sub(entrypoint.len())).collect();
+    (usage.words.split_off(entrypoint.len()), operands)
 }
 
 fn is_splat(segment: &Segment) -> bool {
@@ -98,14 +100,17 @@ pub(crate) fn syntax_by_use(name: &str, command: &[String]) -> Option<Syntax> {
         if !words.iter().any(|word| is_file(word)) && !is_file(input.trim()) {
             continue;
         }
-        if words.windows(2).any(|pair| matches!(pair[0].as_str(), "." | "source") && is_file(&pair[1])) {
-            return Some(Syntax::Shell { scope: 0 });
-        }
 
         // What follows a shell's `-c` is a command of its own.
         let start =
             words.iter().position(|word| word.starts_with('-') && word.ends_with('c')).map_or(0, |at| at + 1);
         for words in [&words[..], &words[start..]] {
+            let is_reserved = |word: &&String| matches!(word.as_str(), "if" | "then" | "else" | "do" | "{");
+            let mut rest = words.iter().skip_while(is_reserved).map(String::as_str);
+            if matches!(rest.next(), Some("." | "source")) && rest.next().is_some_and(is_file) {
+                return Some(Syntax::Shell { scope: 0 });
+            }
+
             let usage = analyze(words, 0);
             let script = usage.scripts.iter().find(|(position, _)| is_file(&words[*position]));
             if let Some(syntax) =

@@ -1,178 +1,114 @@
-//! Values in YAML, TOML, INI and CSV files.
+//! Values in TOML, INI and CSV files.
 
 use crate::draft::{Draft, HOLE, Hole};
-use crate::{Escape, Origin, Shape, code, json};
+use crate::escape::is_unprintable;
+use crate::{Escape, Shape, code, json};
 
 const LINE_BREAKS: [char; 5] = ['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}'];
-/// The characters with which a plain YAML scalar cannot start (YAML 1.2, section 5.3).
-const INDICATORS: &str = ",[]{}#&*!|>'\"%@` \t";
-const NEEDS_QUOTES: &str =
+pub(crate) const NEEDS_QUOTES: &str =
     "could change the file's structure; put the text with the variable in double quotes";
 
-/// A hole, and what is around it in its line.
-struct Place<'a> {
-    before: &'a str,
-    after: &'a str,
-    /// The quote that is open.
-    quote: Option<char>,
-    /// A backslash comes right before the hole.
-    is_escaped: bool,
-    is_in_brackets: bool,
-    is_in_comment: bool,
-}
-
-/// Calls `visit` for each hole. A quote opens only after one of the characters in `openers`, or at the start of a line.
-fn visit(draft: &mut Draft<'_>, openers: &str, mut visit: impl FnMut(&mut Hole<'_>, &Place<'_>)) {
-    let Draft { text, holes, .. } = draft;
-    let mut holes = holes.iter_mut();
-    let mut depth = 0_usize;
-
-    for line in text.lines() {
-        let mut quote = None;
-        let mut is_escaped = false;
-        let mut is_in_comment = false;
-        let mut may_open = true;
-
-        for (at, character) in line.char_indices() {
-            match character {
-                HOLE => {
-                    let (before, after) = (&line[..at], &line[at + 1..]);
-                    let place =
-                        Place { before, after, quote, is_escaped, is_in_brackets: depth > 0, is_in_comment };
-                    holes.next().into_iter().for_each(|hole| visit(hole, &place));
-                }
-                _ if is_in_comment || is_escaped => {}
-                _ if quote == Some(character) => quote = None,
-                _ if quote.is_some() => {}
-                // The second case is a doubled quote, or the third of three.
-                '"' | '\'' if may_open || line[..at].ends_with(character) => quote = Some(character),
-                '#' if at == 0 || line[..at].ends_with(' ') => is_in_comment = true,
-                '[' | '{' if may_open => depth += 1,
-                ']' | '}' => depth = depth.saturating_sub(1),
-                _ => {}
-            }
-
-            is_escaped = character == '\\' && quote == Some('"') && !is_escaped;
-            may_open = openers.contains(character) || (may_open && character.is_whitespace());
-        }
-    }
-}
-
-fn require_one_line(hole: &mut Hole<'_>) {
-    hole.require(!hole.text().contains(LINE_BREAKS), "contains a line break");
-}
-
-fn escape_in_double_quotes(hole: &mut Hole<'_>, place: &Place<'_>) {
-    hole.require(!place.is_escaped, r"would continue an escape sequence; write `\\` before the variable");
+/// Escapes a value in the double quotes of TOML or YAML. `is_escaped` says that a backslash comes right before it.
+pub(crate) fn escape_in_double_quotes(hole: &mut Hole<'_>, is_escaped: bool) {
+    hole.require(!is_escaped, r"would continue an escape sequence; write `\\` before the variable");
     hole.escape(Escape::Json);
 }
 
-pub(crate) fn escape_yaml(draft: &mut Draft<'_>) {
-    let mut indents = block_indents(&draft.text).into_iter();
-    visit(draft, ":-[{,", |hole, place| match (indents.next().flatten(), place.quote) {
-        (Some(indent), _) => {
-            hole.require(!hole.text().contains(&LINE_BREAKS[1..]), "contains a carriage return");
-            hole.set(hole.text().replace('\n', &format!("\n{}", " ".repeat(indent))));
-        }
-        (None, Some('"')) => escape_in_double_quotes(hole, place),
-        (None, Some(_)) => {
-            require_one_line(hole);
-            hole.set(hole.text().replace('\'', "''"));
-        }
-        (None, None) if place.is_in_comment => require_one_line(hole),
-        (None, None) => escape_plain_scalar(hole, place),
-    });
+/// Returns true if text can stand without escapes within one line of TOML or YAML.
+pub(crate) fn is_printable(text: &str) -> bool {
+    !text.contains(|c| is_unprintable(c) && c != '\t')
 }
 
-/// Returns for each hole the indentation of its line, if that is part of a block scalar, as after `text: |`.
-fn block_indents(text: &str) -> Vec<Option<usize>> {
-    /// Bounds what a value's line breaks can expand to.
-    const INDENT_MAX: usize = 64;
-
-    let mut indents = Vec::new();
-    let mut header_indent = None;
-    for line in text.lines().filter(|line| !line.trim().is_empty()) {
-        let indent = line.len() - line.trim_start().len();
-        let is_in_block = header_indent.is_some_and(|header| indent > header);
-        indents.extend(line.matches(HOLE).map(|_| (is_in_block && indent <= INDENT_MAX).then_some(indent)));
-
-        if !is_in_block {
-            let end = line.trim_end().trim_end_matches(['-', '+']);
-            let key_indent = line.len() - line.trim_start_matches([' ', '-']).len();
-            let own_indent = if line.contains(": ") { key_indent } else { indent };
-            header_indent = (end.ends_with(" |") || end.ends_with(" >")).then_some(own_indent);
-        }
-    }
-    indents
-}
-
-fn escape_plain_scalar(hole: &mut Hole<'_>, place: &Place<'_>) {
-    let text = hole.text().to_owned();
-    let before = place.before.trim_end();
-    let has_space = before.len() < place.before.len();
-    let follows_bracket = place.is_in_brackets && before.ends_with(['[', '{', ',']);
-    let starts_scalar = before.is_empty() || follows_bracket || (has_space && before.ends_with([':', '-']));
-    let after = place.after.trim_start();
-    let ends_scalar = after.is_empty()
-        || place.after.starts_with(" #")
-        || after.starts_with(':')
-        || (place.is_in_brackets && after.starts_with([',', ']', '}']));
-
-    let has_indicator = text.starts_with(|c| INDICATORS.contains(c))
-        || ["- ", "? ", "---", "..."].iter().any(|start| text.starts_with(start))
-        || matches!(text.as_str(), "-" | "?");
-    let is_plain = !text.contains(|c: char| c.is_control() || LINE_BREAKS.contains(&c))
-        && !text.contains(": ")
-        && !text.contains(" #")
-        && !text.ends_with([':', ' '])
-        && !text.starts_with('#')
-        && !(starts_scalar && has_indicator)
-        && !(place.is_in_brackets && text.contains([',', '[', ']', '{', '}']));
-
-    let is_whole = starts_scalar && ends_scalar;
-    if is_plain || (is_whole && hole.has_origin(Origin::Typed)) {
-        return;
-    }
-
-    hole.refuse_if_it_was_code();
-    hole.require(is_whole, NEEDS_QUOTES);
-    hole.set(format!("\"{}\"", Escape::Json.apply(&text)));
+/// Keeps a value in a comment of TOML or YAML from ending it.
+pub(crate) fn escape_in_comment(hole: &mut Hole<'_>) {
+    hole.set(hole.text().replace(is_unprintable, " "));
 }
 
 pub(crate) fn escape_toml(draft: &mut Draft<'_>) {
-    visit(draft, "=[{,.", |hole, place| match place.quote {
-        Some('"') => escape_in_double_quotes(hole, place),
-        Some(_) => {
-            require_one_line(hole);
-            hole.require(!hole.text().contains('\''), NEEDS_QUOTES);
+    /// What starts a string or a comment, and what ends it.
+    const DELIMITERS: [(&str, &str); 5] =
+        [("\"\"\"", "\"\"\""), ("'''", "'''"), ("\"", "\""), ("'", "'"), ("#", "\n")];
+
+    let mut holes = draft.holes.iter_mut();
+    let mut rest = draft.text.as_str();
+    let mut end: Option<&str> = None;
+    let mut is_escaped = false;
+
+    while let Some(character) = rest.chars().next() {
+        let mut length = character.len_utf8();
+        if character == HOLE
+            && let Some(hole) = holes.next()
+        {
+            escape_toml_value(hole, end, is_escaped);
+        } else if let Some(close) = end {
+            // A string of several lines can end with quotes of its own.
+            let has_own_quote = close.len() > 1 && rest[length..].starts_with(close);
+            if rest.starts_with(close) && !is_escaped && !has_own_quote {
+                (end, length) = (None, close.len());
+            }
+        } else if let Some((open, close)) = DELIMITERS.into_iter().find(|(open, _)| rest.starts_with(open)) {
+            (end, length) = (Some(close), open.len());
         }
-        None if place.is_in_comment => require_one_line(hole),
-        None => {
-            require_one_line(hole);
-            hole.require(code::is_word(hole.text()) || json::is_value(hole.text()), NEEDS_QUOTES);
-        }
-    });
+
+        is_escaped = character == '\\' && end.is_some_and(|end| end.starts_with('"')) && !is_escaped;
+        rest = &rest[length..];
+    }
+}
+
+/// `end` is what ends the string or comment that the value is in.
+fn escape_toml_value(hole: &mut Hole<'_>, end: Option<&str>, is_escaped: bool) {
+    let text = hole.text();
+    let is_inert = match end {
+        Some("\"" | "\"\"\"") => return escape_in_double_quotes(hole, is_escaped),
+        Some("\n") => return escape_in_comment(hole),
+        Some("'") => is_printable(text) && !text.contains('\''),
+        // A line break right after the opening quotes would be dropped.
+        Some(_) => text.split('\n').all(is_printable) && !text.contains('\'') && !text.starts_with('\n'),
+        None => is_printable(text) && (code::is_word(text) || json::is_value(text)),
+    };
+    hole.require(is_inert, NEEDS_QUOTES);
 }
 
 /// These formats differ in their escapes, so a value can contain nothing that would need one.
 pub(crate) fn check_settings(draft: &mut Draft<'_>) {
-    visit(draft, "=: \t", |hole, place| {
-        // A list with `[*]` on a line of its own is one line per item.
-        let is_whole_line = place.before.trim_start().is_empty() && place.after.trim_end().is_empty();
-        let is_list = hole.value.is_some_and(|value| {
-            value.shape == Shape::Each && !value.items.iter().any(|item| item.contains(LINE_BREAKS))
-        });
-        if !(is_whole_line && is_list) {
-            require_one_line(hole);
-        }
+    let mut holes = draft.holes.iter_mut();
+    for line in draft.text.lines().map(str::trim) {
+        let mut quote = None;
+        let mut may_open = true;
 
-        let is_inert = match place.quote {
-            Some(quote) => !hole.text().contains([quote, '\\']),
-            // A backslash at the end of a line joins it with the next.
-            None => !hole.text().ends_with('\\'),
-        };
-        hole.require(is_inert, "contains a quote or a backslash, which this kind of file cannot escape");
-    });
+        for character in line.chars() {
+            match character {
+                HOLE => holes.next().into_iter().for_each(|hole| check_setting(hole, line, quote)),
+                _ if quote == Some(character) => quote = None,
+                '"' | '\'' if may_open && quote.is_none() => quote = Some(character),
+                _ => {}
+            }
+            may_open = matches!(character, '=' | ':' | ' ' | '\t');
+        }
+    }
+}
+
+fn check_setting(hole: &mut Hole<'_>, line: &str, quote: Option<char>) {
+    // A list with `[*]` on a line of its own is one line per item.
+    let is_one_line = match hole.value {
+        Some(list) if list.shape == Shape::Each && line.len() == 1 => {
+            !list.items.iter().any(|item| item.contains(LINE_BREAKS))
+        }
+        _ => !hole.text().contains(LINE_BREAKS),
+    };
+    hole.require(is_one_line, "contains a line break");
+
+    let is_inert = match quote {
+        Some(quote) => !hole.text().contains([quote, '\\']),
+        // A backslash at the end of a line joins it with the next.
+        None => !hole.text().ends_with('\\'),
+    };
+    hole.require(is_inert, "contains a quote or a backslash, which this kind of file cannot escape");
+
+    // In a file like nginx's, one line can have several settings.
+    if quote.is_none() && line.ends_with([';', '{']) {
+        hole.require(!hole.text().contains([';', '{', '}', '#']), NEEDS_QUOTES);
+    }
 }
 
 /// Quotes a field as in RFC 4180.

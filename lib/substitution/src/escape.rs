@@ -32,14 +32,30 @@ impl Escape {
     pub fn apply(self, text: &str) -> String {
         match self {
             Escape::Shell => text.replace('\'', r"'\''"),
-            Escape::Json => {
-                let quoted = serde_json::Value::from(text).to_string();
-                quoted[1..quoted.len() - 1].to_owned()
-            }
+            Escape::Json => escape_json(text),
             Escape::Xml => escape_xml(text),
             Escape::Percent => utf8_percent_encode(text, RESERVED).to_string(),
         }
     }
+}
+
+/// Returns true for a character that YAML or TOML forbids or takes for a line break, unless it is escaped.
+pub(crate) fn is_unprintable(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+}
+
+fn escape_json(text: &str) -> String {
+    let quoted = serde_json::Value::from(text).to_string();
+    let mut escaped = String::with_capacity(quoted.len());
+    for character in quoted[1..quoted.len() - 1].chars() {
+        if is_unprintable(character) {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 fn escape_xml(text: &str) -> String {

@@ -26,6 +26,7 @@ mod sql;
 mod syntax;
 mod url;
 mod xml;
+mod yaml;
 
 pub use code::Language;
 pub use escape::Escape;

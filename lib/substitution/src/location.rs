@@ -118,9 +118,17 @@ fn check_names(draft: &mut Draft<'_>, kind: Kind) {
 /// Keeps a value from choosing another registry or repository than the one that the author has written before it.
 pub(crate) fn check_image(draft: &mut Draft<'_>) {
     let name_start = draft.text.rfind('/').map_or(0, |slash| slash + 1);
+    let registry_end = draft.text.find('/').unwrap_or(0);
     for hole in draft.holes.iter_mut().filter(|hole| hole.at > 0) {
-        // A slash in the first component would make all before it the name of a registry.
-        let punctuation = if name_start > 0 && hole.at >= name_start { "_-.:@/" } else { "_-.:@" };
+        let punctuation = if hole.at < registry_end {
+            // A dot would continue the registry's domain.
+            "_-"
+        } else if name_start > 0 && hole.at >= name_start {
+            "_-.:@/"
+        } else {
+            // A slash in the first component would make all before it the name of a registry.
+            "_-.:@"
+        };
         let is_valid = has_only(hole.text(), punctuation) && !hole.text().contains("..");
         hole.require(is_valid, "could change the image's registry or repository");
     }

@@ -20,8 +20,10 @@ pub(crate) fn escape(draft: &mut Draft<'_>) {
                 if is_in_phrase {
                     hole.set(escape_phrase(hole.text()));
                 } else {
-                    let starts_term = at == 0 || text[..at].ends_with([' ', ':', '(', '[', '{', '+', '-']);
-                    let ends_term = text[at + 1..].chars().next().is_none_or(|next| " )]}".contains(next));
+                    let starts_term =
+                        at == 0 || text[..at].ends_with([' ', '\t', '\n', ':', '(', '[', '{', '+', '-']);
+                    let ends_term =
+                        text[at + 1..].chars().next().is_none_or(|next| " \t\r\n)]}".contains(next));
                     escape_term(hole, is_in_range, starts_term && ends_term);
                 }
             }

@@ -94,6 +94,11 @@ fn escape_from(draft: &mut Draft<'_>, start: usize) {
                     _ => escaped.push(character),
                 }
             }
+            // Empty alternatives keep the author's stars from becoming `**`.
+            let (before, after) = (&draft.text[..start + at], &draft.text[start + at + 1..]);
+            if escaped.is_empty() && before.ends_with('*') && after.starts_with('*') {
+                escaped.push_str("{}");
+            }
             hole.set(escaped);
         }
 

@@ -10,14 +10,13 @@
 mod nested;
 mod parser;
 
-use std::collections::BTreeSet;
-
 use self::parser::{Heredoc, Place, Quoting};
 use crate::draft::{Draft, Hole, has_only, is_integer};
 use crate::{Escape, Origin, Part, Shape, Value};
 
 /// The punctuation that means nothing to a shell in any place of a word.
 const PLAIN: &str = "_-./:+@%";
+const NOT_AN_INTEGER: &str = "is not an integer, which shell arithmetic needs";
 const RESERVED_WORDS: &str =
     "case coproc do done elif else esac fi for function if in select then time until while";
 
@@ -76,9 +75,18 @@ fn follows_expansion(before: &str) -> bool {
 
 fn escape_hole(hole: &mut Hole<'_>, place: &Place, script: &str, prelude: &mut Prelude) {
     let text = hole.text().to_owned();
+    hole.require(!text.contains('\0'), "contains a NUL character, which a shell cannot hold");
+
     match place.quoting {
         Quoting::Arithmetic => {
-            return hole.require(is_integer(&text), "is not an integer, which shell arithmetic needs");
+            // `--` would decrement a variable.
+            if text.starts_with('-') && script[..hole.at].ends_with('-') {
+                hole.set(format!(" {text}"));
+            }
+            return hole.require(is_integer(&text), NOT_AN_INTEGER);
+        }
+        Quoting::Subscript => {
+            return hole.require(has_only(&text, PLAIN), "is in a subscript, which bash could evaluate");
         }
         Quoting::Name => {
             let is_name = has_only(&text, "_") || is_integer(&text);
@@ -143,7 +151,9 @@ fn can_stay(text: &str, place: &Place, before: &str, after: &str) -> bool {
         _ => {
             let is_descriptor = is_integer(text) && after.starts_with(['<', '>']);
             let is_reserved = RESERVED_WORDS.split(' ').any(|word| word == text);
-            !text.is_empty() && !is_descriptor && !is_reserved && !follows_expansion(before)
+            // In braces, bash expands `1..3`.
+            let is_syntax = is_descriptor || is_reserved || text.contains("..") || place.is_in_test;
+            !text.is_empty() && !is_syntax && !follows_expansion(before)
         }
     }
 }
@@ -183,26 +193,45 @@ impl Prelude {
     }
 }
 
-/// A here-document with a quoted delimiter expands nothing, so its values are written into it. If one of its lines then
-/// is the delimiter, this chooses another.
+/// A here-document with a quoted delimiter expands nothing, so its values are written into it. If one of its lines could
+/// then end it, this chooses another delimiter.
 fn protect_heredoc(draft: &mut Draft<'_>, heredoc: &Heredoc) {
-    let body = draft.fill(heredoc.body.clone());
-    let lines = BTreeSet::from_iter(body.split('\n').map(|line| line.trim_start_matches('\t')));
-
     let holes = draft.holes_in(&heredoc.body);
-    for hole in &mut draft.holes[holes] {
-        let loses_tabs =
-            heredoc.strips_tabs && (hole.text().starts_with('\t') || hole.text().contains("\n\t"));
-        hole.require(!loses_tabs, "has a line that starts with a tab, which `<<-` would remove");
-    }
-    if !lines.contains(heredoc.delimiter.as_str()) {
+    if holes.is_empty() {
         return;
     }
 
-    let mut suffixes = (0_usize..).map(|number| format!("_{number}"));
-    let is_unused = |suffix: &String| !lines.contains(format!("{}{suffix}", heredoc.delimiter).as_str());
-    let suffix = suffixes.find(is_unused).unwrap_or_default();
-    for end in [Some(heredoc.opening_end), heredoc.closing_end].into_iter().flatten() {
-        draft.insert(end, Part::Text(suffix.clone()));
+    for hole in &mut draft.holes[holes.clone()] {
+        let loses_tabs =
+            heredoc.strips_tabs && (hole.text().starts_with('\t') || hole.text().contains("\n\t"));
+        hole.require(!loses_tabs, "has a line that starts with a tab, which `<<-` would remove");
+
+        let ends_enclosure = heredoc.is_enclosed && hole.text().contains(['`', '\\', '\n']);
+        hole.require(!ends_enclosure, "could end the backquotes or the here-document around its own");
+
+        // Some shells accept `EOF)`, after which the value would be among commands.
+        let has_known_place = heredoc.closing_start.is_some() || has_only(hole.text(), PLAIN);
+        hole.require(has_known_place, "is in a here-document that lacks a line with only its delimiter");
     }
+
+    let body = draft.fill(heredoc.body.clone());
+    let is_safe =
+        |delimiter: &str| !body.split('\n').any(|line| resembles(line.trim_start_matches('\t'), delimiter));
+    let Some(closing_start) = heredoc.closing_start.filter(|_| !is_safe(&heredoc.delimiter)) else { return };
+
+    let mut prefixes = ('A'..='Z').map(|letter| format!("{letter}_"));
+    let Some(prefix) = prefixes.find(|prefix| is_safe(&format!("{prefix}{}", heredoc.delimiter))) else {
+        return draft.holes[holes.start].require(false, "has lines that could end the here-document");
+    };
+    for start in [heredoc.opening_start, closing_start] {
+        draft.insert(start, Part::Text(prefix.clone()));
+    }
+}
+
+/// Returns true if a shell would misread a line of a here-document. Within `$(...)`, bash can end the document at a line
+/// that merely starts with the delimiter. dash drops a byte that follows a part of the delimiter, unless it is ASCII.
+fn resembles(line: &str, delimiter: &str) -> bool {
+    let shared = line.bytes().zip(delimiter.bytes()).take_while(|(left, right)| left == right).count();
+    shared == delimiter.len()
+        || (shared > 0 && line.as_bytes().get(shared).is_some_and(|next| !next.is_ascii()))
 }

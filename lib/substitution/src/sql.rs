@@ -47,12 +47,43 @@ pub(crate) fn escape(draft: &mut Draft<'_>, dialect: Dialect) {
             Place::Comment if code::is_word(hole.text()) => {}
             Place::Comment => hole.set(" "),
             Place::Bare(around) if dialect != Dialect::Unknown => escape_bare(hole, &around, dialect),
-            Place::Bare(_) | Place::Nested => {
-                if !hole.has_origin(Origin::Berth) && !code::is_word(hole.text()) {
-                    hole.refuse(Problem::Code("the database"));
-                }
-            }
+            Place::Bare(around) => check_bare(hole, &around),
+            Place::Nested => require_inert(hole, code::is_word(hole.text())),
+            Place::ClientCommand => require_inert(hole, has_only(hole.text(), "_-./:")),
         }
+    }
+}
+
+fn require_inert(hole: &mut Hole<'_>, is_inert: bool) {
+    if !is_inert && !hole.has_origin(Origin::Berth) {
+        hole.refuse(Problem::Code("the database"));
+    }
+}
+
+/// Checks an unquoted value in a script. Its statement may need a name or a literal, so the value stays as it is.
+fn check_bare(hole: &mut Hole<'_>, around: &Surroundings) {
+    let text = hole.text().to_owned();
+    let is_compared = around.clause == Clause::Condition
+        && around.previous.ends_with(['=', '<', '>'])
+        && !around.is_part_of_name;
+
+    if json::is_number(&text) {
+        hole.set(number_literal(&text, around));
+    } else if is_compared {
+        // With the name of the column, `id = VALUE` would match every row.
+        require_inert(hole, is_integer(&text) || matches!(text.as_str(), "true" | "false"));
+    } else {
+        require_inert(hole, code::is_word(&text) && !(around.previous == "-" && text.starts_with('-')));
+    }
+}
+
+/// Keeps a number's sign from continuing an operator. `--` would even start a comment.
+fn number_literal(number: &str, around: &Surroundings) -> String {
+    match around.previous.as_str() {
+        _ if !number.starts_with('-') => number.to_owned(),
+        "-" => format!("({number})"),
+        _ if around.is_attached => format!(" {number}"),
+        _ => number.to_owned(),
     }
 }
 
@@ -74,7 +105,8 @@ fn escape_bare(hole: &mut Hole<'_>, around: &Surroundings, dialect: Dialect) {
         has_only(part, "_") && part.starts_with(|first: char| first.is_alphabetic() || first == '_')
     });
     let is_list = value.shape != Shape::Single && value.items.len() != 1;
-    if is_name && around.expects_name {
+    let is_direction = around.clause == Clause::By && matches!(text.to_lowercase().as_str(), "asc" | "desc");
+    if (is_name && around.expects_name) || is_direction {
         return;
     }
     if is_name && around.is_compared && value.origin == Origin::Free {
@@ -90,8 +122,7 @@ fn escape_bare(hole: &mut Hole<'_>, around: &Surroundings, dialect: Dialect) {
         let is_typed = value.origin != Origin::Free;
 
         if json::is_number(item) && (is_typed || is_strict || !needs_quotes(item, around, dialect)) {
-            // `--` would start a comment.
-            literals.push(if around.previous == "-" { format!(" {item}") } else { item.clone() });
+            literals.push(number_literal(item, around));
         } else if is_keyword && (is_typed || is_strict) {
             literals.push(item.clone());
         } else {

@@ -4,7 +4,7 @@ use crate::code::{self, Language};
 use crate::command;
 use crate::draft::Draft;
 use crate::sql::Dialect;
-use crate::{Escape, Shape, config, json, location, lucene, pattern, shell, sql, url, xml};
+use crate::{Escape, Shape, config, json, location, lucene, pattern, shell, sql, url, xml, yaml};
 
 /// What reads a text. There is no default, so that each caller has to decide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl Syntax {
             Syntax::Json => json::escape(draft),
             Syntax::JsonQuery => json::escape_query(draft),
             Syntax::Xml => xml::escape(draft),
-            Syntax::Yaml => config::escape_yaml(draft),
+            Syntax::Yaml => yaml::escape(draft),
             Syntax::Toml => config::escape_toml(draft),
             Syntax::Settings => config::check_settings(draft),
             Syntax::Csv { delimiter } => config::escape_csv(draft, delimiter),
@@ -114,9 +114,16 @@ impl Syntax {
             words.find_map(command::script_syntax).unwrap_or(Syntax::other_code("its interpreter"))
         });
 
+        // No interpreter runs a document, even if its name follows the interpreter's, as in `node --config a.json`.
+        let by_name = Syntax::of_name(name);
+        let is_document = |syntax: &Syntax| {
+            matches!(syntax, Syntax::Json | Syntax::Xml | Syntax::Yaml | Syntax::Toml | Syntax::Csv { .. })
+        };
+
         let syntax = declared
+            .or(by_name.filter(is_document))
             .or_else(|| command::syntax_by_use(name, command))
-            .or_else(|| Syntax::of_name(name))
+            .or(by_name)
             .or_else(|| Syntax::of_content(text))
             .or(is_executable.then_some(Syntax::Shell { scope }));
         match syntax {

@@ -73,7 +73,9 @@ pub(crate) fn escape(draft: &mut Draft<'_>) {
 fn skip_method(request: &str) -> usize {
     let trimmed = request.trim_start();
     let url = match trimmed.split_once(' ') {
-        Some((method, url)) if method.chars().all(|c| c.is_ascii_alphabetic()) => url.trim_start(),
+        Some((method, url)) if method.chars().all(|c| c.is_ascii_alphabetic() || c == HOLE) => {
+            url.trim_start()
+        }
         _ => trimmed,
     };
     request.len() - url.len()

@@ -19,21 +19,27 @@ type Options = &'static [&'static str];
 pub(super) enum Grammar {
     /// Options, and then the name of a script and its arguments. Without code or a script, it reads its input.
     Interpreter { code: Options, with_value: Options },
-    /// Options and operands in any order. Short options can follow the letters in `flags`.
+    /// Options and operands in any order. Short options can follow the letters in `flags`. Without code or a script, it
+    /// reads its input, unless it is a wrapper.
     Options { code: Options, file: Options, flags: &'static str },
-    /// Without an option for it, the code is the first operand after `skipped` others.
-    Operand { skipped: usize, code: Options, file: Options, with_value: Options },
+    /// Without an option for it, the code is the first operand.
+    Operand { code: Options, file: Options, with_value: Options },
+    /// All operands after the first are code. Without any, it reads its input.
+    Database { code: Options, with_value: Options },
     /// All operands, except for a host, are joined into one script.
     Joined { has_host: bool, with_value: Options },
 }
 
-/// The programs that run a command which follows their own arguments.
-const WRAPPERS: &str = "builtin busybox chroot command doas docker dumb-init env exec flock gosu ionice kubectl nice nohup \
-                        podman runuser setsid sshpass stdbuf su-exec sudo time timeout tini xargs";
+/// The programs that run a command which follows their options, numbers and assignments.
+const WRAPPERS: &str = "builtin busybox command doas dumb-init env exec ionice nice nohup setsid sshpass stdbuf sudo time timeout tini xargs";
+/// Those whose own arguments cannot be told from the name of a program.
+const WRAPPERS_WITH_OPERANDS: &str = "chroot docker flock gosu kubectl podman runuser su-exec";
 
 const SHELL: Syntax = Syntax::Shell { scope: 0 };
 pub(super) const NESTED_SHELL: Syntax = code(Language::Shell, "the nested shell");
 const SQL: Syntax = Syntax::Sql(Dialect::Unknown);
+/// For clients that expand variables of their own within strings, or in whose strings a doubled quote is no escape.
+const OTHER_SQL: Syntax = Syntax::other_code("the database");
 
 const fn code(language: Language, runner: &'static str) -> Syntax {
     Syntax::Code { language, runner }
@@ -65,9 +71,9 @@ const fn with_grammar(names: Options, syntax: Syntax, grammar: Grammar) -> Progr
 
 #[rustfmt::skip]
 pub(super) static ALL: &[Program] = &[
-    interpreter(&["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh"], "sh", SHELL, &["-c"], &["-o", "-O", "--rcfile"]),
+    interpreter(&["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh", "$SHELL", "$BASH"], "sh", SHELL, &["-c"], &["-o", "-O", "--rcfile"]),
     interpreter(&["csh", "tcsh", "fish"], "fish", code(Language::Shell, "the shell"), &["-c"], &[]),
-    interpreter(&["pwsh", "powershell"], "ps1", Syntax::other_code("PowerShell"), &["-c", "-Command"], &[]),
+    interpreter(&["pwsh", "powershell"], "ps1", Syntax::other_code("PowerShell"), &["-c", "-Command"], &["-ExecutionPolicy"]),
     interpreter(&["python", "pypy"], "py", Syntax::other_code("Python"), &["-c"], &["-W", "-X", "-m"]),
     interpreter(&["perl"], "pl", code(Language::Perl, "Perl"), &["-e", "-E"], &["-I"]),
     interpreter(&["ruby"], "rb", Syntax::other_code("Ruby"), &["-e"], &["-I", "-r"]),
@@ -79,18 +85,20 @@ pub(super) static ALL: &[Program] = &[
     interpreter(&["expect", "tclsh"], "tcl", Syntax::other_code("Tcl"), &["-c"], &[]),
 
     with_options(&["su", "runuser", "flock", "script"], NESTED_SHELL, &["-c", "--command", "--session-command"], &[], "flmpPq"),
+    with_options(&["at", "batch", "crontab"], NESTED_SHELL, &[], &["-f"], ""),
     with_options(&["psql"], SQL, &["-c", "--command"], &["-f", "--file"], "aAbeEHnqtwxXz01"),
     with_options(&["mysql", "mariadb"], SQL, &["-e", "--execute"], &[], "BEfHnNrstvX"),
-    with_options(&["sqlcmd"], SQL, &["-Q", "-q"], &["-i"], ""),
-    with_options(&["cqlsh", "hive", "beeline", "spark-sql", "trino"], SQL, &["-e", "--execute"], &["-f", "--file"], ""),
+    with_options(&["sqlcmd"], OTHER_SQL, &["-Q", "-q"], &["-i"], ""),
+    with_options(&["hive", "beeline", "spark-sql"], OTHER_SQL, &["-e"], &["-f"], ""),
+    with_options(&["cqlsh", "trino"], SQL, &["-e", "--execute"], &["-f", "--file"], ""),
     with_options(&["clickhouse-client", "snowsql"], SQL, &["-q", "--query"], &["-f"], ""),
     with_options(&["mongosh", "mongo"], Syntax::other_code("JavaScript"), &["--eval"], &["-f", "--file"], ""),
     with_options(&["make", "gmake"], code(Language::Shell, "`make`"), &["--eval"], &["-f", "--file"], "sB"),
 
-    with_grammar(&["sqlite", "duckdb"], SQL, Grammar::Operand { skipped: 1, code: &["-c", "-s"], file: &[], with_value: &["-separator", "-init", "-cmd"] }),
-    with_grammar(&["awk", "gawk", "mawk", "nawk"], Syntax::other_code("`awk`"), Grammar::Operand { skipped: 0, code: &["-e"], file: &["-f"], with_value: &["-F", "-v"] }),
-    with_grammar(&["sed", "gsed"], code(Language::Sed, "`sed`"), Grammar::Operand { skipped: 0, code: &["-e", "--expression"], file: &["-f", "--file"], with_value: &["-l"] }),
-    with_grammar(&["jq"], Syntax::other_code("`jq`"), Grammar::Operand { skipped: 0, code: &[], file: &["-f", "--from-file"], with_value: &[
+    with_grammar(&["sqlite", "duckdb"], SQL, Grammar::Database { code: &["-c", "-s", "-cmd"], with_value: &["-separator", "-newline", "-nullvalue", "-init"] }),
+    with_grammar(&["awk", "gawk", "mawk", "nawk"], Syntax::other_code("`awk`"), Grammar::Operand { code: &["-e"], file: &["-f"], with_value: &["-F", "-v"] }),
+    with_grammar(&["sed", "gsed"], code(Language::Sed, "`sed`"), Grammar::Operand { code: &["-e", "--expression"], file: &["-f", "--file"], with_value: &["-l"] }),
+    with_grammar(&["jq"], Syntax::other_code("`jq`"), Grammar::Operand { code: &[], file: &["-f", "--from-file"], with_value: &[
         "--arg", "--arg", "--argjson", "--argjson", "--slurpfile", "--slurpfile", "--rawfile", "--rawfile", "--indent", "-L",
     ] }),
 
@@ -110,13 +118,16 @@ pub(super) fn find(word: &str) -> Option<&'static Program> {
 }
 
 pub(super) fn is_wrapper(word: &str) -> bool {
-    let name = base_name(word);
-    WRAPPERS.split(' ').any(|wrapper| wrapper == name)
+    WRAPPERS.split(' ').any(|wrapper| wrapper == base_name(word)) || is_wrapper_with_operands(word)
+}
+
+pub(super) fn is_wrapper_with_operands(word: &str) -> bool {
+    WRAPPERS_WITH_OPERANDS.split(' ').any(|wrapper| wrapper == base_name(word))
 }
 
 /// Returns true if a program can take code from its input.
 pub(super) fn reads_code(word: &str) -> bool {
     find(word).is_some_and(|program| {
-        matches!(program.grammar, Grammar::Interpreter { .. }) || program.syntax == SQL
+        matches!(program.grammar, Grammar::Interpreter { .. }) || [SQL, OTHER_SQL].contains(&program.syntax)
     })
 }

@@ -15,17 +15,21 @@ pub(crate) struct Usage {
     /// Set if the standard input is code.
     pub(crate) input: Option<Syntax>,
     /// The positions of the words that name scripts.
-    pub(super) scripts: Vec<(usize, Syntax)>,
-    /// The position of the host of `ssh`, which must not turn into an option such as `-oProxyCommand`.
-    pub(crate) host: Option<usize>,
+    pub(crate) scripts: Vec<(usize, Syntax)>,
+    /// The positions of the host and the command of `ssh`, which must not turn into options such as `-oProxyCommand`.
+    pub(crate) operands: Vec<usize>,
 }
 
 /// Finds the code in a command line. Its words have a [`HOLE`] for each value. Besides the first word, the one at
 /// `command_start` can name a program, because an image's entrypoint often runs its arguments.
 pub(crate) fn analyze(words: &[String], command_start: usize) -> Usage {
-    let mut usage =
-        Usage { words: vec![Syntax::Verbatim; words.len()], input: None, scripts: Vec::new(), host: None };
-    let mut is_wrapped = false;
+    let mut usage = Usage {
+        words: vec![Syntax::Verbatim; words.len()],
+        input: None,
+        scripts: Vec::new(),
+        operands: Vec::new(),
+    };
+    let mut wrapper: Option<&str> = None;
     let mut examined = 0;
 
     for (position, word) in words.iter().enumerate() {
@@ -38,9 +42,11 @@ pub(crate) fn analyze(words: &[String], command_start: usize) -> Usage {
         let is_program = position == 0
             || position == command_start
             || matches!(before, "--" | "-exec" | "-execdir")
-            || (is_wrapped && !matches!(before, "-e" | "--rsh"));
-        if is_program {
-            is_wrapped = programs::is_wrapper(word) || (is_wrapped && programs::find(word).is_none());
+            || (wrapper.is_some() && !matches!(before, "-e" | "--rsh"));
+        if is_program && programs::is_wrapper(word) {
+            wrapper = Some(word);
+        } else if is_program {
+            wrapper = wrapper.filter(|wrapper| may_belong_to(wrapper, before, word));
         }
 
         let Some(program) = programs::find(word) else { continue };
@@ -49,7 +55,28 @@ pub(crate) fn analyze(words: &[String], command_start: usize) -> Usage {
             examine(program, words, position + 1, is_program, &mut usage);
         }
     }
+
+    // Without a command, these options start a shell.
+    if wrapper == Some("sudo")
+        && words.iter().any(|word| matches!(word.as_str(), "-i" | "-s" | "-iu" | "-su"))
+    {
+        usage.input = Some(programs::NESTED_SHELL);
+    }
+
+    // `xargs -I{}` writes its input into the code that has the placeholder.
+    if words.iter().any(|word| word == "xargs") {
+        let mut code = words.iter().zip(&usage.words).filter(|(_, syntax)| **syntax != Syntax::Verbatim);
+        usage.input = code.find(|(word, _)| word.contains("{}")).map(|(_, syntax)| *syntax);
+    }
     usage
+}
+
+/// Returns true if a word may be one of a wrapper's own arguments, so that its command is still to come.
+fn may_belong_to(wrapper: &str, before: &str, word: &str) -> bool {
+    let is_name =
+        word.starts_with(|c: char| c.is_alphabetic() || c == '.' || c == '/') && !word.contains('=');
+    let is_own = !is_name || before.starts_with('-') || programs::is_wrapper_with_operands(wrapper);
+    is_own && programs::find(word).is_none()
 }
 
 /// Marks the code among the arguments of a program, which start at `start`. Unless `is_program`, the word may be only an
@@ -75,33 +102,34 @@ fn examine(program: &Program, words: &[String], start: usize, is_program: bool, 
         Grammar::Options { code, file, flags } => {
             let inline = option_values(arguments, code, flags);
             let files = option_values(arguments, file, flags);
-            if inline.is_empty() && files.is_empty() && syntax != programs::NESTED_SHELL {
+            if inline.is_empty() && files.is_empty() && !programs::is_wrapper(&words[start - 1]) {
                 usage.input = Some(syntax);
             }
             inline.into_iter().for_each(|index| mark(index, syntax_at(syntax, &arguments[index])));
             usage.scripts.extend(files.into_iter().map(|index| (start + index, syntax)));
         }
-        Grammar::Operand { skipped, code, file, with_value } => {
+        Grammar::Operand { code, file, with_value } => {
             let inline = option_values(arguments, code, "nEirsuz");
             let files = option_values(arguments, file, "nEirsuz");
             if inline.is_empty() && files.is_empty() {
-                let mut operand = skip_options(arguments, 0, with_value);
-                for _ in 0..skipped {
-                    operand = skip_options(arguments, operand + 1, with_value);
-                }
-                if operand >= arguments.len() {
-                    usage.input = Some(syntax);
-                }
-                mark(operand, syntax);
+                mark(skip_options(arguments, 0, with_value), syntax);
             }
             inline.into_iter().for_each(|index| mark(index, syntax));
             usage.scripts.extend(files.into_iter().map(|index| (start + index, syntax)));
         }
+        Grammar::Database { code, with_value } => {
+            let statements = find_statements(arguments, code, with_value);
+            if statements.iter().all(|index| arguments[index - 1] == "-cmd") {
+                usage.input = Some(syntax);
+            }
+            statements.into_iter().for_each(|index| mark(index, syntax));
+        }
         Grammar::Joined { has_host, with_value } => {
             let mut first = skip_options(arguments, 0, with_value);
             if has_host {
-                usage.host = Some(start + first);
-                first = skip_options(arguments, first + 1, with_value);
+                let host = first;
+                first = skip_options(arguments, host + 1, with_value);
+                usage.operands.extend([start + host, start + first]);
             }
 
             // After `:::`, the words are the inputs of `parallel`, which it quotes.
@@ -158,7 +186,7 @@ fn find_script(arguments: &[String], code: &[&str], with_value: &[&str]) -> Scri
         let is_option = word.starts_with(['-', '+']) && !word.contains([' ', HOLE]);
         let ends_with = |options: &[&str]| options.iter().any(|option| is_or_ends_with(word, option));
 
-        if is_option && word == "-" && inline.is_empty() {
+        if matches!(word.as_str(), "-" | "/dev/stdin") && inline.is_empty() {
             return Script::Input;
         } else if is_option {
             let is_cluster =
@@ -186,6 +214,24 @@ fn find_script(arguments: &[String], code: &[&str], with_value: &[&str]) -> Scri
     }
 
     if inline.is_empty() { Script::Input } else { Script::Inline(inline) }
+}
+
+/// Returns the indexes of the arguments that follow one of the options in `code`, and of all operands but the first.
+fn find_statements(arguments: &[String], code: &[&str], with_value: &[&str]) -> Vec<usize> {
+    let mut statements = Vec::new();
+    let mut has_database = false;
+    let mut before = "";
+
+    for (index, word) in arguments.iter().enumerate() {
+        let is_operand = !word.starts_with('-') && !with_value.contains(&before);
+        if code.contains(&before) || (is_operand && has_database) {
+            statements.push(index);
+        } else {
+            has_database |= is_operand;
+        }
+        before = word;
+    }
+    statements
 }
 
 /// Returns true if `word` is the option, or a cluster of short options that ends with it.

@@ -1,45 +1,46 @@
 //! Finds the values that a script passes on as code: to `eval`, to bash's arithmetic, or to another interpreter.
 
-use super::parser::{Command, Word};
-use crate::command::{NOT_A_HOST, usage};
+use super::NOT_AN_INTEGER;
+use super::parser::{Command, PIPE_NAME, Word};
+use crate::command::{NOT_AN_OPERAND, usage};
 use crate::draft::{Draft, HOLE, HOLE_BYTE, is_integer};
 use crate::{Language, Syntax, code};
 
 /// In `[[ ... ]]`, bash evaluates the operands of these as arithmetic, which can run commands.
 const INTEGER_TESTS: [&str; 7] = ["-eq", "-ne", "-lt", "-le", "-gt", "-ge", "-v"];
-/// These take the names of variables, in which bash evaluates a subscript.
-const TAKE_NAMES: [&str; 9] =
-    ["declare", "export", "local", "mapfile", "read", "readarray", "readonly", "typeset", "unset"];
+/// These and [`TAKE_NAMES`] take the names of variables, in which bash evaluates a subscript.
+const DECLARATIONS: [&str; 5] = ["declare", "export", "local", "readonly", "typeset"];
+const TAKE_NAMES: [&str; 4] = ["mapfile", "read", "readarray", "unset"];
 
 pub(super) fn check(draft: &mut Draft<'_>, commands: &[Command]) {
     // For each command, the syntax in which a later one of its pipeline reads its output.
     let mut readers: Vec<Option<Syntax>> = vec![None; commands.len()];
+    // The compound commands around the current one whose output is code, each with the position of its first command.
+    let mut groups: Vec<(usize, Syntax)> = Vec::new();
 
     for (position, command) in commands.iter().enumerate().rev() {
-        let mut words = Vec::from_iter(command.words.iter().map(text_of));
-        if let Some(Word { text, holes, .. }) = command.words.first()
-            && *text == [HOLE_BYTE]
-        {
-            words[0] = draft.holes[holes[0]].text().to_owned();
-        }
-
+        let words = words_of(draft, command);
         let usage = usage::analyze(&words, 0);
         for (word, syntax) in command.words.iter().zip(&usage.words) {
             check_word(draft, word, *syntax);
         }
+        for (script, syntax) in usage.scripts.iter().filter(|(script, _)| words[*script] == PIPE_NAME) {
+            check_word(draft, &command.words[*script], *syntax);
+        }
         check_builtin(draft, command, &words);
 
-        if let Some(host) = usage.host.and_then(|host| command.words.get(host))
-            && host.text.starts_with(&[HOLE_BYTE])
-        {
-            let hole = &mut draft.holes[host.holes[0]];
-            hole.require(!hole.text().starts_with('-'), NOT_A_HOST);
+        let operands = usage.operands.iter().filter_map(|operand| command.words.get(*operand));
+        for operand in operands.filter(|word| word.text.starts_with(&[HOLE_BYTE])) {
+            let hole = &mut draft.holes[operand.holes[0]];
+            hole.require(!hole.text().starts_with('-'), NOT_AN_OPERAND);
         }
 
         // What `echo` and `cat` are given ends up in a script that they write, or in the interpreter that they feed.
-        let written =
-            command.outputs.iter().find_map(|file| Syntax::of_name(text_of(file).rsplit('/').next()?));
-        let reader = readers[position].or(written.filter(|syntax| as_code(*syntax).is_some()));
+        while groups.pop_if(|(start, _)| *start > position).is_some() {}
+        let of_group = groups.last().filter(|_| command.outputs.is_empty()).map(|(_, syntax)| *syntax);
+        let reader = readers[position].or_else(|| written_code(command, &words)).or(of_group);
+        groups.extend(command.group_start.zip(reader));
+
         if let Some(syntax) = reader
             && matches!(words.first().map(String::as_str), Some("echo" | "printf"))
         {
@@ -54,6 +55,29 @@ pub(super) fn check(draft: &mut Draft<'_>, commands: &[Command]) {
             readers[before] = input;
         }
     }
+}
+
+/// Returns a command's words, with as much as is known about its program.
+fn words_of(draft: &Draft<'_>, command: &Command) -> Vec<String> {
+    let mut words = Vec::from_iter(command.words.iter().map(text_of));
+    let Some(first) = command.words.first() else { return words };
+
+    let is_shell = draft.text[first.span.clone()].trim_start_matches('"').starts_with("${SHELL");
+    if first.text == [HOLE_BYTE] {
+        words[0] = draft.holes[first.holes[0]].text().to_owned();
+    } else if is_shell || matches!(words[0].as_str(), "." | "source") {
+        words[0] = "sh".to_owned();
+    }
+    words
+}
+
+/// Returns the syntax of the script that a command writes, if it writes one.
+fn written_code(command: &Command, words: &[String]) -> Option<Syntax> {
+    let copies = words.iter().skip_while(|word| *word != "tee").cloned();
+    let mut files = command.outputs.iter().map(text_of).chain(copies);
+    files.find_map(|file| {
+        Syntax::of_name(file.rsplit('/').next()?).filter(|syntax| as_code(*syntax).is_some())
+    })
 }
 
 fn text_of(word: &Word) -> String {
@@ -86,10 +110,13 @@ fn check_word(draft: &mut Draft<'_>, word: &Word, syntax: Syntax) {
 }
 
 fn check_builtin(draft: &mut Draft<'_>, command: &Command, words: &[String]) {
-    let start = words.iter().take_while(|word| matches!(word.as_str(), "command" | "builtin")).count();
+    let start = words.iter().take_while(|word| matches!(word.as_str(), "command" | "builtin" | "-p")).count();
     let program = words.get(start).map_or("", String::as_str);
-    let declares_integer =
-        TAKE_NAMES.contains(&program) && words.iter().any(|word| word.starts_with('-') && word.contains('i'));
+    let declares = DECLARATIONS.contains(&program);
+    let has_flag = |flags: &[char]| words.iter().any(|word| word.starts_with('-') && word.contains(flags));
+    let declares_integer = declares && has_flag(&['i']);
+    // bash parses the text that is assigned to an array or a reference.
+    let declares_code = declares && has_flag(&['a', 'A', 'n']);
 
     for (position, word) in command.words.iter().enumerate() {
         let before = position.checked_sub(1).map_or("", |before| words[before].as_str());
@@ -100,20 +127,21 @@ fn check_builtin(draft: &mut Draft<'_>, command: &Command, words: &[String]) {
             "eval" if is_argument => check_word(draft, word, Syntax::Words { runner: "`eval`" }),
             "trap" if is_argument => check_word(draft, word, Syntax::Words { runner: "`trap`" }),
             "alias" if is_argument => check_word(draft, word, Syntax::Words { runner: "`alias`" }),
+            _ if declares_code => check_word(draft, word, Syntax::Words { runner: "the declaration" }),
             _ => {}
         }
 
         let is_tested =
             command.is_test && (INTEGER_TESTS.contains(&before) || INTEGER_TESTS.contains(&after));
         let is_arithmetic = is_tested || (is_argument && (program == "let" || declares_integer));
-        let is_name = (is_argument && TAKE_NAMES.contains(&program))
+        let is_name = (is_argument && before != "-p" && (declares || TAKE_NAMES.contains(&program)))
             || before == "-v" && matches!(program, "printf" | "test" | "[");
         let name_holes = words[position].split('=').next().unwrap_or_default().matches(HOLE).count();
 
         for (count, hole) in word.holes.iter().enumerate() {
             let hole = &mut draft.holes[*hole];
             if is_arithmetic && before != "-v" {
-                hole.require(is_integer(hole.text()), "is not an integer, which shell arithmetic needs");
+                hole.require(is_integer(hole.text()), NOT_AN_INTEGER);
             } else if (is_name || is_arithmetic) && count < name_holes {
                 let name = hole.text().split('=').next().unwrap_or_default();
                 hole.require(!name.contains('['), "is the name of a variable, but contains `[`");

@@ -7,6 +7,8 @@ use crate::draft::HOLE_BYTE;
 
 /// How deeply expansions and here-documents can nest. It bounds the stack, and how often a byte is read.
 const DEPTH_MAX: usize = 24;
+/// The text of a word such as `<(command)`.
+pub(super) const PIPE_NAME: &str = "/dev/fd/63";
 /// The reserved words after which a command starts.
 const BEFORE_COMMAND: [&str; 10] = ["if", "then", "elif", "else", "while", "until", "do", "!", "{", "time"];
 
@@ -22,8 +24,10 @@ pub(super) enum Quoting {
     QuotedHeredoc,
     Comment,
     Arithmetic,
-    /// In the name or the subscript of a variable, or in the delimiter of a here-document.
+    /// In the name of a variable, or in the delimiter of a here-document.
     Name,
+    /// In the subscript of an array, which is arithmetic unless the array is associative.
+    Subscript,
     /// Beyond [`DEPTH_MAX`].
     TooDeep,
 }
@@ -37,6 +41,8 @@ pub(super) struct Place {
     pub(super) is_in_expansion: bool,
     /// In an assignment, a redirection or a test, where a list cannot be several words.
     pub(super) is_one_word: bool,
+    /// In `[[ ... ]]`, where an unquoted word can be an operator or a regular expression.
+    pub(super) is_in_test: bool,
     /// The hole is the whole first word of a command.
     pub(super) starts_command: bool,
 }
@@ -60,6 +66,8 @@ pub(super) struct Command {
     pub(super) outputs: Vec<Word>,
     /// The position of the command before it in a pipeline.
     pub(super) piped_from: Option<usize>,
+    /// If it stands for the end of a compound command, such as `done` or `}`, the position of the first command in that.
+    pub(super) group_start: Option<usize>,
     /// It is a part of `[[ ... ]]`.
     pub(super) is_test: bool,
 }
@@ -69,9 +77,11 @@ pub(super) struct Heredoc {
     pub(super) delimiter: String,
     pub(super) strips_tabs: bool,
     pub(super) body: Range<usize>,
-    /// The offsets at which the delimiter ends, before and after the body.
-    pub(super) opening_end: usize,
-    pub(super) closing_end: Option<usize>,
+    /// The offsets at which the delimiter starts, before and after the body.
+    pub(super) opening_start: usize,
+    pub(super) closing_start: Option<usize>,
+    /// It is inside backquotes or another here-document, whose end the shell looks for first.
+    pub(super) is_enclosed: bool,
     is_quoted: bool,
     command: usize,
 }
@@ -91,7 +101,10 @@ struct Parser<'a> {
     depth: usize,
     /// Inside backquotes, where the next one ends everything.
     is_in_backquotes: bool,
+    /// Those backquotes are in double quotes, so that `\"` stands for `"`.
+    unescapes_quotes: bool,
     is_in_expansion: bool,
+    is_in_heredoc: bool,
     /// The here-documents whose bodies start at the next line.
     pending: Vec<Heredoc>,
     script: Script,
@@ -102,10 +115,25 @@ struct Parser<'a> {
 struct List {
     /// The position of the command that is being read.
     command: usize,
-    parentheses: usize,
-    /// The number of open `case` commands, in which `)` ends a pattern.
-    cases: usize,
+    /// The compound commands that are open, each with the position of its first command.
+    groups: Vec<(Group, usize)>,
     is_in_test: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Group {
+    Subshell,
+    /// The items of an array, as in `name=(a b)`.
+    Array,
+    /// A `case` command, in which `)` ends a pattern.
+    Case,
+    Other,
+}
+
+impl List {
+    fn innermost(&self) -> Option<Group> {
+        self.groups.last().map(|(group, _)| *group)
+    }
 }
 
 /// Parses the script that starts at the offset `start`, before which there are no holes.
@@ -115,7 +143,9 @@ pub(super) fn parse(text: &str, start: usize) -> Script {
         at: start,
         depth: 0,
         is_in_backquotes: false,
+        unescapes_quotes: false,
         is_in_expansion: false,
+        is_in_heredoc: false,
         pending: Vec::new(),
         script: Script::default(),
     };
@@ -127,10 +157,14 @@ fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-/// Returns true for a word such as `NAME=...`, `NAME+=...` or `NAME[...]=...`.
+/// Returns true for a word such as `NAME=...`, `NAME+=...`, `NAME[...]=...` or an array's `[...]=...`.
 fn is_assignment(word: &[u8]) -> bool {
     let name = word.iter().take_while(|byte| is_name_byte(**byte)).count();
-    name > 0 && matches!(word[name..], [b'=', ..] | [b'+', b'=', ..] | [b'[', ..]) && word.contains(&b'=')
+    match word[name..] {
+        [b'=', ..] | [b'+', b'=', ..] => name > 0,
+        [b'[', ..] => word.windows(2).any(|pair| matches!(pair, b"]=" | b"+=")),
+        _ => false,
+    }
 }
 
 impl Parser<'_> {
@@ -143,6 +177,10 @@ impl Parser<'_> {
         let is_next = self.text[self.at..].starts_with(prefix.as_bytes());
         self.at += if is_next { prefix.len() } else { 0 };
         is_next
+    }
+
+    fn skip_double_quote(&mut self) -> bool {
+        self.skip("\"") || (self.unescapes_quotes && self.skip("\\\""))
     }
 
     /// Adds the next byte to a word, and records its place if it is a hole.
@@ -159,6 +197,7 @@ impl Parser<'_> {
                 is_escaped,
                 is_in_expansion,
                 is_one_word: is_in_expansion,
+                is_in_test: false,
                 starts_command: false,
             };
             self.script.places.push(place);
@@ -190,6 +229,8 @@ impl Parser<'_> {
 
     /// Reads commands up to the end, or up to and including the `)` of a substitution.
     fn commands(&mut self, is_substitution: bool) {
+        // The line breaks in a substitution do not start the here-documents of the command around it.
+        let outer = std::mem::take(&mut self.pending);
         let mut list = List::default();
         self.start_command(&mut list, false);
 
@@ -198,32 +239,50 @@ impl Parser<'_> {
                 b' ' | b'\t' => self.at += 1,
                 b'\\' if self.skip("\\\n") => {}
                 b'#' => self.comment(),
+                b'&' if self.text[self.at..].starts_with(b"&>") => self.at += 1,
                 b'\n' => {
                     self.at += 1;
                     self.heredoc_bodies();
                     // A pipeline continues on the next line.
-                    if !self.script.commands[list.command].words.is_empty() {
+                    let command = &self.script.commands[list.command];
+                    if command.piped_from.is_none() || !command.words.is_empty() {
                         self.start_command(&mut list, false);
                     }
                 }
                 b'(' if self.skip("((") => self.nested(false, |parser| parser.arithmetic(b'(', b')', 2)),
                 b'<' | b'>' if !list.is_in_test => self.redirection(list.command),
-                b')' if is_substitution && list.parentheses == 0 && list.cases == 0 => return self.at += 1,
-                b';' | b'&' | b'|' | b'(' | b')' | b'<' | b'>' => {
+                b')' if is_substitution && matches!(list.innermost(), None | Some(Group::Other)) => {
+                    self.at += 1;
+                    break;
+                }
+                b'(' | b')' => self.parenthesis(byte, &mut list),
+                b';' | b'&' | b'|' | b'<' | b'>' => {
                     let is_piped = byte == b'|' && !self.text[self.at..].starts_with(b"||");
                     if !self.skip("||") && !self.skip("|&") {
                         self.at += 1;
-                    }
-                    match byte {
-                        b'(' => list.parentheses += 1,
-                        b')' => list.parentheses = list.parentheses.saturating_sub(1),
-                        _ => {}
                     }
                     self.start_command(&mut list, is_piped);
                 }
                 _ => self.command_word(&mut list),
             }
         }
+        self.pending = outer;
+    }
+
+    fn parenthesis(&mut self, byte: u8, list: &mut List) {
+        let group = if self.text[..self.at].ends_with(b"=") { Group::Array } else { Group::Subshell };
+        self.at += 1;
+        self.start_command(list, false);
+
+        if byte == b'(' {
+            list.groups.push((group, list.command));
+        } else if matches!(list.innermost(), Some(Group::Subshell | Group::Array)) {
+            self.close_group(list);
+        }
+    }
+
+    fn close_group(&mut self, list: &mut List) {
+        self.script.commands[list.command].group_start = list.groups.pop().map(|(_, start)| start);
     }
 
     fn comment(&mut self) {
@@ -237,32 +296,40 @@ impl Parser<'_> {
         let word = self.word();
         let source = &self.text[word.span.clone()];
         let words = &self.script.commands[list.command].words;
-        let is_first = words.is_empty();
+        let is_in_array = list.innermost() == Some(Group::Array);
+        let is_first = words.is_empty() && !is_in_array;
         let program = words.first().map(|first| first.text.as_slice());
+        let names_function = program == Some(b"function");
 
         let is_declaration =
             matches!(program, Some(b"export" | b"local" | b"readonly" | b"declare" | b"typeset"));
-        let assigns = (is_first || is_declaration) && is_assignment(source);
+        let is_item = is_in_array && source.starts_with(b"[");
+        let assigns = (is_first || is_declaration || is_item) && is_assignment(source);
         let is_one_word = assigns || list.is_in_test || program == Some(b"case");
-        let name_holes = source
-            .iter()
-            .take_while(|byte| assigns && **byte != b'=')
-            .filter(|byte| **byte == HOLE_BYTE)
-            .count();
+        let target = word.text.iter().take_while(|byte| assigns && **byte != b'=');
+        let subscript_holes = target.filter(|byte| **byte == HOLE_BYTE).count();
         for (position, hole) in word.holes.iter().enumerate() {
             let place = &mut self.script.places[*hole];
             place.is_one_word |= is_one_word;
-            place.starts_command = is_first && source == [HOLE_BYTE];
-            if position < name_holes {
-                place.quoting = Quoting::Name;
+            place.is_in_test = list.is_in_test;
+            place.starts_command = is_first && !list.is_in_test && source == [HOLE_BYTE];
+            if position < subscript_holes {
+                place.quoting = Quoting::Subscript;
             }
         }
 
         match source {
-            b"case" if is_first => list.cases += 1,
-            b"esac" if is_first => list.cases = list.cases.saturating_sub(1),
-            b"[[" if is_first => list.is_in_test = true,
             b"]]" => list.is_in_test = false,
+            // What follows the name is the function's body.
+            _ if names_function => return self.start_command(list, false),
+            _ if !is_first => {}
+            b"[[" => list.is_in_test = true,
+            b"case" => list.groups.push((Group::Case, list.command)),
+            b"{" | b"if" | b"for" | b"select" | b"while" | b"until" => {
+                list.groups.push((Group::Other, list.command));
+            }
+            b"esac" if list.innermost() == Some(Group::Case) => self.close_group(list),
+            b"}" | b"fi" | b"done" if list.innermost() == Some(Group::Other) => self.close_group(list),
             _ => {}
         }
 
@@ -277,8 +344,11 @@ impl Parser<'_> {
     }
 
     fn redirection(&mut self, command: usize) {
+        let start = self.at;
         if self.skip("<(") || self.skip(">(") {
-            return self.nested(false, |parser| parser.commands(true));
+            self.nested(false, |parser| parser.commands(true));
+            let word = Word { span: start..self.at, text: PIPE_NAME.into(), holes: Vec::new() };
+            return self.script.commands[command].words.push(word);
         }
 
         let operators = ["<<<", "<<-", "<<", "<&", "<>", "<", ">>", ">&", ">|", ">"];
@@ -300,9 +370,10 @@ impl Parser<'_> {
                 delimiter: String::from_utf8_lossy(&word.text).into_owned(),
                 strips_tabs: operator == "<<-",
                 body: 0..0,
-                opening_end: word.span.end,
-                closing_end: None,
+                opening_start: word.span.start,
+                closing_start: None,
                 is_quoted: self.text[word.span].iter().any(|byte| b"'\"\\".contains(byte)),
+                is_enclosed: self.is_in_backquotes || self.is_in_heredoc,
                 command,
             });
         } else if operator == "<<<" {
@@ -321,7 +392,7 @@ impl Parser<'_> {
                 let tabs = content.iter().take_while(|byte| heredoc.strips_tabs && **byte == b'\t').count();
                 // A delimiter with a hole must stay in the body, so that the hole gets a place.
                 if content[tabs..] == *heredoc.delimiter.as_bytes() && !content.contains(&HOLE_BYTE) {
-                    heredoc.closing_end = Some(end + content.len());
+                    heredoc.closing_start = Some(end + tabs);
                     next = end + line.len();
                     break;
                 }
@@ -332,7 +403,9 @@ impl Parser<'_> {
             let mut body = Word { span: heredoc.body.clone(), ..Word::default() };
             self.text = &whole[..end];
             if !heredoc.is_quoted {
+                let outer = std::mem::replace(&mut self.is_in_heredoc, true);
                 self.nested(false, |parser| parser.expanding(&mut body, Quoting::Heredoc));
+                self.is_in_heredoc = outer;
             }
             while self.at < end {
                 self.take(
@@ -363,14 +436,14 @@ impl Parser<'_> {
     fn unquoted_part(&mut self, word: &mut Word) {
         if self.skip("\\\n") {
             // The line continues.
+        } else if self.skip_double_quote() {
+            self.nested(false, |parser| parser.expanding(word, Quoting::Double));
         } else if self.skip("\\") {
             self.take(word, Quoting::None, true);
         } else if self.skip("'") {
             self.single_quoted(word, Quoting::Single);
         } else if self.skip("$'") {
             self.single_quoted(word, Quoting::AnsiC);
-        } else if self.skip("\"") {
-            self.nested(false, |parser| parser.expanding(word, Quoting::Double));
         } else if !self.expansion(false) {
             self.take(word, Quoting::None, false);
         }
@@ -387,8 +460,11 @@ impl Parser<'_> {
 
     /// Reads the rest of a string in double quotes, or a here-document.
     fn expanding(&mut self, word: &mut Word, quoting: Quoting) {
-        while self.peek().is_some() && !(quoting == Quoting::Double && self.skip("\"")) {
+        while self.peek().is_some() && !(quoting == Quoting::Double && self.skip_double_quote()) {
             let is_escaped = self.skip("\\");
+            if is_escaped && self.peek().is_some_and(|byte| !b"$`\"\\\n".contains(&byte)) {
+                word.text.push(b'\\');
+            }
             if is_escaped || !self.expansion(true) {
                 self.take(word, quoting, is_escaped);
             }
@@ -406,9 +482,9 @@ impl Parser<'_> {
         } else if self.skip("${") {
             self.nested(true, |parser| parser.parameter(is_quoted));
         } else if !self.is_in_backquotes && self.skip("`") {
-            self.is_in_backquotes = true;
+            (self.is_in_backquotes, self.unescapes_quotes) = (true, is_quoted);
             self.nested(false, |parser| parser.commands(false));
-            self.is_in_backquotes = false;
+            (self.is_in_backquotes, self.unescapes_quotes) = (false, false);
             self.skip("`");
         } else {
             return false;
@@ -433,17 +509,24 @@ impl Parser<'_> {
     fn parameter(&mut self, is_quoted: bool) {
         let mut ignored = Word::default();
         let _ = self.skip("#") || self.skip("!");
-        while self.peek().is_some_and(|byte| is_name_byte(byte) || b"\0[]@*".contains(&byte)) {
+        while self.peek().is_some_and(|byte| is_name_byte(byte) || b"\0@*".contains(&byte)) {
             self.take(&mut ignored, Quoting::Name, false);
+        }
+
+        if self.skip("[") {
+            let first = self.script.places.len();
+            self.arithmetic(b'[', b']', 1);
+            self.script.places[first..].iter_mut().for_each(|place| place.quoting = Quoting::Subscript);
         }
 
         if self.skip(":") && !self.peek().is_some_and(|byte| b"-=?+".contains(&byte)) {
             return self.arithmetic(b'{', b'}', 1);
         }
 
+        let is_pattern = self.peek().is_some_and(|byte| b"#%/^,".contains(&byte));
         while self.peek().is_some() && !self.skip("}") {
-            // Within double quotes, a single quote is an ordinary character.
-            if is_quoted && self.peek() == Some(b'\'') {
+            // Within double quotes, a single quote is an ordinary character, except in a pattern.
+            if is_quoted && !is_pattern && self.peek() == Some(b'\'') {
                 self.at += 1;
             } else {
                 self.unquoted_part(&mut ignored);

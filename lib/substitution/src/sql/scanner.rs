@@ -18,6 +18,8 @@ pub(super) enum Place {
     },
     /// In a string that is code itself.
     Nested,
+    /// In a command for the client, such as `\copy` or `.import`, which has its own quotes and ends with its line.
+    ClientCommand,
     Comment,
     Bare(Surroundings),
 }
@@ -25,6 +27,8 @@ pub(super) enum Place {
 pub(super) struct Surroundings {
     /// The word, in lowercase, or the character before the hole.
     pub(super) previous: String,
+    /// Nothing separates `previous` from the hole.
+    pub(super) is_attached: bool,
     /// The first character after the hole that is not white space.
     pub(super) next: Option<char>,
     pub(super) clause: Clause,
@@ -95,6 +99,11 @@ impl<'a> Scanner<'a> {
             self.is_attached = false;
             return;
         }
+        if self.dialect == Dialect::Unknown && (first == '\\' || (first == '.' && self.starts_statement())) {
+            let command = self.take(self.rest.find('\n').unwrap_or(self.rest.len()));
+            self.places.extend(command.matches(HOLE).map(|_| Place::ClientCommand));
+            return;
+        }
         if first.is_whitespace() {
             self.take(first.len_utf8());
             self.is_attached = false;
@@ -118,6 +127,10 @@ impl<'a> Scanner<'a> {
         self.is_attached = true;
     }
 
+    fn starts_statement(&self) -> bool {
+        matches!(self.previous.as_str(), "" | ";")
+    }
+
     fn update_clause(&mut self, token: &str) {
         self.clause = match token {
             _ if self.previous == "." => self.clause,
@@ -132,7 +145,7 @@ impl<'a> Scanner<'a> {
             "join" | "table" => Clause::From,
             "where" | "on" | "having" => Clause::Condition,
             "by" => Clause::By,
-            "limit" | "offset" | "fetch" => Clause::Other,
+            "limit" | "offset" | "fetch" | ";" => Clause::Other,
             _ => self.clause,
         };
     }
@@ -149,6 +162,7 @@ impl<'a> Scanner<'a> {
 
         self.places.push(Place::Bare(Surroundings {
             previous: self.previous.clone(),
+            is_attached: self.is_attached,
             next: after.chars().next(),
             clause: self.clause,
             is_part_of_name: (self.is_attached && self.previous.ends_with(touches))
