@@ -14,6 +14,7 @@ use berth_logstore::results::LineId;
 use berth_proto::convert::job_spec::{from_client, to_proto};
 use berth_proto::{bearer, codec, v1};
 use berth_shim::progress::{MarkerScanner, Tracker, Update};
+use berth_substitution::{self as substitution, Dialect, Origin, Segment, Shape, Syntax};
 use berth_transfer_spec::connection::{self, fields};
 use berth_transfer_spec::document::Document;
 use berth_transfer_spec::options::Options;
@@ -126,6 +127,35 @@ fn hostile_identifiers_are_safe() {
 fn hostile_templates_are_safe() {
     let valid = ["${params.a} $${b} 1", "${tasks.split.outputs.k[1]}${task.value.a.b}", "${window:%Y/%m}"];
     check_parser(&valid, |text| Template::parse(text).map(|template| template.to_string()).is_ok());
+}
+
+#[test]
+fn hostile_text_around_values_is_safe() {
+    // Each `^` stands for a variable.
+    let targets = [
+        (Syntax::Shell { scope: 0 }, "cat <<'END' | wc\n^\nEND\necho \"$(sed s/a/b/ ${x:-^})\" $((1))"),
+        (Syntax::Sql(Dialect::Postgres), "select $a$b$a$, '^' /* c */ from t where d in (^, 1)"),
+        (Syntax::Json, "{\"a\": [\"^\", 1]}"),
+        (Syntax::Xml, "<a b='^'><![CDATA[^]]>1</a>"),
+        (Syntax::Yaml, "a: |\n  ^\nb: ['^', ^, 1]"),
+        (Syntax::Toml, "a = [\"^\", 1]"),
+        (Syntax::Url, "POST https://example.com/^?a=^&b=1"),
+        (Syntax::GlobLocation, "/in/^/*/{^,1}"),
+    ];
+    let value = Segment::Value(substitution::Value {
+        variable: "params.a".to_owned(),
+        items: vec!["O'Brien *".to_owned()],
+        shape: Shape::Single,
+        origin: Origin::Free,
+        was_code: false,
+    });
+
+    for (syntax, valid) in targets {
+        check_parser(&[valid], |text| {
+            let pieces = text.split('^').flat_map(|piece| [value.clone(), Segment::Text(piece.to_owned())]);
+            substitution::substitute(syntax, &Vec::from_iter(pieces.skip(1))).is_ok()
+        });
+    }
 }
 
 #[test]
