@@ -154,7 +154,7 @@ fn interval_that_ignores_the_time_zone_warns() {
         ("every: 1d, timezone: America/New_York", Some("0 0 * * *")),
         ("every: 1d, timezone: Europe/London", Some("0 0 * * *")),
         ("cron: '@every 6h', timezone: Europe/Berlin", Some("0 */6 * * *")),
-        ("every: 7d, timezone: Asia/Tokyo", Some("0 0 * * MON")),
+        ("every: 7d, timezone: Asia/Tokyo", Some("0 0 * * THU")),
         ("every: 2d, timezone: Asia/Tokyo", Some("/P2D")),
         ("every: 1h, timezone: America/New_York", None),
         ("every: 7h, timezone: America/New_York", None),

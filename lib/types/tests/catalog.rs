@@ -39,8 +39,9 @@ fn codes_in(text: &str) -> BTreeSet<&str> {
     words.filter(is_code).collect()
 }
 
-fn is_catalog_or_this_test(path: &Path) -> bool {
-    path.ends_with(CATALOG) || path.ends_with("lib/types/tests/catalog.rs")
+/// The changelog also names codes that are gone.
+fn is_exempt(path: &Path) -> bool {
+    [CATALOG, "lib/types/tests/catalog.rs", "CHANGELOG.md"].iter().any(|name| path.ends_with(name))
 }
 
 #[test]
@@ -48,7 +49,7 @@ fn every_mentioned_code_is_in_the_catalog() {
     let mut found = Vec::new();
     collect_files(&workspace(), &[".rs", ".md", ".proto", ".snap", ".txt", ".yaml", ".json"], &mut found);
     assert!(found.len() > 300, "only {} files: is this the workspace?", found.len());
-    for file in found.iter().filter(|file| !is_catalog_or_this_test(file)) {
+    for file in found.iter().filter(|file| !is_exempt(file)) {
         for code in codes_in(&String::from_utf8_lossy(&fs::read(file).unwrap())) {
             assert!(code.parse::<Code>().is_ok(), "{}: {code} is not in the catalog", file.display());
         }
@@ -72,7 +73,7 @@ fn sources_do_not_spell_codes_as_literals() {
     let is_test = |file: &Path| {
         file.strip_prefix(workspace()).unwrap().iter().any(|part| part == "tests" || part == "tests.rs")
     };
-    for file in found.iter().filter(|file| !is_catalog_or_this_test(file) && !is_test(file)) {
+    for file in found.iter().filter(|file| !is_exempt(file) && !is_test(file)) {
         let source = fs::read_to_string(file).unwrap();
         let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         for code in codes_in(source) {

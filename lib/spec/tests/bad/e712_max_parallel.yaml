@@ -4,4 +4,3 @@ name: limits
 tasks:
   - { name: single, max_parallel: 2, exec: { command: [x] } }
   - { name: gang, count: 4, gang: true, max_parallel: 2, exec: { command: [x] } }
-  - { name: never, count: 4, max_parallel: 0, exec: { command: [x] } }

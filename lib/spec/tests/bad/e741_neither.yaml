@@ -1,5 +1,5 @@
 apiVersion: berth/v1
 kind: Job
 name: orders
-schedule: { dst: vixi }
+schedule: { dst: vixie }
 tasks: [{ name: load, exec: { command: [x] } }]

@@ -72,10 +72,11 @@ const STRINGS: &[(&str, Strings)] = &[
         ("{wait,preconditions,postconditions}{,.for}.command", Template("echo a@")),
         ("{wait,preconditions,postconditions}{,.for}.connection", Closed("a@")),
         ("{tasks,duckdb.inputs.*,duckdb.output}.{*,<key>}", Nested),
-        ("after allow_failure apiVersion cleanup_timeout concurrency connections count deadline delay distinct
+        ("after after.jobs", Refused("`${run")),
+        ("allow_failure apiVersion cleanup_timeout concurrency connections count deadline delay distinct
           drain_timeout for_each gang_timeout if inputs kind name network notify on_disconnect on_stale outputs
           queue_timeout replicas semaphores stop_grace stop_scope stop_signal tenant timeout trigger_rule
-          wait_for_run window after.{jobs,join,on} approval.{on_timeout,role} concurrency.{limit,overlap}
+          wait_for_run window after.{join,on} approval.{on_timeout,role} concurrency.{limit,overlap}
           container.ports.{*,<key>} container.shared_memory deadline.after duckdb.index.password duckdb.inputs.<key>
           env.<key> events.{encoding,every,max_wait,names,quiet} files.*.checksum for_each_tenant.except
           for_each_tenant.params.<key> health.{every,replace_after,start_timeout,timeout,watchdog} inputs.{from,uri}

@@ -104,6 +104,11 @@ impl Scenario {
         }
     }
 
+    /// Returns why the leader refuses the values of the first task.
+    fn refusal(&mut self) -> String {
+        self.assignment(0, 0).unwrap_err().to_string()
+    }
+
     fn command(&mut self, position: u16, index: u32) -> Vec<String> {
         match launch_of(self.assignment(position, index).unwrap()).program {
             Program::Exec { command } => command,
@@ -728,10 +733,10 @@ fn data_cannot_turn_location_into_command() {
     };
     for (from, value) in [("${params.p}", "pipe:id"), ("p${params.p}", "ipe:id"), ("${params.p}:id", "pipe")]
     {
-        assert!(with_param(copy(from), value).failure(0, 0).contains("into a command"), "{from}");
+        assert!(with_param(copy(from), value).refusal().contains("into a command"), "{from}");
     }
     let each = TaskSpec { count: Count::Each(vec!["pipe:id".into()]), ..copy("${task.value}") };
-    assert!(Scenario::of(vec![each]).failure(0, 0).contains("into a command"));
+    assert!(Scenario::of(vec![each]).refusal().contains("into a command"));
     for from in ["/in/${params.p}", "pipe:cat ${params.p}"] {
         assert!(with_param(copy(from), "pipe:id").assignment(0, 0).is_ok(), "{from}");
     }
@@ -756,7 +761,7 @@ fn data_cannot_change_structure_of_remote_request() {
             "body",
             r#"{"a": "\"${params.p}"}"#,
             "\", \"b\": \"{key}\n",
-            r#"{"a": "\"\", \"b\": \"\u007bkey}\u000a"}"#,
+            r#"{"a": "\"\", \"b\": \"\u007bkey}\n"}"#,
         ),
         ("body", r#"{"a": ${params.p}}"#, "1.5", r#"{"a": 1.5}"#),
     ] {
@@ -764,7 +769,7 @@ fn data_cannot_change_structure_of_remote_request() {
         assert_eq!(remote_of(&launch).options.get(name), Some(&Value::Text(expected.to_owned())));
     }
     let headers = remote("headers", "X-Day: ${params.p}");
-    assert!(with_param(headers, "1\nX-Admin: yes").failure(0, 0).contains("line break"));
+    assert!(with_param(headers, "1\nX-Admin: yes").refusal().contains("line break"));
 }
 
 /// Runs the job `dump`, whose first task backs up and names `generation`. Returns the variables of that task.
