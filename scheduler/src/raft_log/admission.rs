@@ -16,13 +16,14 @@ mod templates;
 use berth_planner::explain::{self, Obstacle, UnschedulableTask};
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
-use berth_state::State;
 use berth_state::apply::after::{find_after_error, find_broken_callers, find_removed_task};
 use berth_state::quota::Quota;
+use berth_state::{State, assignment};
 use berth_types::code::Code;
+use berth_types::encoding::level;
 use berth_types::id::TenantHandle;
 use berth_types::job_spec::CALLED_BY_PATH;
-use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, JobTriggers, Permission, ProgramSpec};
+use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, JobTriggers, Permission, ProgramSpec, TaskSpec};
 use berth_types::resources::MEMORY;
 
 use crate::clock;
@@ -82,11 +83,18 @@ pub(crate) fn violations(
     (violations, changes)
 }
 
-/// Rejects a request to start an existing job if one of its secrets is missing.
+/// Rejects a request to start an existing job if one of its secrets is missing, or its run would wait forever.
 pub(crate) fn check_start(state: &State, tenant: &str, job: &str) -> Option<ErrorDetail> {
     let owner = state.tenant_named(tenant)?;
     let job = state.job_named(owner, job)?;
     let spec = state.spec(state.job(job).spec);
+
+    // At higher levels, `apply` fails just that task.
+    if state.tables().header.feature_level == level::BASE
+        && let Some(unexpanded) = spec.tasks.iter().find_map(TaskSpec::unexpanded_constraint)
+    {
+        return Some(detail(ErrorCode::NeverFits, assignment::Error::Unexpanded(unexpanded).to_string()));
+    }
 
     let violation = missing_secret(state, tenant, spec)?;
     Some(missing_object_error(violation))
