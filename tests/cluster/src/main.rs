@@ -21,6 +21,7 @@ mod services;
 mod standby;
 mod stores;
 mod upgrade;
+mod values;
 #[path = "../../../executors/tests/support/hung_engine.rs"]
 mod hung_engine;
 

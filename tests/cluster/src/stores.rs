@@ -9,3 +9,4 @@ mod node_policy;
 mod report;
 mod text_pipeline;
 pub(crate) mod transfers;
+mod values;

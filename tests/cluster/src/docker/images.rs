@@ -6,6 +6,7 @@ mod kinds;
 mod node;
 mod parity;
 pub(super) mod registry;
+mod values;
 
 use std::fs;
 use std::path::Path;

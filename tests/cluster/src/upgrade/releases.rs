@@ -7,6 +7,7 @@
 mod host;
 mod manual;
 mod records;
+mod values;
 mod views;
 
 use std::collections::BTreeSet;
