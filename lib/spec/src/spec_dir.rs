@@ -179,7 +179,8 @@ fn text_of(node: &Node) -> &str {
 fn file_language(name: &str, file: &Node) -> Language {
     let content = file.get("text").map_or(file, Arc::as_ref);
     let by_default = if name.contains('.') { Language::Other } else { Language::Shell };
-    Language::of(Syntax::of_file(name, text_of(content), false, &[], 0)).unwrap_or(by_default)
+    Language::of(Syntax::of_file(name, text_of(content), false, &command::Scripts::default(), 0))
+        .unwrap_or(by_default)
 }
 
 /// Returns the text around each occurrence of the variable. `$${spec.dir}` is not one.

@@ -4,6 +4,8 @@
 mod programs;
 pub(crate) mod usage;
 
+use std::collections::HashMap;
+
 use self::usage::analyze;
 use crate::draft::Draft;
 use crate::{Error, Part, Problem, Segment, Shape, Syntax, Value, substitute};
@@ -88,37 +90,53 @@ pub(crate) fn syntax_by_extension(extension: &str) -> Option<Syntax> {
     programs::ALL.iter().find(|program| program.extension == Some(extension)).map(|program| program.syntax)
 }
 
-/// Returns the syntax of the file `name` if a command runs it as a script, also from within an inline script.
-pub(crate) fn syntax_by_use(name: &str, command: &[String]) -> Option<Syntax> {
-    let is_file = |word: &str| word.rsplit(['/', '=']).next() == Some(name);
-    let line = command.join(" ");
+/// The files that commands run as scripts, by their names without a directory.
+#[derive(Debug, Default)]
+pub struct Scripts(HashMap<String, Syntax>);
 
-    for simple in line.split([';', '&', '|', '\n', '(', ')']) {
-        let (simple, input) = simple.split_once('<').unwrap_or((simple, ""));
-        let words =
-            Vec::from_iter(simple.split([' ', '"', '\'']).filter(|word| !word.is_empty()).map(str::to_owned));
-        if !words.iter().any(|word| is_file(word)) && !is_file(input.trim()) {
-            continue;
-        }
+impl Scripts {
+    /// Adds the files that a command line or a shell script runs, also from within an inline script.
+    pub fn add_commands(&mut self, text: &str) {
+        for simple in text.split([';', '&', '|', '\n', '(', ')']) {
+            let (simple, input) = simple.split_once('<').unwrap_or((simple, ""));
+            let words = simple.split([' ', '\t', '"', '\'']).filter(|word| !word.is_empty());
+            let words = Vec::from_iter(words.map(str::to_owned));
 
-        // What follows a shell's `-c` is a command of its own.
-        let start =
-            words.iter().position(|word| word.starts_with('-') && word.ends_with('c')).map_or(0, |at| at + 1);
-        for words in [&words[..], &words[start..]] {
-            let is_reserved = |word: &&String| matches!(word.as_str(), "if" | "then" | "else" | "do" | "{");
-            let mut rest = words.iter().skip_while(is_reserved).map(String::as_str);
-            if matches!(rest.next(), Some("." | "source")) && rest.next().is_some_and(is_file) {
-                return Some(Syntax::Shell { scope: 0 });
-            }
-
-            let usage = analyze(words, 0);
-            let script = usage.scripts.iter().find(|(position, _)| is_file(&words[*position]));
-            if let Some(syntax) =
-                script.map(|(_, syntax)| *syntax).or(usage.input.filter(|_| is_file(input.trim())))
-            {
-                return Some(syntax);
+            // What follows a shell's `-c` is a command of its own.
+            let option = words.iter().position(|word| word.starts_with('-') && word.ends_with('c'));
+            self.add_simple_command(&words, input.trim());
+            if let Some(option) = option {
+                self.add_simple_command(&words[option + 1..], input.trim());
             }
         }
     }
-    None
+
+    pub(crate) fn syntax_of(&self, name: &str) -> Option<Syntax> {
+        self.0.get(name).copied()
+    }
+
+    fn add_simple_command(&mut self, words: &[String], input: &str) {
+        if words.is_empty() {
+            return;
+        }
+
+        let is_reserved = |word: &&String| matches!(word.as_str(), "if" | "then" | "else" | "do" | "{");
+        let mut rest = words.iter().skip_while(is_reserved).map(String::as_str);
+        if let (Some("." | "source"), Some(path)) = (rest.next(), rest.next()) {
+            self.add(path, Syntax::Shell { scope: 0 });
+        }
+
+        let usage = analyze(words, 0);
+        for (position, syntax) in usage.scripts {
+            self.add(&words[position], syntax);
+        }
+        if let Some(syntax) = usage.input {
+            self.add(input, syntax);
+        }
+    }
+
+    fn add(&mut self, path: &str, syntax: Syntax) {
+        let name = path.rsplit(['/', '=']).next().unwrap_or(path);
+        self.0.entry(name.to_owned()).or_insert(syntax);
+    }
 }

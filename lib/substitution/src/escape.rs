@@ -11,6 +11,8 @@ pub enum Escape {
     Shell,
     /// For the inside of a JSON string (RFC 8259), or of double quotes in YAML or TOML.
     Json,
+    /// For a JSON string in a remote job's request, where `{` could start a placeholder.
+    JsonBody,
     /// For XML or HTML text and attributes.
     Xml,
     /// For a URL's query, or a form.
@@ -18,12 +20,14 @@ pub enum Escape {
 }
 
 impl Escape {
-    pub const ALL: [Escape; 4] = [Escape::Shell, Escape::Json, Escape::Xml, Escape::Percent];
+    pub const ALL: [Escape; 5] =
+        [Escape::Shell, Escape::Json, Escape::JsonBody, Escape::Xml, Escape::Percent];
 
     pub fn as_str(self) -> &'static str {
         match self {
             Escape::Shell => "shell",
             Escape::Json => "json",
+            Escape::JsonBody => "json-body",
             Escape::Xml => "xml",
             Escape::Percent => "percent",
         }
@@ -33,6 +37,7 @@ impl Escape {
         match self {
             Escape::Shell => text.replace('\'', r"'\''"),
             Escape::Json => escape_json(text),
+            Escape::JsonBody => escape_json(text).replace('{', r"\u007b"),
             Escape::Xml => escape_xml(text),
             Escape::Percent => utf8_percent_encode(text, RESERVED).to_string(),
         }

@@ -8,12 +8,12 @@ use crate::{Escape, Origin};
 const NOT_JSON: &str = "is not one JSON value; put the variable in double quotes to pass text";
 
 pub(crate) fn escape(draft: &mut Draft<'_>) {
-    visit(draft, |_, _| {});
+    visit(draft, Escape::Json, |_, _| {});
 }
 
 /// Also keeps free text from being an object, with which `{"$ne": null}` would match every document.
 pub(crate) fn escape_query(draft: &mut Draft<'_>) {
-    visit(draft, |hole, is_in_string| {
+    visit(draft, Escape::Json, |hole, is_in_string| {
         if !is_in_string && hole.has_origin(Origin::Free) {
             let is_text = hole.text().trim_start().starts_with('"');
             let problem = "is an object, which could change the query; give its parameter the type `json`";
@@ -24,15 +24,11 @@ pub(crate) fn escape_query(draft: &mut Draft<'_>) {
 
 /// Also hides each `{` in a string, because it could start a placeholder.
 pub(crate) fn escape_with_placeholders(draft: &mut Draft<'_>) {
-    visit(draft, |hole, is_in_string| {
-        if is_in_string {
-            hole.set(hole.text().replace('{', r"\u007b"));
-        }
-    });
+    visit(draft, Escape::JsonBody, |_, _| {});
 }
 
 /// Escapes each value, and then passes it to `finish` with whether it is in a string.
-fn visit(draft: &mut Draft<'_>, finish: impl Fn(&mut Hole<'_>, bool)) {
+fn visit(draft: &mut Draft<'_>, in_string: Escape, finish: impl Fn(&mut Hole<'_>, bool)) {
     let Draft { text, holes, .. } = draft;
     let mut holes = holes.iter_mut();
     let mut is_in_string = false;
@@ -47,7 +43,7 @@ fn visit(draft: &mut Draft<'_>, finish: impl Fn(&mut Hole<'_>, bool)) {
                     !is_escaped,
                     r"would continue an escape sequence; write `\\` before the variable",
                 );
-                hole.escape(Escape::Json);
+                hole.escape(in_string);
             } else {
                 // As in `${params.n}000`.
                 let is_digits = text[at + 1..].starts_with(|c: char| c.is_ascii_digit())

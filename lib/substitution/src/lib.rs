@@ -118,9 +118,9 @@ impl Problem {
                  `${{raw:{variable}}}` if the value is meant to be code"
             ),
             Problem::WasCode => format!(
-                "it has no quotes, and the release that stored this job would have split or interpreted its value; \
-                 to upgrade the job, write `${{raw:{variable}}}` to keep that, or put the variable in quotes to pass \
-                 text, and apply it again"
+                "the release that stored this job would have split or expanded its value; to upgrade the job, write \
+                 `${{raw:{variable}}}` to keep that, or leave it to pass text, and apply it again; before the \
+                 cluster's upgrade is finalized, put the variable in quotes or in `env` instead"
             ),
             Problem::Value(problem) => format!("its value {problem}"),
         }

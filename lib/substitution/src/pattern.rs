@@ -29,6 +29,10 @@ pub(crate) fn escape_location(draft: &mut Draft<'_>) {
         return;
     }
 
+    for hole in draft.holes.iter_mut().filter(|hole| hole.text().contains('*')) {
+        hole.refuse_if_it_was_code();
+    }
+
     let authors_star = draft.text.find('*');
     let values_star = draft.holes.iter().find(|hole| hole.text().contains('*')).map(|hole| hole.at);
     let Some(star) = authors_star.into_iter().chain(values_star).min() else { return };

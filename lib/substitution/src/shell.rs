@@ -122,8 +122,12 @@ fn escape_hole(hole: &mut Hole<'_>, place: &Place, script: &str, prelude: &mut P
         return hole.set(write(&text));
     }
 
-    let is_interpreted =
-        |item: &String| item.contains([' ', '\t', '\n', '*', '?', '[']) || item.starts_with('~');
+    let names_variable = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || "_{".contains(c));
+    let is_interpreted = |item: &String| {
+        item.contains([' ', '\t', '\n', '*', '?', '['])
+            || item.starts_with('~')
+            || item.split('$').skip(1).any(names_variable)
+    };
     if value.items.iter().any(is_interpreted) {
         hole.refuse_if_it_was_code();
     }
@@ -217,9 +221,14 @@ fn protect_heredoc(draft: &mut Draft<'_>, heredoc: &Heredoc) {
     let body = draft.fill(heredoc.body.clone());
     let is_safe =
         |delimiter: &str| !body.split('\n').any(|line| resembles(line.trim_start_matches('\t'), delimiter));
-    let Some(closing_start) = heredoc.closing_start.filter(|_| !is_safe(&heredoc.delimiter)) else { return };
 
-    let mut prefixes = ('A'..='Z').map(|letter| format!("{letter}_"));
+    // The lines of a secret are unknown, so its document gets a delimiter that no text has by chance.
+    let has_secret = draft.holes[holes.clone()].iter().any(|hole| hole.value.is_none() && !hole.is_raw);
+    let needs_prefix = has_secret || !is_safe(&heredoc.delimiter);
+    let Some(closing_start) = heredoc.closing_start.filter(|_| needs_prefix) else { return };
+
+    let infix = if has_secret { "BERTH_END_OF_SECRET_" } else { "" };
+    let mut prefixes = ('A'..='Z').map(|letter| format!("{letter}_{infix}"));
     let Some(prefix) = prefixes.find(|prefix| is_safe(&format!("{prefix}{}", heredoc.delimiter))) else {
         return draft.holes[holes.start].require(false, "has lines that could end the here-document");
     };

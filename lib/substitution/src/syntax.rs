@@ -1,7 +1,7 @@
 //! The kinds of text that take values, and how to tell them for a file, a request's body or a query.
 
 use crate::code::{self, Language};
-use crate::command;
+use crate::command::{self, Scripts};
 use crate::draft::Draft;
 use crate::sql::Dialect;
 use crate::{Escape, Shape, config, json, location, lucene, pattern, shell, sql, url, xml, yaml};
@@ -105,9 +105,9 @@ impl Syntax {
         }
     }
 
-    /// Returns the syntax of a task's file, judging by its first line, by how the task's `command` uses it, by its name,
+    /// Returns the syntax of a task's file, judging by its first line, by which program of `scripts` runs it, by its name,
     /// and by its start. `text` is what the author has written, and `scope` as in [`Syntax::Shell`].
-    pub fn of_file(path: &str, text: &str, is_executable: bool, command: &[String], scope: usize) -> Syntax {
+    pub fn of_file(path: &str, text: &str, is_executable: bool, scripts: &Scripts, scope: usize) -> Syntax {
         let name = path.rsplit('/').next().unwrap_or(path);
         let declared = text.strip_prefix("#!").map(|rest| {
             let mut words = rest.lines().next().unwrap_or_default().split_whitespace();
@@ -122,7 +122,7 @@ impl Syntax {
 
         let syntax = declared
             .or(by_name.filter(is_document))
-            .or_else(|| command::syntax_by_use(name, command))
+            .or_else(|| scripts.syntax_of(name))
             .or(by_name)
             .or_else(|| Syntax::of_content(text))
             .or(is_executable.then_some(Syntax::Shell { scope }));

@@ -24,6 +24,9 @@ const IN_BASE: &AsciiSet = &percent_encoding::CONTROLS
 
 const CHANGES_HOST: &str = "could change the URL's host; write the port, the `/` after the host and any `.` before the variable in the spec";
 
+const ADDS_FIELDS: &str =
+    "would add fields to the query; write their names in the spec, or put `raw:` before the variable's name";
+
 pub(crate) fn escape(draft: &mut Draft<'_>) {
     let text = draft.text.clone();
     let start = skip_method(&text);
@@ -63,6 +66,12 @@ pub(crate) fn escape(draft: &mut Draft<'_>) {
 
     check_segments(draft, path_start..query_start);
     for hole in draft.holes.iter_mut().filter(|hole| hole.at >= path_start) {
+        // Encoded, `a=1&b=2` would be one name, which no author means.
+        let is_whole_field = hole.at > query_start
+            && text[..hole.at].ends_with(['?', '&'])
+            && text[hole.at + 1..].chars().next().is_none_or(|next| matches!(next, '&' | '#'));
+        hole.require(!is_whole_field || !hole.text().contains('='), ADDS_FIELDS);
+
         // A secret in a URL is often a signed query, which has been encoded already.
         let reserved = if hole.at < query_start { IN_PATH } else { RESERVED };
         hole.set(utf8_percent_encode(hole.text(), reserved).to_string());

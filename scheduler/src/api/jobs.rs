@@ -69,7 +69,7 @@ impl Jobs for Api {
             fill_if_empty(&mut spec.name, &request.job);
         }
 
-        submit(&admitted, request).await
+        submit(&admitted, request, None).await
     }
 
     async fn rollback(
@@ -79,7 +79,7 @@ impl Jobs for Api {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::RollbackJobRequest { tenant, job, version, idempotency_key } = request;
 
-        let spec = {
+        let (spec, values_are_text) = {
             let view = admitted.read(false).await?;
             let handle = find_job(&view.state, admitted.scope(), &job)?;
             let earlier = versions::find_spec(&view.state, handle, version)?;
@@ -111,12 +111,12 @@ impl Jobs for Api {
             }
 
             let current = view.state.spec(view.state.job(handle).spec);
-            Some(job_spec::to_proto(&with_current_scale(&earlier, current)))
+            (Some(job_spec::to_proto(&with_current_scale(&earlier, current))), earlier.values_are_text)
         };
 
         let note = format!("rollback to version {version}");
         let request = v1::SubmitRequest { tenant, job, spec, idempotency_key, note, ..Default::default() };
-        submit(&admitted, request).await
+        submit(&admitted, request, Some(values_are_text)).await
     }
 
     async fn list_versions(
@@ -309,14 +309,19 @@ fn for_feature_level(state: &State, spec: JobSpec) -> JobSpec {
     JobSpec { values_are_text, ..spec }
 }
 
+/// A rollback gives `values_are_text`, so that the earlier version keeps its meaning.
 async fn submit(
     admitted: &Authorized<'_>,
     request: v1::SubmitRequest,
+    values_are_text: Option<bool>,
 ) -> Result<Response<v1::SubmitReply>, Status> {
     let key = key_or_random(&request.idempotency_key)?;
     let spec = request.spec.map(job_spec::from_client).transpose();
     let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
-    let spec = spec.map(|spec| for_feature_level(&admitted.server.log.latest().state, spec));
+    let spec = spec.map(|spec| match values_are_text {
+        Some(values_are_text) => JobSpec { values_are_text, ..spec },
+        None => for_feature_level(&admitted.server.log.latest().state, spec),
+    });
 
     if spec.is_none() && request.job.is_empty() {
         return Err(invalid("spec", "must be set, unless `job` names a registered job"));

@@ -239,7 +239,7 @@ pub(crate) fn is_singleton(spec: &JobSpec) -> bool {
 /// Returns true if two specs have the same release, so that an instance of one can stand in for an instance of the other.
 /// Everything else is a setting of the service, which takes effect without restarts.
 pub fn has_same_task(a: &JobSpec, b: &JobSpec) -> bool {
-    if a.upload != b.upload || is_singleton(a) != is_singleton(b) {
+    if a.upload != b.upload || is_singleton(a) != is_singleton(b) || a.values_are_text != b.values_are_text {
         return false;
     }
 
@@ -249,7 +249,8 @@ pub fn has_same_task(a: &JobSpec, b: &JobSpec) -> bool {
 
 /// Returns a fingerprint that two specs share exactly if [`has_same_task`] holds for them.
 fn release_fingerprint(spec: &JobSpec) -> u128 {
-    hash::fingerprint(&(unpublished(spec), (spec.upload.clone(), is_singleton(spec))))
+    let fingerprint = hash::fingerprint(&(unpublished(spec), (spec.upload.clone(), is_singleton(spec))));
+    fingerprint ^ u128::from(spec.values_are_text)
 }
 
 /// Returns a spec's tasks without their published ports.

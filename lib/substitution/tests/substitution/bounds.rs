@@ -1,7 +1,7 @@
 //! Servers run this crate on any tenant's text.
 
 use berth_fuzz::{cases, on_small_stack};
-use berth_substitution::command::substitute_all;
+use berth_substitution::command::{Scripts, substitute_all};
 use berth_substitution::{Body, Dialect, Language, Origin, Shape, Syntax, Value, substitute};
 
 use crate::samples::{awkward, pick};
@@ -68,7 +68,9 @@ fn no_template_causes_a_panic() {
         }
         let words = Vec::from_iter(template.split(' ').map(str::to_owned));
         let _ = substitute_all(&[], &Vec::from_iter(words.iter().map(|word| segments(word, &values))));
-        Syntax::of_file(&first, &template, true, &words, 0);
+        let mut scripts = Scripts::default();
+        scripts.add_commands(&template);
+        Syntax::of_file(&first, &template, true, &scripts, 0);
     }
 }
 

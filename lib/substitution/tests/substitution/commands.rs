@@ -1,6 +1,6 @@
 //! Which arguments, inputs and files are code. Nothing here is run.
 
-use berth_substitution::command::substitute_all;
+use berth_substitution::command::{Scripts, substitute_all};
 use berth_substitution::{Dialect, Error, Language, Problem, Shape, Syntax, Value};
 
 use crate::templates::{SHELL, assert_refused, assert_results, list, render, segments, text};
@@ -14,8 +14,9 @@ fn command(entrypoint: &[&str], arguments: &[&str], value: &Value) -> Result<Vec
 }
 
 fn file(name: &str, content: &str, command: &[&str]) -> Syntax {
-    let command = Vec::from_iter(command.iter().map(|word| (*word).to_owned()));
-    Syntax::of_file(name, content, false, &command, 0)
+    let mut scripts = Scripts::default();
+    scripts.add_commands(&command.join(" "));
+    Syntax::of_file(name, content, false, &scripts, 0)
 }
 
 #[test]

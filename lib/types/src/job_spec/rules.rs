@@ -162,11 +162,13 @@ impl JobSpec {
 fn check_plain_text(job: &JobSpec, found: &mut Violations) {
     let reject = |unexpanded: Option<UnexpandedVariable>| {
         let Some(unexpanded) = unexpanded else { return Ok(()) };
-        let help = format!(
-            "this field takes no variables; write the value itself, pass it in `env` or as an argument, or write \
-             `$${{{}}}` to mean that text",
-            unexpanded.variable
-        );
+        let mut help =
+            "this field takes no variables; write the value itself, or pass it in `env` or as an argument"
+                .to_owned();
+        // Only code, such as a script's own `${tenant}`, has a reason to contain that text.
+        if matches!(unexpanded.field.as_str(), "container.entrypoint" | "python.code") {
+            help += &format!("; `$${{{}}}` means that text", unexpanded.variable);
+        }
         Err(Violation::new(&unexpanded.field, &unexpanded).at_variable(&unexpanded.variable).with_help(help))
     };
 

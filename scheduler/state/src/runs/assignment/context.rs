@@ -24,8 +24,8 @@ use berth_types::command::ControlInput;
 use berth_types::encoding::stored;
 use berth_types::job_spec::template::{Variable, unescape_variables};
 use berth_types::job_spec::{
-    Approval, Control, FileContent, HealthCheck, PROCESSES_DEFAULT, ProgramSpec, PythonEntry, TaskRole,
-    TaskSpec, Values, upload,
+    Approval, Control, FileContent, HealthCheck, PROCESSES_DEFAULT, ProgramSpec, PythonEntry, TaskFile,
+    TaskRole, TaskSpec, Values, upload,
 };
 use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
 use berth_types::reason::EndReason;
@@ -178,10 +178,12 @@ impl<'a> LaunchContext<'a> {
             Control::Delay(_) => Ok(ControlInput::Delay),
             Control::Group(_) => Err(Error::NoNode),
             Control::Job(job) => {
-                let params = job
-                    .params
-                    .iter()
-                    .map(|(name, value)| Ok((name.clone(), self.render(value, Syntax::Verbatim)?)));
+                let child = self.state.job_named(self.state.job(self.run.job).tenant, &job.name);
+                let child = child.map(|child| self.state.spec(self.state.job(child).spec));
+                let params = job.params.iter().map(|(name, value)| {
+                    let syntax = syntax::of_param(child.and_then(|child| child.param(name)), value);
+                    Ok((name.clone(), self.render(value, syntax)?))
+                });
                 let params: Values = params.collect::<Result<_, Error>>()?;
                 within("params", params.values().map(String::len).sum(), TEXT_BYTES_MAX)?;
                 Ok(ControlInput::Params(params))
@@ -346,8 +348,11 @@ impl<'a> LaunchContext<'a> {
     }
 
     fn files(&self) -> Result<Vec<LaunchFile>, Error> {
-        let mut files =
-            (0..self.spec.files.len()).map(|position| self.file(position)).collect::<Result<Vec<_>, _>>()?;
+        let syntaxes = if self.purpose == Purpose::Launch { syntax::of_files(self.spec) } else { Vec::new() };
+        let mut files = Vec::new();
+        for (position, file) in self.spec.files.iter().enumerate() {
+            files.push(self.file(file, syntaxes.get(position).copied().unwrap_or(Syntax::Verbatim))?);
+        }
 
         // Built-in tasks receive their options as files.
         match &self.spec.program {
@@ -364,17 +369,9 @@ impl<'a> LaunchContext<'a> {
         Ok(files)
     }
 
-    fn file(&self, position: usize) -> Result<LaunchFile, Error> {
-        let file = &self.spec.files[position];
+    fn file(&self, file: &TaskFile, syntax: Syntax) -> Result<LaunchFile, Error> {
         let source = match &file.content {
-            FileContent::Text(text) => {
-                let syntax = if self.escapes(text) {
-                    syntax::of_file(self.spec, position, text)
-                } else {
-                    Syntax::Verbatim
-                };
-                self.render_file(text, syntax, level1::Syntax::Plain)?
-            }
+            FileContent::Text(text) => self.render_file(text, syntax, level1::Syntax::Plain)?,
             FileContent::Output { directory, unpack, .. } => {
                 return self.output_file(file, *directory, *unpack);
             }

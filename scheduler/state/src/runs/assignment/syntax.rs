@@ -1,16 +1,46 @@
 //! Says what reads each template of a task, which decides how its values are escaped (`docs/design/jobs.md#substitution`).
 
-use berth_substitution::{self as substitution, Origin, Segment, Shape, Syntax, Value, command};
+use berth_substitution::command::{self, Scripts};
+use berth_substitution::{self as substitution, Origin, Segment, Shape, Syntax, Value};
 use berth_types::job_spec::template::{Piece, Template, Variable};
 use berth_types::job_spec::{
-    ConditionKind, FileContent, JobSpec, OptionValue, ProgramSpec, Remote, TaskSpec, Transfer,
+    ConditionKind, FileContent, JobSpec, OptionValue, Param, ParamKind, ProgramSpec, Remote, TaskFile,
+    TaskSpec, Transfer,
 };
 
 /// A value that no syntax takes for one piece of text, unless it is quoted.
-const AWKWARD_VALUE: &str = "[a: b], \"c\"";
+const AWKWARD_VALUE: &str = "[a: b], \"c\" *";
 
-/// Returns the syntax of the task's file at this position, which has `text`.
-pub(super) fn of_file(task: &TaskSpec, position: usize, text: &Template) -> Syntax {
+/// Returns the syntax of each of the task's files, or nothing if none of them has a variable in its text.
+pub(super) fn of_files(task: &TaskSpec) -> Vec<Syntax> {
+    if task.files.iter().filter_map(text_of).all(|text| text.variables().next().is_none()) {
+        return Vec::new();
+    }
+
+    let texts = Vec::from_iter(task.files.iter().map(|file| text_of(file).map(Template::to_string)));
+    // The scope 0 is that of a script in the command, which can source a file.
+    let syntax_at = |position: usize, scripts: &Scripts| {
+        let (file, text) = (&task.files[position], texts[position].as_deref().unwrap_or_default());
+        Syntax::of_file(&file.path, text, file.executable, scripts, position + 1)
+    };
+
+    // A file that is a shell script can run or source the others.
+    let mut scripts = Scripts::default();
+    scripts.add_commands(&command_line(task));
+    for (position, text) in texts.iter().enumerate() {
+        if let (Some(text), Syntax::Shell { .. }) = (text, syntax_at(position, &scripts)) {
+            scripts.add_commands(text);
+        }
+    }
+    (0..texts.len()).map(|position| syntax_at(position, &scripts)).collect()
+}
+
+fn text_of(file: &TaskFile) -> Option<&Template> {
+    if let FileContent::Text(text) = &file.content { Some(text) } else { None }
+}
+
+/// Returns all that a task runs, as one line for a shell.
+fn command_line(task: &TaskSpec) -> String {
     let mut command = task.container.entrypoint.clone().unwrap_or_default();
     match &task.program {
         ProgramSpec::Exec { command: words } | ProgramSpec::Container { command: words, .. } => {
@@ -29,10 +59,14 @@ pub(super) fn of_file(task: &TaskSpec, position: usize, text: &Template) -> Synt
         | ProgramSpec::Fake(_)
         | ProgramSpec::Control(_) => {}
     }
+    command.join(" ")
+}
 
-    // The scope 0 is that of a script in the command, which can source this one.
-    let file = &task.files[position];
-    Syntax::of_file(&file.path, &text.to_string(), file.executable, &command, position + 1)
+/// Returns the syntax of the value for a parameter of another job.
+pub(super) fn of_param(param: Option<&Param>, value: &Template) -> Syntax {
+    let takes_json = param.is_some_and(|param| matches!(param.kind, ParamKind::Json | ParamKind::List));
+    let is_document = value.to_string().trim_start().starts_with(['{', '[', '"']);
+    if takes_json && is_document { Syntax::Json } else { Syntax::Verbatim }
 }
 
 pub(super) fn of_condition(kind: ConditionKind) -> Syntax {
@@ -85,14 +119,8 @@ pub fn has_unquoted_values(job: &JobSpec) -> bool {
 
 /// Returns the templates of a task in which quotes make a difference.
 fn escaped_templates(task: &TaskSpec) -> Vec<(&Template, Syntax)> {
-    let mut templates = Vec::new();
-    for (position, file) in task.files.iter().enumerate() {
-        if let FileContent::Text(text) = &file.content
-            && text.variables().next().is_some()
-        {
-            templates.push((text, of_file(task, position, text)));
-        }
-    }
+    let files = task.files.iter().zip(of_files(task));
+    let mut templates = Vec::from_iter(files.filter_map(|(file, syntax)| Some((text_of(file)?, syntax))));
 
     match &task.program {
         ProgramSpec::Exec { command } | ProgramSpec::Container { command, .. } => {

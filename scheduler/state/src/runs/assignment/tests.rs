@@ -686,6 +686,36 @@ fn with_param(task: TaskSpec, value: &str) -> Scenario {
 }
 
 #[test]
+fn list_parameter_gives_one_pattern_for_each_item() {
+    let patterns = |option: &str, pattern: &str, list: &str| {
+        let params = format!("params: {{ p: {{ type: list, default: {list} }} }}");
+        let task = format!("name: a, transfer: {{ from: /in/, to: /out/, {option}: ['{pattern}'] }}");
+        let job = testing::parse_job("j", &format!("{params}\ntasks: [{{ {task} }}]"));
+        let launch = launch_of(Scenario::of_job(job).assignment(0, 0).map_err(|error| error.to_string())?);
+        let Some(Value::List(items)) = transfer_of(&launch).options.get(option).cloned() else { panic!() };
+        Ok::<_, String>(items)
+    };
+
+    let expected = ["a.csv", r"b\*.csv"].map(|text| Value::Text(text.to_owned()));
+    assert_eq!(patterns("exclude", "${params.p}.csv", "[a, 'b*']").unwrap(), expected);
+    assert_eq!(patterns("exclude", "${params.p}", "[]").unwrap(), []);
+    assert!(patterns("include", "${params.p}", "[]").is_err());
+    assert!(patterns("include", "${params.p}/${params.p}", "[a, b]").unwrap_err().contains("second list"));
+}
+
+#[test]
+fn file_that_another_sources_is_a_script() {
+    let files = r#"{ run.sh: ". ./vars.env", vars.env: 'NAME="${params.p}"' }"#;
+    let task = format!("name: a, exec: {{ command: [sh, run.sh] }}, files: {files}");
+    let job =
+        testing::parse_job("j", &format!("params: {{ p: {{ default: '$(id)' }} }}\ntasks: [{{ {task} }}]"));
+
+    let launch = launch_of(Scenario::of_job(job).assignment(0, 0).unwrap());
+    let file = launch.files.iter().find(|file| file.path == "vars.env").unwrap();
+    assert!(matches!(&file.source, FileSource::Text(text) if text.contains("='$(id)'")), "{file:?}");
+}
+
+#[test]
 fn data_cannot_refer_to_secret() {
     let mut task = exec("a", &[], &["a"]);
     for (name, text) in [("NAME", "${params.p}"), ("URL", "${params.p}:${secrets.db/pw}@h")] {

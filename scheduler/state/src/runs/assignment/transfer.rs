@@ -332,7 +332,8 @@ impl LaunchContext<'_> {
                 for item in items {
                     match (path, item) {
                         ("include" | "exclude", OptionValue::Text(pattern)) => {
-                            rendered.extend(self.render_patterns(pattern)?.into_iter().map(Value::Text));
+                            let patterns = self.render_patterns(pattern, path == "exclude")?;
+                            rendered.extend(patterns.into_iter().map(Value::Text));
                         }
                         _ => rendered.push(self.render_option(transfer, path, item)?),
                     }

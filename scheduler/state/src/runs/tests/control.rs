@@ -212,6 +212,18 @@ impl Fixture {
 }
 
 #[test]
+fn value_cannot_add_items_to_the_list_of_a_child() {
+    let child = parse_job("child", "params: { names: { type: list } }\ntasks: [{ name: a, fake: {} }]");
+    let parent = r#"
+        params: { v: { default: 'a","b' } }
+        tasks: [{ name: a, job: { name: child, params: { names: '["${params.v}"]' } } }]"#;
+
+    let fixture = Fixture::new(parse_job("parent", &parent.replace("        ", "")), [child]);
+    let params = fixture.cluster.state.run(fixture.children()[0]).params.as_ref().unwrap();
+    assert_eq!(params["names"], r#"["a\",\"b"]"#);
+}
+
+#[test]
 fn approval_is_decided_once_and_requested_again_by_a_retry() {
     let mut fixture = Fixture::new(parent(approval("a", ApprovalTimeout::Fail)), []);
     assert_eq!(fixture.requests(), ["Ship parent?"]);

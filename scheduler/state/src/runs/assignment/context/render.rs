@@ -4,7 +4,7 @@
 //! Only the launch spec that goes to a node is escaped. `apply` renders one merely to see whether its values exist and
 //! fit, so the rules for shells and queries are no part of the replicated log, and can change freely.
 
-use berth_substitution::{self as substitution, Origin, Segment, Shape, Syntax, Value, command};
+use berth_substitution::{self as substitution, Origin, Problem, Segment, Shape, Syntax, Value, command};
 use berth_types::assignment::{FileSource, Part, escaped_secret_name};
 use berth_types::encoding::level;
 use berth_types::job_spec::template::{Piece, Template, Variable, unescape_variables};
@@ -65,27 +65,23 @@ impl LaunchContext<'_> {
         self.purpose == Purpose::Launch && template.variables().next().is_some()
     }
 
-    /// Renders a glob of `include` or `exclude`. A list of outputs gives one for each value.
+    /// Renders a glob of `include` or `exclude`. A list gives one for each of its items. An empty list gives
+    /// none only in `exclude`, because a transfer without an `include` copies everything.
     pub(in crate::runs::assignment) fn render_patterns(
         &self,
         template: &Template,
+        excludes: bool,
     ) -> Result<Vec<String>, Error> {
         if self.purpose == Purpose::Check {
             return Ok(vec![self.render(template, Syntax::Verbatim)?]);
         }
 
-        let mut segments = self.default_if_running(self.segments(template))?;
-        for segment in &mut segments {
-            if let Segment::Text(text) = segment {
-                *text = unescape_variables(text);
-            }
-        }
-
-        let is_list =
-            |segment: &Segment| matches!(segment, Segment::Value(Value { shape: Shape::Words, .. }));
+        let mut segments = self.default_if_running(self.pattern_segments(template))?;
         let position = segments.iter().position(is_list);
         let items = match position.map(|position| &mut segments[position]) {
-            Some(Segment::Value(list)) if !list.items.is_empty() => std::mem::take(&mut list.items),
+            Some(Segment::Value(list)) if excludes || !list.items.is_empty() => {
+                std::mem::take(&mut list.items)
+            }
             _ => vec![String::new()],
         };
 
@@ -100,6 +96,37 @@ impl LaunchContext<'_> {
             patterns.push(pattern);
         }
         Ok(patterns)
+    }
+
+    /// Looks up the values of a pattern, of which one may be a list.
+    fn pattern_segments(&self, template: &Template) -> Result<Vec<Segment>, Error> {
+        let job = self.state.spec(self.run.spec);
+        let mut segments = self.segments(template)?;
+        let mut has_list = false;
+
+        for (piece, segment) in template.pieces().iter().zip(&mut segments) {
+            match (piece, segment) {
+                (_, Segment::Text(text)) => *text = unescape_variables(text),
+                (Piece::Variable(variable) | Piece::Raw(variable), Segment::Value(value)) => {
+                    if let Variable::Param(name) = variable
+                        && job.param(name).is_some_and(|param| param.kind == ParamKind::List)
+                    {
+                        value.items = self.items(&Variable::ParamItems(name.clone()))?;
+                        value.shape = Shape::Words;
+                    }
+
+                    // An output with one value is no list.
+                    if value.items.len() == 1 {
+                        value.shape = Shape::Single;
+                    } else if std::mem::replace(&mut has_list, true) {
+                        let problem = Problem::Value("is a second list in one pattern");
+                        return Err(substitution::Error { variable: variable.to_string(), problem }.into());
+                    }
+                }
+                (_, Segment::Value(_) | Segment::Secret { .. }) => {}
+            }
+        }
+        Ok(segments)
     }
 
     /// Renders the arguments that follow `entrypoint`. One with a `[*]` variable is repeated for each of its values.
@@ -290,6 +317,10 @@ impl LaunchContext<'_> {
         self.budget.add_work(bytes / SCANNED_BYTES_PER_WORK)?;
         if bytes > TEXT_BYTES_MAX { Err(Error::TextTooLong) } else { Ok(parts) }
     }
+}
+
+fn is_list(segment: &Segment) -> bool {
+    matches!(segment, Segment::Value(Value { shape: Shape::Words, .. }))
 }
 
 pub(in crate::runs::assignment) fn without_secrets(parts: Vec<Part>) -> Result<String, Error> {
