@@ -1,6 +1,7 @@
 //! Apache Kafka, through librdkafka. A topic is a stream of records whose values are JSON objects.
 
 mod client;
+mod gaps;
 mod headers;
 mod load;
 mod record;

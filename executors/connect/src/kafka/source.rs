@@ -23,6 +23,7 @@ use rdkafka::message::BorrowedMessage;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Cluster, Topic};
+use super::gaps::{Gaps, Verdict};
 use super::record;
 use crate::infer::{self, Fields, KnownFields};
 use crate::key_index::{KeyIndex, Keys};
@@ -35,6 +36,8 @@ const MAX_BATCH_BYTES: usize = 128 << 20;
 /// Leaves room for about this much text in the reason why a record is rejected.
 const REASON_BYTES: usize = 256;
 const MOVED_KEYS: &str = "some keys are in several partitions, so their records were ordered by timestamp";
+const LATE_TRANSFER: &str = "the last transfer was slightly longer ago than the topic's `delete.retention.ms`; \
+    raise that setting, or run more often";
 const EXPIRED_TOMBSTONES: &str = "the last transfer was longer ago than the topic's `delete.retention.ms`, so \
     compaction may have removed tombstones unread; raise that setting, or run more often";
 
@@ -140,7 +143,11 @@ pub(super) fn batch(
         _ => None,
     };
 
-    let first_offsets = starts(&unread);
+    let previous_time = from.as_ref().and_then(|from| from.as_of);
+    if let Some(time) = previous_time {
+        collector.gaps = Gaps::new(&starts(&unread), time);
+    }
+
     let mut flow = collector.read(cluster, &topic, &mut unread, earlier.as_ref())?;
     if flow.is_continue() && !unread.iter().all(ops::Range::is_empty) {
         // A partition ended before its range did. Either its last offsets have no records, or its leader is
@@ -164,17 +171,14 @@ pub(super) fn batch(
     if range.latest
         && let Some(retention) = cluster.tombstone_retention(name)?
     {
-        // A compacted topic keeps tombstones only for `retention`. If the last read is older than that,
-        // deletions may have been missed.
-        let previous = from.and_then(|from| from.as_of);
-        let is_overdue = previous.and_then(|time| time.elapsed().ok()).is_some_and(|age| age > retention);
-
-        // Compaction has removed nothing if every offset still has its record.
-        let offsets: i64 = end.offsets.iter().zip(first_offsets).map(|(end, start)| end - start).sum();
-        if is_overdue && collector.records < offsets {
-            return Err(stream::lost(EXPIRED_TOMBSTONES));
+        match collector.gaps.judge(&end.offsets, retention, SystemTime::now()) {
+            Verdict::Complete => {}
+            Verdict::Late => {
+                collector.warnings.insert(LATE_TRANSFER);
+            }
+            Verdict::Expired => return Err(stream::lost(EXPIRED_TOMBSTONES)),
         }
-        end.as_of = if is_last { to.as_of } else { previous.or(to.as_of) };
+        end.as_of = if is_last { to.as_of } else { previous_time.or(to.as_of) };
     }
 
     collector.finish(end, is_last)
@@ -254,8 +258,7 @@ struct Collector {
     latest: Option<HashMap<String, Latest>>,
     rejected: Vec<String>,
     warnings: BTreeSet<&'static str>,
-    /// The number of records so far, including those that do not become rows.
-    records: i64,
+    gaps: Gaps,
     /// The size of all records so far.
     bytes: usize,
     /// An estimate of the bytes that `latest` and `rejected` take in memory.
@@ -271,7 +274,7 @@ impl Collector {
             latest: is_merge.then(HashMap::new),
             rejected: Vec::new(),
             warnings: BTreeSet::new(),
-            records: 0,
+            gaps: Gaps::default(),
             bytes: 0,
             memory: 0,
         })
@@ -316,6 +319,10 @@ impl Collector {
 
     /// Adds a record, unless the batch is full.
     fn add(&mut self, record: &BorrowedMessage<'_>, earlier: Option<&Keys<'_>>) -> Result<ControlFlow<()>> {
+        // The gap before a record belongs to this batch, even if the record does not.
+        let own = Origin::of(record);
+        self.gaps.add(own.partition, record.offset(), own.millis);
+
         // The first record is always taken, however large, so that every batch makes progress.
         let bytes = self.bytes + record.key_len() + record.payload_len() + KEY_OVERHEAD;
         if self.bytes > 0 && (bytes > MAX_BATCH_BYTES || self.memory > MAX_KEY_BYTES) {
@@ -323,11 +330,9 @@ impl Collector {
         }
 
         self.bytes = bytes;
-        self.records += 1;
 
         // Within a partition, records arrive in order, so the new one wins. Between partitions, the later
         // timestamp wins. If the timestamps are equal or missing, the record is rejected.
-        let own = Origin::of(record);
         let accepted = match self.previous(record, earlier)? {
             Some(other) if other.partition != own.partition => {
                 self.warnings.insert(MOVED_KEYS);

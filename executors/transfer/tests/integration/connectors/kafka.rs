@@ -33,12 +33,13 @@ type Case = fn(&Fixture, &Broker) -> Result<()>;
 
 #[test]
 fn transfers_with_kafka() -> Result<()> {
-    let cases: [(&str, Case); 21] = [
+    let cases: [(&str, Case); 22] = [
         ("committed", only_committed_records_are_appended_once),
         ("merge", merge_keeps_the_latest_record_and_applies_tombstones),
         ("malformed", malformed_records_are_skipped_only_with_bad_rows),
         ("retyped", member_that_changes_its_type_becomes_json),
         ("tombstones", merge_fails_if_tombstones_may_have_expired),
+        ("daily", daily_merge_of_a_compacted_topic_may_be_late),
         ("lost", lost_position_is_an_error_until_the_table_is_dropped),
         ("renamed", renamed_connection_continues_at_the_position),
         ("shared", position_ends_only_with_the_rows),
@@ -197,12 +198,42 @@ fn merge_fails_if_tombstones_may_have_expired(fixture: &Fixture, broker: &Broker
         broker.send(topic, &numbered(0..1, 1))?;
         copy()?.expect(exit::OK, "")?;
         copy()?.expect(exit::OK, "")?;
-        // The commit marker leaves a gap in the offsets, as a removed tombstone does.
+        // The commit marker between these leaves a gap in the offsets, as a removed tombstone does.
         broker.send(topic, &numbered(1..2, 1))?;
+        broker.send(topic, &numbered(2..3, 1))?;
         copy()?.expect(code, message)?;
-        ensure_numbers(fixture, topic, if code == exit::OK { 2 } else { 1 })?;
+        ensure_numbers(fixture, topic, if code == exit::OK { 3 } else { 1 })?;
     }
     Ok(())
+}
+
+fn daily_merge_of_a_compacted_topic_may_be_late(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    const HOUR: i64 = 3_600;
+    let copy = || fixture.copy("kafka://bus/daily", "pg://crm/daily", "rows merge");
+    broker.call(&json!(["create", "daily", 1, { "cleanup.policy": "compact" }]))?;
+    broker.send("daily", &numbered(0..1, 1))?;
+    copy()?.expect(exit::OK, "")?;
+
+    // The ages of the last transfer and of two transactions since, in hours. Tombstones are kept for 24.
+    let now = jiff::Timestamp::now().as_second();
+    for (first, transfer_age, record_age, code, message) in [
+        (1, 25, 25, exit::OK, "slightly longer ago"),
+        (3, 48, 1, exit::OK, ""),
+        (5, 48, 47, exit::REJECTED, "may have removed tombstones"),
+    ] {
+        let as_of = now - transfer_age * HOUR;
+        fixture.sql(&format!(
+            r"UPDATE berth_checkpoints SET value = regexp_replace(value, '(secs_since_epoch\D+)\d+', '\1' || '{as_of}')
+            WHERE name LIKE 'position/%' AND value LIKE '%kafka://bus/daily%'"
+        ))?;
+
+        let millis = (now - record_age * HOUR) * 1_000;
+        for n in [first, first + 1] {
+            broker.send("daily", &json!([[0, n.to_string(), json!({ "n": n }).to_string(), millis]]))?;
+        }
+        copy()?.expect(code, message)?;
+    }
+    ensure_numbers(fixture, "daily", 5)
 }
 
 fn lost_position_is_an_error_until_the_table_is_dropped(fixture: &Fixture, broker: &Broker) -> Result<()> {
