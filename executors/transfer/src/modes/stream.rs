@@ -128,6 +128,11 @@ pub(super) fn advance(
         source: spec.from.clone(),
         value: batch.end().to_owned(),
         settings: transform::settings(spec)?,
+        source_columns: continuity::source_columns(
+            stored.as_ref().map(|stored| &stored.source_columns),
+            batch,
+        ),
+        added_key: continuity::added_key(spec, destination)?,
         ignored: continuity::ignored_columns(spec, destination, stored, batch)?,
         rows: None,
         incarnation: checkpoint::incarnation(destination)?,

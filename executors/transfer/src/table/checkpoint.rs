@@ -16,7 +16,7 @@
 //! harmless. Positions are discarded only if the table is also empty, because reading a stream again would
 //! duplicate records or miss deletions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_connector::{CheckpointUpdate, Checkpoints};
 use serde::de::DeserializeOwned;
@@ -103,6 +103,12 @@ pub(crate) struct Position {
     pub(crate) value: String,
     #[serde(rename = "settings")]
     pub(crate) settings: Settings,
+    /// The columns that the source has had so far. Empty if they were not recorded.
+    #[serde(rename = "source_columns", default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) source_columns: BTreeSet<String>,
+    /// The values that `add` has given to columns of a merge's key.
+    #[serde(rename = "added_key", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) added_key: BTreeMap<String, String>,
     /// The columns that `new_columns: ignore` has left out of the rows so far.
     #[serde(rename = "ignored", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) ignored: BTreeSet<String>,

@@ -355,17 +355,34 @@ fn ensure_top_level(spec: &TransferSpec, columns: &[Column]) -> Result<(), Error
 /// A stream stores this description with its position, so that a later run notices if the settings have
 /// changed.
 pub(crate) fn settings(spec: &TransferSpec) -> Result<Settings, Error> {
+    settings_for(spec, |_| true)
+}
+
+/// Like [`settings`], without the transformations that have no effect on rows which have only some of the source's
+/// columns.
+pub(crate) fn settings_for(
+    spec: &TransferSpec,
+    has_column: impl Fn(&str) -> bool,
+) -> Result<Settings, Error> {
     let Transforms { extract, lookups, mask, drop, rename, add } = &spec.options.transforms;
     // Identify the mask key without revealing it, by masking a fixed text.
     let key = Mask::load(spec)?.map(|mask| mask.hash(MASK_KEY_FILE)).unwrap_or_default();
     let mut settings = Settings::default();
     let Settings { transforms, losses } = &mut settings;
 
-    transforms.extend(extract.iter().map(|(name, _)| format!("`extract {name}`")));
-    transforms
-        .extend(lookups.iter().map(|lookup| format!("`lookup {} by {}`", lookup.take.join(","), lookup.by)));
-    transforms.extend(mask.iter().map(|name| format!("`mask {name}` with the key {key:.8}")));
-    transforms.extend(rename.iter().map(|(old, new)| format!("`rename {old}={new}`")));
+    let applies = |name: &String| has_column(name) || lookups.iter().any(|lookup| lookup.take.contains(name));
+    for (name, _) in extract.iter().filter(|(name, _)| applies(name)) {
+        transforms.insert(format!("`extract {name}`"));
+    }
+    for lookup in lookups.iter().filter(|lookup| applies(&lookup.by)) {
+        transforms.insert(format!("`lookup {} by {}`", lookup.take.join(","), lookup.by));
+    }
+    for name in mask.iter().filter(|name| applies(name)) {
+        transforms.insert(format!("`mask {name}` with the key {key:.8}"));
+    }
+    for (old, new) in rename.iter().filter(|(old, _)| applies(old)) {
+        transforms.insert(format!("`rename {old}={new}`"));
+    }
     transforms.extend(add.iter().map(|(name, _)| format!("`add {name}`")));
 
     losses.extend(drop.iter().map(|name| format!("`drop {name}`")));

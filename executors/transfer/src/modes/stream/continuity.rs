@@ -4,7 +4,7 @@
 //! Earlier records are never read again. So if their rows are lost, or were written with other settings, no later
 //! transfer can repair them, and the stream must not continue.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_transfer_spec::Store;
 
@@ -36,7 +36,7 @@ pub(super) fn check_table(
     deletions: u64,
 ) -> Result<(), Error> {
     let to = &spec.to;
-    let change = match changed_setting(spec, stored)? {
+    let change = match changed_setting(spec, stored)?.or_else(|| changed_key(spec, stored)) {
         Some(change) => Some(change),
         None => restored_column(spec, destination, stored)?,
     };
@@ -98,11 +98,13 @@ fn check_count(
 /// Describes a setting that would have made the rows up to a position different, as in ``without `mask mail` ``.
 fn changed_setting(spec: &TransferSpec, stored: &Position) -> Result<Option<String>, Error> {
     let earlier = &stored.settings;
-    let current = transform::settings(spec)?;
-    if let Some(added) = current.transforms.difference(&earlier.transforms).next() {
+    let had_column = |name: &str| stored.source_columns.is_empty() || stored.source_columns.contains(name);
+    let effective = transform::settings_for(spec, had_column)?;
+    if let Some(added) = effective.transforms.difference(&earlier.transforms).next() {
         return Ok(Some(format!("without {added}")));
     }
 
+    let current = transform::settings(spec)?;
     let casts = transform::narrower_casts(spec);
     let adds_columns = spec.options.new_columns == NewColumns::Add;
     let still_applies =
@@ -111,6 +113,42 @@ fn changed_setting(spec: &TransferSpec, stored: &Position) -> Result<Option<Stri
 
     let mut removed = earlier.transforms.difference(&current.transforms).chain(losses);
     Ok(removed.next().map(|setting| format!("with {setting}")))
+}
+
+/// Describes a value of `add` that would give a record another key than the earlier ones of its key have.
+///
+/// Other values may change, because they often describe the transfer that loads a row, as with `add day=$(date +%F)`.
+fn changed_key(spec: &TransferSpec, stored: &Position) -> Option<String> {
+    spec.options.transforms.add.iter().find_map(|(name, value)| {
+        let earlier = stored.added_key.get(name).filter(|earlier| *earlier != value)?;
+        Some(format!("with `add {name}={earlier}` in their key"))
+    })
+}
+
+/// Returns the values that `add` gives to the columns by which a merge finds its rows.
+pub(super) fn added_key(
+    spec: &TransferSpec,
+    destination: &mut dyn Destination,
+) -> Result<BTreeMap<String, String>, Error> {
+    let options = &spec.options;
+    if options.rows != RowsMode::Merge || options.transforms.add.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+
+    let layout = destination.layout()?;
+    let is_key = |name: &str| {
+        let existing = column::find(layout.columns(), name, destination.ignores_case());
+        let is_in_id = options.id.as_deref().is_some_and(|id| id.split(',').any(|part| part.trim() == name));
+        is_in_id || existing.is_some_and(|existing| existing.key_position.is_some())
+    };
+    Ok(options.transforms.add.iter().filter(|(name, _)| is_key(name)).cloned().collect())
+}
+
+/// Returns the columns that the source has had, up to the end of a batch.
+pub(super) fn source_columns(earlier: Option<&BTreeSet<String>>, batch: &Batch) -> BTreeSet<String> {
+    let mut columns = earlier.cloned().unwrap_or_default();
+    columns.extend(batch.column_names().map(str::to_owned));
+    columns
 }
 
 /// Describes a column that the rows up to a position lack, and that the next rows would have.

@@ -15,13 +15,13 @@
 //! After a crash between the two, the newest batch is *unfinished*. The next transfer reads exactly the
 //! claimed range again and writes the missing file, so no record is lost or duplicated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use berth_transfer_spec::parquet;
 use serde::{Deserialize, Serialize};
 
-use super::Batch;
+use super::{Batch, continuity};
 use crate::copy::{self, Summary};
 use crate::error::{Error, Kind};
 use crate::format::compression;
@@ -47,6 +47,9 @@ struct Claim {
     has_rows: bool,
     #[serde(rename = "settings")]
     settings: Settings,
+    /// See [`Position::source_columns`].
+    #[serde(rename = "source_columns", default)]
+    source_columns: BTreeSet<String>,
 }
 
 pub(super) struct Directory {
@@ -113,6 +116,8 @@ impl Directory {
             source: claim.source.clone(),
             value,
             settings: claim.settings.clone(),
+            source_columns: claim.source_columns.clone(),
+            added_key: BTreeMap::new(),
             ignored: BTreeSet::new(),
             rows: None,
             incarnation: None,
@@ -159,12 +164,14 @@ impl Directory {
 
     /// Creates a position file, unless another transfer has created it for other records.
     fn claim(&self, spec: &TransferSpec, number: u64, batch: &Batch) -> Result<(), Error> {
+        let earlier_columns = self.newest.as_ref().map(|(_, newest)| &newest.source_columns);
         let claim = Claim {
             source: spec.from.clone(),
             start: batch.start.clone(),
             end: batch.end().to_owned(),
             has_rows: batch.has_rows(),
             settings: rows::transform::settings(spec)?,
+            source_columns: continuity::source_columns(earlier_columns, batch),
         };
 
         let text = serde_json::to_vec(&claim).map_err(|error| Error::invalid(error.to_string()))?;

@@ -33,7 +33,7 @@ type Case = fn(&Fixture, &Broker) -> Result<()>;
 
 #[test]
 fn transfers_with_kafka() -> Result<()> {
-    let cases: [(&str, Case); 22] = [
+    let cases: [(&str, Case); 24] = [
         ("committed", only_committed_records_are_appended_once),
         ("merge", merge_keeps_the_latest_record_and_applies_tombstones),
         ("malformed", malformed_records_are_skipped_only_with_bad_rows),
@@ -45,6 +45,8 @@ fn transfers_with_kafka() -> Result<()> {
         ("shared", position_ends_only_with_the_rows),
         ("refilled", refilled_table_does_not_continue),
         ("settings", earlier_rows_keep_a_stream_from_changing_its_settings),
+        ("new member", new_member_can_be_transformed_from_its_first_record),
+        ("added key", added_value_can_change_unless_it_is_in_the_key),
         ("overtaken", overtaken_merge_does_not_overwrite_newer_documents),
         ("index", topics_share_an_index),
         ("files", files_continue_after_the_newest_position),
@@ -377,6 +379,50 @@ fn earlier_rows_keep_a_stream_from_changing_its_settings(fixture: &Fixture, brok
         fixture.sql("SELECT concat_ws(' ', count(*), bool_or(mail LIKE '%@%'), sum(n)) FROM mails")?
             == "1 f 1"
     );
+    Ok(())
+}
+
+fn new_member_can_be_transformed_from_its_first_record(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    fixture.workspace.write("spec/mask_key", "secret")?;
+    let copy = |options: &str, code, message: &str| -> Result<()> {
+        let from = "kafka://bus/staff";
+        let table_options = format!("rows append\nnew_columns add\n{options}");
+        fixture.copy(from, "pg://crm/staff", &table_options)?.expect(code, message)?;
+        fixture.copy(from, "$DIR/staff/", options)?.expect(code, message).map(drop)
+    };
+    broker.call(&json!(["create", "staff", 1]))?;
+    broker.send("staff", &numbered(0..1, 1))?;
+    copy("", exit::OK, "")?;
+
+    broker.send("staff", &json!([[0, "1", r#"{"n": 1, "ssn": "078-05", "tel": "7"}"#]]))?;
+    let options = "mask ssn\nmask_key key\nrename tel=phone";
+    copy(options, exit::OK, "")?;
+    copy(&format!("{options}\nmask tel"), exit::REJECTED, "without `mask tel`")?;
+
+    let rows =
+        fixture.sql("SELECT string_agg(concat_ws(':', n, length(ssn), phone), ' ' ORDER BY n) FROM staff")?;
+    ensure!(rows == "0 1:32:7", "{rows}");
+    let file = fs::read_to_string(fixture.workspace.path("staff/staff-0000000002.ndjson"))?;
+    ensure!(file.contains("phone") && !file.contains("078-05"), "{file}");
+    Ok(())
+}
+
+fn added_value_can_change_unless_it_is_in_the_key(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let copy = |region: &str, day: &str| {
+        let options = format!("rows merge\nnew_columns ignore\nadd region={region}\nadd day={day}");
+        fixture.copy("kafka://bus/regional", "pg://crm/regional", &options)
+    };
+    fixture.sql("CREATE TABLE regional (_key text, region text, day text, PRIMARY KEY (_key, region))")?;
+    broker.call(&json!(["create", "regional", 1]))?;
+    broker.send("regional", &numbered(0..2, 1))?;
+    copy("eu", "mon")?.expect(exit::OK, "")?;
+
+    broker.send("regional", &numbered(1..2, 1))?;
+    copy("emea", "tue")?.expect(exit::REJECTED, "with `add region=eu` in their key")?;
+    copy("eu", "tue")?.expect(exit::OK, "")?;
+    let rows =
+        fixture.sql("SELECT string_agg(concat(_key, region, day), ' ' ORDER BY _key) FROM regional")?;
+    ensure!(rows == "0eumon 1eutue", "{rows}");
     Ok(())
 }
 
