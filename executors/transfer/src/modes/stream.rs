@@ -133,6 +133,7 @@ pub(super) fn advance(
             batch,
         ),
         added_key: continuity::added_key(spec, destination)?,
+        last_key: stored.as_ref().map(|stored| stored.last_key.clone()).unwrap_or_default(),
         ignored: continuity::ignored_columns(spec, destination, stored, batch)?,
         rows: None,
         incarnation: checkpoint::incarnation(destination)?,

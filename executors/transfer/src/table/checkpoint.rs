@@ -115,6 +115,9 @@ pub(crate) struct Position {
     /// An SQL table has at least this many rows, unless others have deleted some. `None` if they were not counted.
     #[serde(rename = "rows", default, skip_serializing_if = "Option::is_none")]
     pub(crate) rows: Option<u64>,
+    /// The primary key, by column, of the row that the stream has written last to an SQL table. Empty if unknown.
+    #[serde(rename = "last_key", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) last_key: BTreeMap<String, String>,
     #[serde(rename = "incarnation")]
     pub(crate) incarnation: Option<String>,
 }

@@ -154,10 +154,17 @@ fn load_all(
     }
 
     let announcement = load.announce(destination, &mut checkpoint)?;
-    let mut summary = load.write(destination)?;
+    let mut last_row = Row::new();
+    let mut summary = load.write_observed(destination, &mut |row| {
+        if spec.batch.is_some() {
+            last_row.clone_from(row);
+        }
+    })?;
     load.report()?;
     if let Some(checkpoint) = &mut checkpoint {
-        stream::count_rows(spec, destination, checkpoint, &summary)?;
+        let names = load.mapping.written_pairs().map(|(_, to)| to.name.clone());
+        let values = names.zip(last_row).filter_map(|(name, value)| Some((name, value?)));
+        stream::count_rows(spec, destination, checkpoint, &summary, values.collect())?;
     }
     // Verify before the commit if the destination can show uncommitted rows, so that a mismatch is rolled
     // back. Otherwise, verify after it.
@@ -414,7 +421,7 @@ impl<'a> Load<'a> {
         self.write_observed(destination, &mut |_| {})
     }
 
-    /// Like [`Load::write`], and passes each converted row of an incremental load to `observe`.
+    /// Like [`Load::write`], and passes each converted row of a stream or an incremental load to `observe`.
     fn write_observed(
         &mut self,
         destination: &mut dyn Destination,

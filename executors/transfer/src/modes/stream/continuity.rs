@@ -15,6 +15,8 @@ use crate::spec::TransferSpec;
 use crate::spec::options::{NewColumns, RowsMode};
 use crate::store::rows::connector::Batch;
 use crate::table::checkpoint::{self, Checkpoint, Position};
+use crate::table::column::Column;
+use crate::table::rows::Row;
 use crate::table::{Destination, Layout, Table, column};
 
 /// A stored position may have a loss that starts like this, in place of the names of its ignored columns.
@@ -53,11 +55,11 @@ pub(super) fn check_table(
                       `allow_empty` to load only the new records";
         return Err(refusal(spec, &format!("the earlier rows of {to} were written {change}; {remedy}")));
     }
-    check_count(spec, destination, stored, deletions)
+    check_truncation(spec, destination, stored, deletions)
 }
 
-/// Fails if an SQL table that may have been truncated has fewer rows than it had at a position.
-fn check_count(
+/// Fails if an SQL table that may have been truncated lacks rows that it had at a position.
+fn check_truncation(
     spec: &TransferSpec,
     destination: &mut dyn Destination,
     stored: &Position,
@@ -66,23 +68,39 @@ fn check_count(
     let TransferSpec { from, to, options, report, .. } = spec;
     let is_rewritten = stored.incarnation != checkpoint::incarnation(destination)?;
 
-    // In MySQL, `TRUNCATE` may keep the incarnation. A count cannot tell it from the pruning of appended rows, or
-    // from the deletions of another stream.
+    // In MySQL, `TRUNCATE` may keep the incarnation. It cannot be told from the deletions of another stream.
     let may_hide_truncation = Store::of(to) == Some(Store::Mysql)
-        && options.rows == RowsMode::Merge
-        && Checkpoint::read(destination, None)?.all::<Position>()?.len() == 1;
+        && (options.rows != RowsMode::Merge
+            || Checkpoint::read(destination, None)?.all::<Position>()?.len() == 1);
 
-    if (is_rewritten || may_hide_truncation)
-        && !options.allow_empty
-        && let Some(expected) = stored.rows
-        && let Some(found) = if_readable(destination.count())?
-    {
-        // A foreign key's cascade may have deleted the batch's keys already.
-        let explained = if is_rewritten { 0 } else { deletions };
-        if found + explained < expected {
-            let remedy =
-                "drop it to start over, or load a batch with `allow_empty` if they were deleted on purpose";
-            return Err(refusal(spec, &format!("{to} had {expected} rows, but has only {found}; {remedy}")));
+    if (is_rewritten || may_hide_truncation) && !options.allow_empty {
+        let remedy =
+            "drop it to start over, or load a batch with `allow_empty` if rows were deleted on purpose";
+        let has_last_row = match has_row(destination, &stored.last_key) {
+            // The key's type may have changed.
+            Err(Error { kind: Kind::Rejected, .. }) => None,
+            found => if_readable(found)?.flatten(),
+        };
+        let lacks_last_row = has_last_row == Some(false);
+
+        // Pruning lowers the count too, but spares the newest row.
+        if (is_rewritten || lacks_last_row)
+            && let Some(expected) = stored.rows
+            && let Some(found) = if_readable(destination.count())?
+        {
+            // A foreign key's cascade may have deleted the batch's keys already.
+            let explained = if is_rewritten { 0 } else { deletions };
+            if found + explained < expected {
+                return Err(refusal(
+                    spec,
+                    &format!("{to} had {expected} rows, but has only {found}; {remedy}"),
+                ));
+            }
+        }
+
+        // The table may have been refilled with as many other rows.
+        if lacks_last_row && (is_rewritten || deletions == 0) {
+            return Err(refusal(spec, &format!("{to} lacks the row that was loaded last; {remedy}")));
         }
     }
 
@@ -93,6 +111,28 @@ fn check_count(
         "{to} was rewritten or created again, and {from} continues at its stored position; if it has kept its rows, \
          as after `ALTER TABLE`, load a batch without `exact`"
     ))
+}
+
+/// Returns whether the destination has a row with this primary key, or `None` if it has another key or none.
+fn has_row(destination: &mut dyn Destination, key: &BTreeMap<String, String>) -> Result<Option<bool>, Error> {
+    if key.is_empty() {
+        return Ok(None);
+    }
+
+    let columns = key_columns(destination)?;
+    let values: Row = columns.iter().map(|column| key.get(&column.name).cloned()).collect();
+    if values.len() != key.len() || values.contains(&None) {
+        return Ok(None);
+    }
+
+    let Some(table) = destination.as_key_lookup() else { return Ok(None) };
+    let found = table.find_by_key(&columns, &[values], &columns[0])?;
+    Ok(Some(!found.is_empty()))
+}
+
+fn key_columns(destination: &mut dyn Destination) -> Result<Vec<Column>, Error> {
+    let layout = destination.layout()?;
+    Ok(layout.columns().iter().filter(|column| column.key_position.is_some()).cloned().collect())
 }
 
 /// Describes a setting that would have made the rows up to a position different, as in ``without `mask mail` ``.
@@ -213,7 +253,8 @@ pub(super) fn rows_before(
         && stored.rows.is_some()
         && stored.incarnation == checkpoint::incarnation(destination)?
     {
-        return Ok(stored.rows);
+        // In PostgreSQL, a denied read would abort the transaction in which `count_rows` looks for the last row.
+        return Ok(if_readable(destination.has_rows())?.and(stored.rows));
     }
 
     let counted = if destination.layout()? == Layout::Missing { Ok(0) } else { destination.count() };
@@ -233,7 +274,8 @@ pub(super) fn rows_before(
     Ok(rows.filter(|_| is_sql || has_rows))
 }
 
-/// Records in the position how many rows the destination has after the spec's batch, if it has one.
+/// Records in the position how many rows the destination has after the spec's batch, if it has one, and
+/// which is the newest. `last_row` has the values of the batch's last row, by the destination's column.
 ///
 /// # Errors
 /// Returns an error if the initial copy of a source leaves rows that the source lacks.
@@ -242,6 +284,7 @@ pub(in crate::modes) fn count_rows(
     destination: &mut dyn Destination,
     checkpoint: &mut Checkpoint,
     summary: &Summary,
+    mut last_row: BTreeMap<String, String>,
 ) -> Result<(), Error> {
     let Some(batch) = &spec.batch else { return Ok(()) };
     let Some(before) = batch.rows_before else { return Ok(()) };
@@ -266,10 +309,25 @@ pub(in crate::modes) fn count_rows(
         return Err(leftover_rows(spec));
     }
 
-    if let Some(position) = checkpoint.get::<Position>(&batch.id)? {
-        let rows = position.incarnation.is_some().then_some(after);
-        checkpoint.put(&batch.id, &Position { rows, ..position });
+    let Some(mut position) = checkpoint.get::<Position>(&batch.id)? else { return Ok(()) };
+    if position.incarnation.is_none() {
+        return Ok(());
     }
+
+    if written > 0 {
+        // A rejected row may have a key that the database cannot even look up.
+        let key = if summary.rejected_rows == 0 { key_columns(destination)? } else { Vec::new() };
+        last_row.retain(|name, _| key.iter().any(|column| column.name == *name));
+        position.last_key = last_row;
+    }
+
+    // The batch may have deleted that row, or a trigger may have changed its key.
+    if has_row(destination, &position.last_key)? != Some(true) {
+        position.last_key.clear();
+    }
+
+    position.rows = Some(after);
+    checkpoint.put(&batch.id, &position);
     Ok(())
 }
 

@@ -120,6 +120,7 @@ impl Directory {
             added_key: BTreeMap::new(),
             ignored: BTreeSet::new(),
             rows: None,
+            last_key: BTreeMap::new(),
             incarnation: None,
         })
     }

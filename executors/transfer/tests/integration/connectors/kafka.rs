@@ -22,6 +22,7 @@ use berth_transfer_spec::document::Queue;
 use serde_json::{Value, json};
 
 use super::{Fixture, kill_when};
+use crate::databases::servers::Databases;
 use crate::search::faults::{Action, with_proxy};
 use crate::search::server::{Product, SearchServer};
 use crate::support::{PrivateCa, Run, Workspace, documents, exit, random_bytes, wait_for};
@@ -33,7 +34,7 @@ type Case = fn(&Fixture, &Broker) -> Result<()>;
 
 #[test]
 fn transfers_with_kafka() -> Result<()> {
-    let cases: [(&str, Case); 24] = [
+    let cases: [(&str, Case); 25] = [
         ("committed", only_committed_records_are_appended_once),
         ("merge", merge_keeps_the_latest_record_and_applies_tombstones),
         ("malformed", malformed_records_are_skipped_only_with_bad_rows),
@@ -44,6 +45,7 @@ fn transfers_with_kafka() -> Result<()> {
         ("renamed", renamed_connection_continues_at_the_position),
         ("shared", position_ends_only_with_the_rows),
         ("refilled", refilled_table_does_not_continue),
+        ("pruned", mysql_table_may_be_pruned_but_not_truncated),
         ("settings", earlier_rows_keep_a_stream_from_changing_its_settings),
         ("new member", new_member_can_be_transformed_from_its_first_record),
         ("added key", added_value_can_change_unless_it_is_in_the_key),
@@ -335,9 +337,50 @@ fn refilled_table_does_not_continue(fixture: &Fixture, broker: &Broker) -> Resul
         }
         ensure_numbers(fixture, &name, 2)?;
 
-        fixture.sql(&format!("INSERT INTO {name} SELECT * FROM {name}_saved WHERE n >= 2"))?;
+        // As many rows with other keys are no substitute.
+        fixture.sql(&format!(
+            "CREATE TABLE {name}_other AS SELECT * FROM {name}_saved WHERE n >= 2;
+            UPDATE {name}_other SET _key = 'x' || _key, _offset = _offset + 100, n = -1;
+            INSERT INTO {name} TABLE {name}_other"
+        ))?;
+        copy("")?.expect(exit::REJECTED, "lacks the row that was loaded last")?;
+
+        fixture.sql(&format!(
+            "DELETE FROM {name} WHERE n = -1; INSERT INTO {name} SELECT * FROM {name}_saved WHERE n >= 2"
+        ))?;
         copy("")?.expect(exit::OK, "")?;
         ensure_numbers(fixture, &name, 5)?;
+    }
+    Ok(())
+}
+
+fn mysql_table_may_be_pruned_but_not_truncated(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let Some(databases) = Databases::start()? else { return Ok(()) };
+    let maria = format!("kind=mysql\nendpoint=127.0.0.1:{}/shop\naccount=berth", databases.mariadb.port);
+    fixture.workspace.connect("maria", &format!("{maria}\n\nit's \\ secret\n"))?;
+
+    for mode in ["append", "merge"] {
+        let name = format!("pruned_{mode}");
+        let copy = || {
+            let options = format!("rows {mode}\nnew_columns ignore");
+            fixture.copy(&format!("kafka://bus/{name}"), &format!("mysql://maria/{name}"), &options)
+        };
+        let numbers = || databases.maria(&format!("SELECT group_concat(n ORDER BY n) FROM {name}"));
+        databases.maria(&format!("CREATE TABLE {name} (_key varchar(20) PRIMARY KEY, n bigint)"))?;
+        broker.call(&json!(["create", name, 1]))?;
+        broker.send(&name, &numbered(0..3, 1))?;
+        copy()?.expect(exit::OK, "")?;
+
+        databases.maria(&format!("DELETE FROM {name} WHERE n < 2"))?;
+        broker.send(&name, &numbered(3..5, 1))?;
+        copy()?.expect(exit::OK, "")?;
+        ensure!(numbers()? == "2,3,4");
+
+        databases.maria(&format!("TRUNCATE {name}"))?;
+        databases.maria(&format!("INSERT INTO {name} VALUES ('2', 2)"))?;
+        broker.send(&name, &numbered(5..6, 1))?;
+        copy()?.expect(exit::REJECTED, "but has only 1")?;
+        ensure!(numbers()? == "2");
     }
     Ok(())
 }
