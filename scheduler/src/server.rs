@@ -199,7 +199,10 @@ impl Server {
         let peer_handler =
             PeerHandler::new(client_address.clone(), keyring.clone(), logs.segment_source.clone());
         let metrics = Arc::new(Metrics::default());
-        let (publisher, views) = Publisher::new();
+        let (mut publisher, views) = Publisher::new();
+        if restore::is_trial(&config.data_dir)? {
+            publisher.mark_as_trial();
+        }
         let lag = publisher.lag();
 
         // The Raft node has its own cancellation token because it stops last, after transferring leadership.

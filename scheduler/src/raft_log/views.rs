@@ -147,6 +147,7 @@ pub struct Publisher {
     latest: Arc<ArcSwap<View>>,
     applied: watch::Sender<EntryId>,
     lag: Durations,
+    is_trial: bool,
 }
 
 impl Publisher {
@@ -157,7 +158,12 @@ impl Publisher {
         let (sender, receiver) = watch::channel(EntryId::default());
         let views = Views { latest: Arc::clone(&latest), applied: receiver };
         let lag = Durations::default();
-        (Publisher { view, latest, applied: sender, lag }, views)
+        (Publisher { view, latest, applied: sender, lag, is_trial: false }, views)
+    }
+
+    /// Applies [`State::mark_as_trial`] to every view.
+    pub fn mark_as_trial(&mut self) {
+        self.is_trial = true;
     }
 
     /// Returns the histogram of the time from run creation to first placement, for tasks without
@@ -184,7 +190,11 @@ impl Publisher {
     }
 
     fn publish(&self, applied: EntryId) {
-        self.latest.store(Arc::new(self.view.clone()));
+        let mut view = self.view.clone();
+        if self.is_trial {
+            view.state.mark_as_trial();
+        }
+        self.latest.store(Arc::new(view));
         self.applied.send_replace(applied);
     }
 }

@@ -88,6 +88,11 @@ pub fn has_state(data_dir: &Path) -> Result<bool, Error> {
     Ok(has_log(data_dir)? || exists(&data_dir.join(UNFINISHED))?)
 }
 
+/// Returns `true` if a trial restore has written a data directory.
+pub(crate) fn is_trial(data_dir: &Path) -> Result<bool, Error> {
+    exists(&data_dir.join(TRIAL_MARKER))
+}
+
 /// Checks that no restore or recovery was interrupted in a data directory.
 ///
 /// # Errors

@@ -109,6 +109,8 @@ pub struct State {
     pub(crate) tables: Tables,
     pub(crate) index: Index,
     pub(crate) limits: Limits,
+    /// See [`State::mark_as_trial`]. It is not replicated, so `apply` must not read it.
+    pub(crate) is_marked_as_trial: bool,
 }
 
 impl State {
@@ -122,7 +124,8 @@ impl State {
 
     /// Builds a state from its tables by deriving the index.
     pub fn from_tables(tables: Tables) -> State {
-        let mut state = State { tables, index: Index::default(), limits: Limits::PRODUCTION };
+        let mut state =
+            State { tables, index: Index::default(), limits: Limits::PRODUCTION, is_marked_as_trial: false };
         state.rebuild_index();
         state
     }

@@ -31,6 +31,24 @@ impl State {
         }
         self
     }
+
+    /// Notes, in a reader's copy, that the server's data directory is that of a trial restore. The state may not show
+    /// that, because a trial restore has not always drawn an identity.
+    pub fn mark_as_trial(&mut self) {
+        self.is_marked_as_trial = true;
+    }
+
+    /// Returns the identity that tasks get.
+    pub(crate) fn identity_for_tasks(&self) -> Option<BackupSeries> {
+        let header = &self.tables.header;
+        if !self.is_marked_as_trial || header.backups.is_some_and(BackupSeries::is_trial) {
+            return header.backups;
+        }
+
+        // The epoch, which is the time of the restore, tells apart two trials of one cluster.
+        let stored = header.backups.map_or(0, |series| series.id);
+        Some(BackupSeries::new(u128::from(stored) + (u128::from(header.cluster_epoch) << 31), true))
+    }
 }
 
 /// A former leader may finish its backup late, or after the clock has been reset.

@@ -22,7 +22,7 @@ impl LaunchContext<'_> {
     /// Returns the variables of [`provenance`], except for those that the task sets itself.
     pub(super) fn provenance_env(&self) -> impl Iterator<Item = (String, String)> {
         let job = self.state.spec(self.run.spec);
-        let identity = self.state.tables().header.backups;
+        let identity = self.state.identity_for_tasks();
         let backup = backup_of(self.spec);
 
         // A plan or a verification runs as a copy of the job too.
@@ -77,7 +77,7 @@ impl LaunchContext<'_> {
     /// clusters with the same schedule derive the same IDs.
     fn own_generations(&self, original: Option<&String>) -> Option<String> {
         // A trial restore has the records of the real cluster's runs.
-        if self.state.tables().header.backups.is_some_and(BackupSeries::is_trial) {
+        if self.state.identity_for_tasks().is_some_and(BackupSeries::is_trial) {
             return Some(String::new());
         }
 

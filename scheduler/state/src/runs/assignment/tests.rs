@@ -847,6 +847,18 @@ fn identity_is_random_and_only_a_trial_restore_changes_it() {
 }
 
 #[test]
+fn trial_restore_that_has_kept_its_identity_gives_tasks_another() {
+    let job = backup_job("from: /in/, to: /bk/", "");
+    let mut cluster = cluster_with_key(0xabc);
+    run_backup(&mut cluster, &job, &[], "g1");
+
+    cluster.state.mark_as_trial();
+    let env = run_backup(&mut cluster, &job, &[], "g2");
+    assert!(u64::from_str_radix(&env["BERTH_CLUSTER"], 16).unwrap() >= 1 << 63, "{env:?}");
+    assert_eq!(env["BERTH_TASK_GENERATIONS"], "");
+}
+
+#[test]
 fn only_parameters_that_can_choose_the_data_make_a_variant() {
     for (transfer, by_db, by_note) in [
         ("from: 'pipe:./dump', to: /bk/", true, true),
