@@ -100,6 +100,9 @@ pub struct Trailer {
     /// The identity of the cluster whose task has made the backup. It is empty if that had none yet.
     #[serde(rename = "cluster", skip_serializing_if = "Option::is_none")]
     pub(super) cluster: Option<String>,
+    /// The clusters that have taken over from `cluster`, in order. Only the last may write in its place.
+    #[serde(rename = "successors", default, skip_serializing_if = "is_default")]
+    pub(super) successors: Vec<String>,
     /// A hash of the run's own parameters, if any of them may have chosen the data.
     #[serde(rename = "variant", skip_serializing_if = "Option::is_none")]
     pub(super) variant: Option<String>,

@@ -52,9 +52,13 @@ impl Trailer {
 
     /// Returns the name of the series, with its cluster and variant.
     fn full_series(&self, default_cluster: Option<&str>) -> String {
+        self.series_in(self.known_cluster().or(default_cluster))
+    }
+
+    /// Returns the name of the series, with the given cluster and its own variant.
+    fn series_in(&self, cluster: Option<&str>) -> String {
         let mut name = self.series.clone();
-        for (mark, part) in [('@', self.known_cluster().or(default_cluster)), ('+', self.variant.as_deref())]
-        {
+        for (mark, part) in [('@', cluster), ('+', self.variant.as_deref())] {
             name.extend(part.map(|part| format!("{mark}{part}")));
         }
         name
@@ -74,11 +78,14 @@ pub(super) fn of_this_task() -> Trailer {
 pub(super) fn claim(spec: &TransferSpec, name: String, earlier: &[Generation]) -> Trailer {
     let mut own = Trailer { series: name, ..of_this_task() };
     if spec.options.series.is_some()
-        && let Some(continued) = find_named(&own, earlier)
+        && let Some(named) = find_named(&own, earlier)
     {
-        own.series.clone_from(&continued.series);
-        own.cluster.clone_from(&continued.cluster);
-        own.variant = own.variant.or_else(|| continued.variant.clone());
+        own.series.clone_from(&named.trailer.series);
+        own.variant = own.variant.or_else(|| named.trailer.variant.clone());
+        take_over(&mut own, named, earlier);
+    }
+    if own.successors.is_empty() {
+        own.successors = successors_of(&own, earlier);
     }
     if own.cluster.is_none() {
         return own;
@@ -101,17 +108,63 @@ pub(super) fn claim(spec: &TransferSpec, name: String, earlier: &[Generation]) -
     Trailer { adopted, continues, ..own }
 }
 
-/// Returns a generation of the cluster's series that the user has named: by its full name, or in a shell by a name that
-/// only one cluster uses.
-fn find_named<'a>(own: &Trailer, generations: &'a [Generation]) -> Option<&'a Trailer> {
+/// The series that a spec names.
+#[derive(Debug, Clone, Copy)]
+struct Named<'a> {
+    /// The trailer of one of its generations.
+    trailer: &'a Trailer,
+    /// The cluster in the name: that of the trailer, or one of its successors.
+    cluster: &'a str,
+}
+
+/// Returns the cluster's series that the user has named: by its full name, or in a shell by a name that only one cluster
+/// uses.
+fn find_named<'a>(own: &Trailer, generations: &'a [Generation]) -> Option<Named<'a>> {
     let marked = || generations.iter().filter(|it| is_marked(it)).map(|it| &it.trailer);
-    if let Some(named) = marked().find(|it| it.full_series(None) == own.series) {
+    let by_successor = marked()
+        .flat_map(|trailer| trailer.successors.iter().map(move |it| Named { trailer, cluster: it.as_str() }));
+    let by_cluster =
+        || marked().filter_map(|trailer| Some(Named { trailer, cluster: trailer.known_cluster()? }));
+
+    let mut names = by_successor.chain(by_cluster());
+    if let Some(named) = names.find(|it| it.trailer.series_in(Some(it.cluster)) == own.series) {
         return Some(named);
     }
 
-    let first =
-        marked().find(|it| own.cluster.is_none() && it.series == own.series && it.variant.is_none())?;
-    marked().all(|it| it.cluster == first.cluster).then_some(first)
+    let first = by_cluster().find(|it| {
+        own.cluster.is_none() && it.trailer.series == own.series && it.trailer.variant.is_none()
+    })?;
+    marked().all(|it| it.cluster == first.trailer.cluster).then_some(first)
+}
+
+/// Gives `own` the cluster of the named series, if it may write in that cluster's place.
+///
+/// The name stays in the spec, which other clusters may run too. So a series passes only from the cluster that holds it,
+/// and never to a trial restore. Any other cluster has a series of its own.
+fn take_over(own: &mut Trailer, named: Named<'_>, earlier: &[Generation]) {
+    let mut successors = successors_of(named.trailer, earlier);
+    let holder = successors.last().map(String::as_str).or(named.trailer.known_cluster());
+
+    if let Some(cluster) = own.cluster.as_deref()
+        && own.cluster != named.trailer.cluster
+        && holder != Some(cluster)
+    {
+        // The highest of an identity's 64 bits marks a trial restore.
+        let is_real = u64::from_str_radix(cluster, 16).is_ok_and(|identity| identity >> 63 == 0);
+        if !is_real || holder != Some(named.cluster) {
+            return;
+        }
+        successors.push(cluster.to_owned());
+    }
+
+    own.cluster.clone_from(&named.trailer.cluster);
+    own.successors = successors;
+}
+
+/// Returns the clusters that have taken over from that of `trailer`.
+fn successors_of(trailer: &Trailer, generations: &[Generation]) -> Vec<String> {
+    let of_cluster = generations.iter().filter(|it| is_marked(it) && it.trailer.cluster == trailer.cluster);
+    of_cluster.map(|it| &it.trailer.successors).max_by_key(|it| it.len()).cloned().unwrap_or_default()
 }
 
 fn is_marked(generation: &Generation) -> bool {
@@ -143,6 +196,12 @@ pub(super) fn report_others(own: &Trailer, others: &[Generation], report: &Repor
             own.full_series(None),
             other.full_series(None)
         ));
+        if let Some(holder) = other.successors.last().filter(|_| other.cluster != own.cluster) {
+            report.notice(format_args!(
+                "another cluster has taken over that series; to replace it, set `series` to `{}`",
+                other.series_in(Some(holder.as_str()))
+            ));
+        }
     }
 }
 

@@ -156,3 +156,30 @@ fn shell_or_new_cluster_continues_the_series_that_it_names() -> Result<()> {
     workspace.run(&format!("{RESTORE}series typo"))?.expect(exit::INVALID, "no such series")?;
     workspace.run(FILES)?.expect_output("deleted", 0).map(drop)
 }
+
+#[test]
+fn series_passes_only_from_the_cluster_that_holds_it() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let backup = |cluster: &str, series: &str| {
+        workspace.write("s/a", format!("from {cluster}\n"))?;
+        in_script(&workspace, &[("BERTH_CLUSTER", cluster)], &format!("{FILES}series {series}"))
+    };
+    let production = || latest(&workspace, "series orders@aaaa");
+    backup("aaaa", "orders")?;
+
+    backup("8000000000000123", "orders@aaaa")?.expect_output("deleted", 0)?;
+    ensure!(production()? == "from aaaa\n", "a trial restore has taken over");
+
+    for _ in 0..2 {
+        backup("bbbb", "orders@aaaa")?.expect_output("deleted", 1)?;
+    }
+    backup("cccc", "orders@aaaa")?.expect_output("deleted", 0)?.expect(exit::OK, "`orders@bbbb`")?;
+    ensure!(production()? == "from bbbb\n", "a second cluster has taken over");
+
+    for _ in 0..2 {
+        backup("dddd", "orders@bbbb")?.expect_output("deleted", 1)?;
+    }
+    backup("bbbb", "orders@aaaa")?.expect_output("deleted", 0)?;
+    ensure!(production()? == "from dddd\n");
+    Ok(())
+}
