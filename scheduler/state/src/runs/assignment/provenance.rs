@@ -12,6 +12,7 @@ use berth_types::job_spec::{
 };
 use berth_types::model::{BackupSeries, Run};
 use berth_types::time::Timestamp;
+use berth_types::time::date_math::DateExpression;
 
 use super::context::LaunchContext;
 
@@ -63,11 +64,7 @@ impl LaunchContext<'_> {
 
     /// Returns `true` if a backup selects its files by the run's date, so that a late run reads the same ones.
     fn has_dated_source(&self, backup: &Transfer) -> bool {
-        let is_date = |variable: &Variable| {
-            variable.is_window_variable()
-                || matches!(variable, Variable::RunLogicalDate | Variable::RunDate | Variable::Date(_))
-        };
-        let names_date = |template: &Template| template.variables().any(|it| self.depends_on(it, is_date));
+        let names_date = |template: &Template| template.variables().any(|it| self.depends_on(it, names_day));
 
         let mut included = patterns(backup, "include").peekable();
         names_date(&backup.from) || (included.peek().is_some() && included.all(names_date))
@@ -111,6 +108,26 @@ impl LaunchContext<'_> {
 
         let outputs = self.state.tables().outputs().get(&step.task(self.index))?;
         Some(outputs.inline.get("generation")?.last()?)
+    }
+}
+
+/// Returns `true` if a variable tells a run's day from the days next to it. The directory of a month or a year has other
+/// files on each day.
+fn names_day(variable: &Variable) -> bool {
+    const DAY_MS: u64 = 86_400_000;
+
+    // Of any three days in a row, two are in the same week, month and year.
+    let changes_daily = |expression: &DateExpression| {
+        let [first, second, third] = [1, 2, 3].map(|day| expression.render_utc(Timestamp(day * DAY_MS)));
+        first != second && second != third
+    };
+
+    match variable {
+        Variable::Date(expression) => changes_daily(expression),
+        Variable::Window(format) => DateExpression::parse(&format!("run.date:{format}"))
+            .and_then(Result::ok)
+            .is_some_and(|it| changes_daily(&it)),
+        other => other.is_window_variable() || matches!(other, Variable::RunLogicalDate | Variable::RunDate),
     }
 }
 

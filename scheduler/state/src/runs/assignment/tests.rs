@@ -894,6 +894,12 @@ fn backup_has_the_date_of_its_run_only_if_its_selection_names_it() {
         ("from: /in/, include: ['${run.date}*', state]", false),
         ("from: /in/, exclude: ['${run.date}*']", false),
         ("from: '/in/${run.id}/'", false),
+        ("from: '/in/${run.date-1d:%Y%m%d}/'", true),
+        ("from: '/in/${run.date:%Y}/${run.date:%j}/'", true),
+        ("from: '/in/${run.date:%Y}/'", false),
+        ("from: '/in/${run.date:%Y-%m}/'", false),
+        ("from: '/in/${run.date/w}/'", false),
+        ("from: /in/, include: ['${run.date/M}*']", false),
     ] {
         let job = backup_job(&format!("{selection}, to: /bk/"), "");
         let env = run_backup(&mut cluster_with_key(1), &job, &[], "g");
