@@ -286,6 +286,7 @@ impl<'a> Backup<'a> {
             tenant: series::tenant(),
             trial: series::is_trial(spec),
             variables: series::variables(spec),
+            job_variables: series::job_variables(spec),
             is_closed: true,
             root: source.private_root()?,
             directory: source.root()?.map(|root| SourceDirectory::of(&spec.report, root)),

@@ -109,6 +109,9 @@ pub struct Trailer {
     /// The digest of the variables that a command uses, unless the user has named the series.
     #[serde(rename = "variables", skip_serializing_if = "Option::is_none")]
     pub(super) variables: Option<String>,
+    /// The digest of the `env` and parameters that a job gives a command, unless the user has named the series.
+    #[serde(rename = "job_variables", skip_serializing_if = "Option::is_none")]
+    pub(super) job_variables: Option<String>,
     /// The generations without a cluster that this one's cluster has shown to be its own.
     #[serde(rename = "adopted", default, skip_serializing_if = "is_default")]
     pub(super) adopted: Vec<String>,

@@ -42,7 +42,16 @@ impl Trailer {
             (None, _) => true,
         };
         self.adopted.contains(&generation.name)
-            || (self.has_owner_of(&generation.trailer) && has_same_variables)
+            || (self.has_owner_of(&generation.trailer)
+                && has_same_variables
+                && !self.is_edit_of(&generation.trailer))
+    }
+
+    /// Returns `true` if the job has given its command other variables than for an earlier backup. Those of a trial
+    /// are expected to differ.
+    fn is_edit_of(&self, earlier: &Trailer) -> bool {
+        let digests = self.job_variables.as_ref().zip(earlier.job_variables.as_ref());
+        !earlier.trial && digests.is_some_and(|(own, other)| own != other)
     }
 
     /// Returns `true` unless a generation is known to be another cluster's.
@@ -184,7 +193,17 @@ pub(super) fn report_others(own: &Trailer, others: &[Generation], report: &Repor
         ));
     }
 
-    let mut marked = intact().filter(|it| is_marked(it)).map(|it| &it.trailer);
+    let before_edit = intact().rfind(|it| own.has_owner_of(&it.trailer) && own.is_edit_of(&it.trailer));
+    if let Some(Generation { name, .. }) = before_edit {
+        report.notice(format_args!(
+            "generations up to {name} do not expire, because the job's `env` or parameters were different; if they \
+             have the same data, set `series` to `{}`",
+            own.series
+        ));
+    }
+
+    let mut marked =
+        intact().filter(|it| is_marked(it) && !own.has_owner_of(&it.trailer)).map(|it| &it.trailer);
     let (difference, other) = match own.variant {
         Some(_) => ("cluster or parameters", marked.next_back()),
         None => ("cluster", marked.rfind(|it| it.cluster != own.cluster)),

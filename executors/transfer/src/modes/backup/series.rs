@@ -85,6 +85,12 @@ pub(super) fn variables(spec: &TransferSpec) -> Option<String> {
     spec.options.series.is_none().then(|| Variables::of(command).digest())
 }
 
+/// Like [`variables`], for all that a job sets. Most edits of those leave the data alone, so they refuse no backup.
+pub(super) fn job_variables(spec: &TransferSpec) -> Option<String> {
+    variables(spec)?;
+    Some(Variables::of_job()?.digest())
+}
+
 /// Returns the tenant whose task makes this backup, if a task does.
 pub(super) fn tenant() -> Option<String> {
     env::var("BERTH_TENANT").ok()

@@ -34,7 +34,12 @@ fn count(workspace: &Workspace) -> Result<usize> {
 
 #[test]
 fn command_with_other_variables_is_refused_until_its_series_is_named() -> Result<()> {
-    for (spec, name) in [(DUMP, "DB"), ("from pipe:sh dump.sh\nto bk/\ngenerations 1\n", "PGDATABASE")] {
+    let keyspace = "from pipe:cat s/$KEYSPACE\nto bk/\ngenerations 1\n";
+    for (spec, name) in [
+        (DUMP, "DB"),
+        (keyspace, "KEYSPACE"),
+        ("from pipe:sh dump.sh\nto bk/\ngenerations 1\n", "PGDATABASE"),
+    ] {
         let workspace = source(&format!("{DATABASES}; echo 'cat s/$PGDATABASE' > ../dump.sh"))?;
         in_shell(&workspace, &[(name, "shop")], spec)?.expect(exit::OK, "")?;
 
@@ -61,6 +66,25 @@ fn credentials_and_variables_of_the_run_do_not_change_the_series() -> Result<()>
     }
     ensure!(count(&workspace)? == 1);
     Ok(())
+}
+
+#[test]
+fn edit_of_the_variables_of_a_job_expires_no_earlier_generation() -> Result<()> {
+    let workspace = source(&format!("{DATABASES}; echo 'cat s/$DB' > ../dump.sh"))?;
+    let spec = "from pipe:sh dump.sh\nto bk/\ngenerations 1\n";
+    let backup = |db: &str, token: &str, spec: &str| {
+        let fixed = ("BERTH_TASK_FIXED_ENV", "DB TOKEN");
+        in_script(&workspace, &[PRODUCTION, fixed, ("DB", db), ("TOKEN", token)], spec)
+    };
+    backup("shop", "1", spec)?;
+    backup("shop", "2", spec)?.expect_output("deleted", 1)?;
+
+    backup("crm", "2", spec)?.expect_output("deleted", 0)?;
+    let edited = backup("crm", "2", spec)?.expect_output("deleted", 1)?;
+    ensure!(latest(&workspace, "")? == "crm\n" && count(&workspace)? == 2);
+
+    let series = edited.output("warnings").rsplit('`').nth(1).unwrap_or_default();
+    backup("crm", "2", &format!("{spec}series {series}"))?.expect_output("deleted", 2).map(drop)
 }
 
 #[test]

@@ -8,7 +8,7 @@ use berth_types::encoding::hash;
 use berth_types::id::{RunHandle, RunId};
 use berth_types::job_spec::template::{Template, Variable};
 use berth_types::job_spec::{
-    EVENTS_PARAM, JobSpec, Metadata, OptionValue, ProgramSpec, TaskSpec, Transfer, Values,
+    EVENTS_PARAM, JobSpec, Metadata, OptionValue, Param, ProgramSpec, TaskSpec, Transfer, Values,
 };
 use berth_types::model::{BackupSeries, Run};
 use berth_types::time::Timestamp;
@@ -18,6 +18,8 @@ use super::context::LaunchContext;
 
 /// The number of a job's newest runs in which a backup looks for its generations.
 const EARLIER_RUNS_MAX: usize = 200;
+/// Names the variables of a command's backup that only an edit of the job changes, separated by spaces.
+const FIXED_ENV: &str = "BERTH_TASK_FIXED_ENV";
 
 impl LaunchContext<'_> {
     /// Returns the variables of [`provenance`], except for those that the task sets itself.
@@ -36,6 +38,7 @@ impl LaunchContext<'_> {
             (provenance::TRIAL_OF, original.filter(|_| !is_inspection).cloned()),
             (provenance::VARIANT, variant(job, self.spec, self.run)),
             (provenance::VARYING_ENV, self.varying_env()),
+            (FIXED_ENV, backup.is_some_and(is_command).then(|| self.fixed_env(job))),
             (provenance::GENERATIONS, backup.and_then(|_| self.own_generations(original))),
             (provenance::DATA_DATE, has_dated_source.then(|| self.run.logical_date.rfc3339())),
         ];
@@ -60,6 +63,27 @@ impl LaunchContext<'_> {
         let varying = self.spec.env.iter().filter(|(_, template)| is_varying(template));
         let names: Vec<&str> = varying.map(|(name, _)| name.as_str()).collect();
         (!names.is_empty()).then(|| names.join(" "))
+    }
+
+    /// Returns the names of the parameters and of the task's `env` that have one value in all runs of a variant.
+    fn fixed_env(&self, job: &JobSpec) -> String {
+        // A task that sets the variant itself says which parameters count.
+        let sets_variant = self.spec.env.iter().any(|(name, _)| name == provenance::VARIANT);
+        let is_fixed_param = |name: &str| {
+            !sets_variant
+                && name != EVENTS_PARAM
+                && can_choose_data(self.spec, name)
+                && !self.depends_on(&Variable::Param(name.to_owned()), |_| true)
+        };
+        let is_fixed = |variable: &Variable| match variable.param() {
+            Some(name) => is_fixed_param(name),
+            None => matches!(variable, Variable::Tenant | Variable::TaskName),
+        };
+
+        let params = job.params.iter().filter(|it| is_fixed_param(&it.name)).map(Param::env_name);
+        let env = self.spec.env.iter().filter(|(_, template)| template.variables().all(is_fixed));
+        let names: Vec<String> = params.chain(env.map(|(name, _)| name.clone())).collect();
+        names.join(" ")
     }
 
     /// Returns `true` if a backup selects its files by the run's date, so that a late run reads the same ones.
@@ -136,6 +160,10 @@ fn backup_of(task: &TaskSpec) -> Option<&Transfer> {
     transfer.options.get("backup")?.get("generations").map(|_| transfer)
 }
 
+fn is_command(backup: &Transfer) -> bool {
+    backup.from.to_string().starts_with("pipe:")
+}
+
 fn patterns<'a>(transfer: &'a Transfer, option: &str) -> impl Iterator<Item = &'a Template> + use<'a> {
     let list = transfer.options.get(option).and_then(OptionValue::as_list).unwrap_or_default();
     list.iter().filter_map(OptionValue::as_text)
@@ -159,12 +187,10 @@ fn can_choose_data(task: &TaskSpec, param: &str) -> bool {
         return false;
     }
 
-    let is_command = backup.from.to_string().starts_with("pipe:");
-
     let selection =
         [&backup.from].into_iter().chain(patterns(backup, "include")).chain(patterns(backup, "exclude"));
     let mut variables = selection.flat_map(Template::variables);
-    is_command
+    is_command(backup)
         || !task.after.is_empty()
         || variables.any(|it| it.param() == Some(param) || it.is_task_value())
 }

@@ -877,6 +877,22 @@ fn only_parameters_that_can_choose_the_data_make_a_variant() {
 }
 
 #[test]
+fn backup_of_a_command_learns_the_variables_that_only_an_edit_changes() {
+    let env = "DB: '${params.db}', DAY: '${run.date}'";
+    let fixed = |transfer: &str, env: &str| {
+        let job = backup_job(transfer, env);
+        let names = run_backup(&mut cluster_with_key(1), &job, &[], "g").remove("BERTH_TASK_FIXED_ENV")?;
+        let mut names: Vec<&str> = names.split(' ').collect();
+        names.sort_unstable();
+        Some(names.join(" "))
+    };
+
+    assert_eq!(fixed("from: 'pipe:./dump', to: /bk/", env).unwrap(), "BERTH_PARAM_DB BERTH_PARAM_NOTE DB");
+    assert_eq!(fixed("from: 'pipe:./dump', to: '/bk/${params.db}/'", env).unwrap(), "BERTH_PARAM_NOTE");
+    assert_eq!(fixed("from: /in/, to: /bk/", env), None);
+}
+
+#[test]
 fn backup_learns_the_generations_of_runs_with_its_parameters() {
     let job = backup_job("from: 'pipe:./dump', to: /bk/", "");
     let mut cluster = cluster_with_key(1);
