@@ -166,6 +166,14 @@ impl Selector {
             };
             spec.report.notice_unless_exact(format_args!("{reason}; restore it by its name"))?;
         }
+
+        // Nothing tells whether the parameters chose other data, or are merely different in every run.
+        if let Some(newer) = Families(generations).newer_variant(selected, |it| self.matches(it)) {
+            spec.report.notice(format_args!(
+                "generation {} is newer than {}, but from a run with other parameters; restore it by its name",
+                newer.name, selected.name
+            ));
+        }
         Ok(selected)
     }
 }

@@ -215,6 +215,12 @@ pub(super) fn report_others(own: &Trailer, others: &[Generation], report: &Repor
             own.full_series(None),
             other.full_series(None)
         ));
+        if own.variant.is_some() && other.cluster == own.cluster {
+            report.notice(
+                "runs with other parameters never expire each other's generations; if the parameters do not choose \
+                 the data, set `BERTH_VARIANT: \"\"` in the task's `env`",
+            );
+        }
         if let Some(holder) = other.successors.last().filter(|_| other.cluster != own.cluster) {
             report.notice(format_args!(
                 "another cluster has taken over that series; to replace it, set `series` to `{}`",
@@ -237,6 +243,20 @@ impl<'a> Families<'a> {
 
         let has_marked = self.0.iter().any(is_marked);
         self.head_of(generation).full_series(has_marked.then_some(UNKNOWN_CLUSTER))
+    }
+
+    /// Returns the newest generation that follows `selected`, and whose series differs from it only by parameters.
+    pub(super) fn newer_variant(
+        self,
+        selected: &Generation,
+        matches: impl Fn(&Generation) -> bool,
+    ) -> Option<&'a Generation> {
+        let head = self.head_of(selected);
+        let is_variant = |other: &Trailer| {
+            !other.trial && other.cluster == head.cluster && other.variant.is_some() && head.variant.is_none()
+        };
+        let mut newer = self.0.iter().rev().take_while(|it| it.name != selected.name);
+        newer.find(|it| is_variant(&it.trailer) && matches(it))
     }
 
     /// Returns the trailer that decides a generation's series. An unmarked one belongs to the series that has adopted

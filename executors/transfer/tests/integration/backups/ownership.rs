@@ -110,6 +110,21 @@ fn run_with_other_parameters_has_a_series_of_its_own() -> Result<()> {
 }
 
 #[test]
+fn latest_names_a_newer_generation_with_other_parameters() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    in_script(&workspace, &[PRODUCTION], FILES)?;
+    let newer = in_script(&workspace, &[PRODUCTION, ("BERTH_VARIANT", "12")], FILES)?
+        .expect(exit::OK, "BERTH_VARIANT")?;
+    let notice = format!("generation {} is newer", newer.output("generation"));
+    workspace.run(&format!("{RESTORE}exact true"))?.expect(exit::OK, &notice)?;
+
+    in_script(&workspace, &[PRODUCTION], FILES)?;
+    let restore = workspace.run(RESTORE)?.expect(exit::OK, "")?;
+    ensure!(!restore.stderr.contains("is newer"), "{restore:#?}");
+    Ok(())
+}
+
+#[test]
 fn script_of_a_trial_expires_nothing_and_is_not_the_latest() -> Result<()> {
     for spec in [FILES, "from s/\nto bk/\ngenerations 1"] {
         let workspace = source("echo tried > a")?;
