@@ -11,7 +11,6 @@
 //! the task that would copy that name has only seen the old one. A task therefore deletes only if its listings show
 //! that the others have copied its source files too. The last one to finish deletes what the others have had to leave.
 
-use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use jiff::Timestamp;
@@ -24,9 +23,6 @@ use crate::error::{Error, Kind};
 use crate::spec::filter::empty_source_error;
 use crate::store::sort::Sorter;
 use crate::store::{Comparison, Entry};
-
-/// Maximum number of sizes in [`Awaited`]. Beyond it, nothing is deleted.
-const MAX_AWAITED_SIZES: usize = 100_000;
 
 /// The entries that mirroring deletes.
 #[derive(Debug, Default)]
@@ -46,16 +42,14 @@ pub(super) struct Surplus {
 struct Awaited {
     /// One of them is missing although it is older than this attempt. Any surplus file may be a version of it.
     has_old_file: bool,
-    /// The sizes of the others, which are new or replace a file. A source that is in use always has some, so they
-    /// protect only the files that may have the same content.
-    sizes: HashSet<u64>,
+    /// The size of the largest of the others, which are new or replace a file. A source that is in use always has some,
+    /// so they protect only the files that they may have grown from.
+    largest_size: Option<u64>,
 }
 
 impl Awaited {
     fn protects(&self, surplus: &Entry) -> bool {
-        self.has_old_file
-            || self.sizes.len() >= MAX_AWAITED_SIZES
-            || (!surplus.is_dir() && self.sizes.contains(&surplus.size))
+        self.has_old_file || (!surplus.is_dir() && self.largest_size.is_some_and(|size| surplus.size <= size))
     }
 }
 
@@ -118,7 +112,7 @@ impl Transfer<'_> {
     pub(super) fn record_awaited(&self, found: &mut Findings, job: &FileJob) -> Result<(), Error> {
         let FileJob { source, existing, .. } = job;
         let awaited = &mut found.surplus.awaited;
-        if self.options.mirror.is_none() || awaited.has_old_file || awaited.sizes.len() >= MAX_AWAITED_SIZES {
+        if self.options.mirror.is_none() || awaited.has_old_file {
             return Ok(());
         }
 
@@ -126,7 +120,7 @@ impl Transfer<'_> {
         if existing.is_none() && is_old {
             awaited.has_old_file = true;
         } else if existing.is_none() || (self.options.replace && self.is_outdated(job)?) {
-            awaited.sizes.insert(source.size);
+            awaited.largest_size = awaited.largest_size.max(Some(source.size));
         }
         Ok(())
     }

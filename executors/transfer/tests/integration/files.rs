@@ -363,3 +363,19 @@ fn no_message_shows_the_password_of_a_url() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn divided_mirror_keeps_a_file_that_is_renamed_and_then_grows() -> Result<()> {
+    // One of the two tasks does not copy the new name. The time stands for a write after the task's start.
+    for index in 0..2 {
+        let workspace = Workspace::new()?;
+        let spec = "from in/\nto out/\nmirror 100";
+        workspace.sh("mkdir in; echo 1 > in/app.log")?;
+        workspace.run(spec)?.expect(exit::OK, "")?;
+
+        workspace.sh("cd in; mv app.log app.log.1; echo 2 >> app.log.1; touch -d '+1 hour' app.log.1")?;
+        workspace.run(&format!("{spec}\nshare {index}/2"))?.expect(exit::OK, "")?;
+        ensure!(workspace.sh("ls out")?.contains("app.log"), "task {index} has lost the file");
+    }
+    Ok(())
+}
