@@ -4,10 +4,10 @@
 //! counterpart, [`limit_mode`] derives the mode from the source's [`Audience`]: for a file that only a directory has
 //! kept private, one that is made from several others, and temporary files.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::mem::discriminant;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::Path;
 
 use berth_transfer_spec::Store;
@@ -104,7 +104,7 @@ impl Audience {
         }
     }
 
-    fn includes(self, other: Audience) -> bool {
+    pub(crate) fn includes(self, other: Audience) -> bool {
         discriminant(&self.intersect(other)) == discriminant(&other)
     }
 }
@@ -134,6 +134,39 @@ pub(crate) fn is_private_dir(mode: u32) -> bool {
 /// Creates a temporary directory that only this user can read.
 pub(crate) fn temp_dir(prefix: &str) -> io::Result<TempDir> {
     tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(PRIVATE_DIR)).tempdir()
+}
+
+/// Creates or empties a file that only its owner can read, unless all users are among `readers`.
+pub(crate) fn create_file(path: &Path, readers: Audience) -> io::Result<File> {
+    let audience = if readers == Audience::All { readers } else { Audience::Owner };
+    let file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(limit_mode(0o666, None, audience))
+        .open(path)?;
+
+    // An existing file has kept its mode.
+    let found = file.metadata()?;
+    let mode = limit_mode(found.mode(), None, audience);
+    if found.is_file() && mode != found.mode() {
+        file.set_permissions(Permissions::from_mode(mode))?;
+    }
+    Ok(file)
+}
+
+/// Returns `true` if the directory `location` is known to have modes, so that a refusal to restrict an entry concerns
+/// only that entry. Some mounts and SFTP servers show one mode for all files, and refuse every change.
+pub(crate) fn has_modes(location: &str) -> bool {
+    let store = Store::of(location);
+    if store != Some(Store::Disk) {
+        return store == Some(Store::Hdfs);
+    }
+
+    let dir = location.strip_prefix("file://").unwrap_or(location);
+    let Ok(probe) = tempfile::tempfile_in(dir) else { return true };
+    let changed = probe.set_permissions(Permissions::from_mode(0o600)).and_then(|()| probe.metadata());
+    changed.is_ok_and(|found| found.mode() & 0o077 == 0)
 }
 
 /// Restricts `output` to the users who can read the source directory of `spec`, and all that is selected in it.
@@ -169,7 +202,8 @@ fn restrict(output: &Path, audience: Audience) -> Result<(), Error> {
     restricted.map_err(|error| Error::from_disk(format!("restrict access to {}", output.display()), &error))
 }
 
-fn find_readers(spec: &TransferSpec) -> Result<Audience, Error> {
+/// Returns the users who can read the source directory of `spec`, and all that is selected in it.
+pub(crate) fn find_readers(spec: &TransferSpec) -> Result<Audience, Error> {
     if !Store::of(&spec.from).is_some_and(Store::has_files) {
         return Ok(Audience::All);
     }

@@ -20,7 +20,7 @@ impl Transfer<'_> {
     /// Reports that the copy of a file gets a narrower mode than its source, and gives that to an earlier copy.
     ///
     /// # Errors
-    /// Fails if the transfer is `exact`.
+    /// Fails if the transfer is `exact`. An earlier copy that stays readable fails it later.
     pub(super) fn protect_file(&self, pass: &Pass<'_>, job: &FileJob) -> Result<(), Error> {
         // An object's mode is only a note for its download.
         if !self.endpoints.sink.capabilities().directories {
@@ -40,10 +40,28 @@ impl Transfer<'_> {
         }
 
         // A file that is about to be replaced need not be restricted.
-        if self.comparison(job) != Comparison::Different {
-            self.report.altered(&job.source.path, "the destination refuses to restrict its existing copy");
+        if self.is_replaced(job)? {
+            return Ok(());
         }
-        Ok(())
+
+        let cause = "the destination refuses to restrict its existing copy";
+        if !privacy::has_modes(&self.spec.to) {
+            self.report.altered(&job.source.path, cause);
+            return Ok(());
+        }
+        let message = format!("{cause}, which more users can read than the source; delete that copy");
+        pass.work.reject(&job.source, &Error::new(Kind::Rejected, message))
+    }
+
+    fn is_replaced(&self, job: &FileJob) -> Result<bool, Error> {
+        let FileJob { source, existing: Some(existing), .. } = job else { return Ok(true) };
+        let comparison = self.comparison(job);
+        if comparison != Comparison::Unknown {
+            return Ok(comparison == Comparison::Different);
+        }
+
+        let Some(source) = self.with_properties(source)? else { return Ok(true) };
+        Ok(!self.endpoints.sink.inspect(existing, &source)?)
     }
 
     /// Takes `permissions` on an existing entry from the users who lack them on its source. Returns `false` if the

@@ -80,9 +80,9 @@ const MAX_PLANNED: u64 = 100;
 /// Returns [`Kind::Rejected`] if an entry was unreadable; the generation is then kept, marked incomplete. An
 /// error before the manifest is written leaves all generations as they were.
 pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<Summary, Error> {
-    let backup = Backup::new(spec)?;
+    let mut backup = Backup::new(spec)?;
     let selection = listing::select(spec, &*backup.source, counts)?;
-    backup.repository.create(backup.was_closed)?;
+    backup.trailer.is_closed = backup.repository.create(spec, backup.was_closed)?;
     backup.repository.guard_against_format_1()?;
     if !backup.repository.is_encrypted() {
         // This is not in the report, where it would fail an `exact` backup.
@@ -287,7 +287,6 @@ impl<'a> Backup<'a> {
             trial: series::is_trial(spec),
             variables: series::variables(spec),
             job_variables: series::job_variables(spec),
-            is_closed: true,
             root: source.private_root()?,
             directory: source.root()?.map(|root| SourceDirectory::of(&spec.report, root)),
             complete: true,

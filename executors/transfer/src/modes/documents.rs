@@ -265,7 +265,7 @@ impl<'a> Staging<'a> {
         let spec = self.spec;
         let source = location::source(spec)?;
         let options = ReadOptions::new(spec);
-        let mut rejected = RejectedRows::new(spec.options.bad_rows, Path::new(""));
+        let mut rejected = RejectedRows::of(spec);
         rejected.set_columns(&[html::KEY.to_owned()]);
 
         for entry in list_files(spec, &*source)? {

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::rows::{self, Row};
 use crate::error::{Error, Kind};
+use crate::privacy::{self, Audience};
 use crate::report::Report;
+use crate::spec::TransferSpec;
 
 /// The file that receives the rejected rows.
 const FILE: &str = "bad-rows.csv";
@@ -31,13 +33,22 @@ struct Log {
     names: Vec<String>,
     /// `None` if the rows are only counted.
     path: Option<PathBuf>,
+    /// The users who can read the source, if that is known.
+    readers: Option<Audience>,
     first_reason: Option<String>,
     file: Option<File>,
 }
 
 impl RejectedRows {
-    pub(crate) fn new(limit: u64, dir: &Path) -> RejectedRows {
-        let log = Log { path: Some(dir.join(FILE)), ..Log::default() };
+    /// Writes the rows that a transfer skips to the working directory, as privately as its source has them.
+    pub(crate) fn of(spec: &TransferSpec) -> RejectedRows {
+        let limit = spec.options.bad_rows;
+        let readers = if limit > 0 { privacy::find_readers(spec).ok() } else { None };
+        RejectedRows::new(limit, Path::new(""), readers)
+    }
+
+    fn new(limit: u64, dir: &Path, readers: Option<Audience>) -> RejectedRows {
+        let log = Log { path: Some(dir.join(FILE)), readers, ..Log::default() };
         RejectedRows { limit, log: Arc::new(Mutex::new(log)), ..RejectedRows::default() }
     }
 
@@ -71,7 +82,7 @@ impl RejectedRows {
     /// Returns an error if the limit is exceeded.
     pub(crate) fn skip(&mut self, row: &Row, reason: &str) -> Result<(), Error> {
         self.count += 1;
-        let Log { total, names, path, first_reason, file } = &mut *self.log();
+        let Log { total, names, path, readers, first_reason, file } = &mut *self.log();
         *total += 1;
 
         if self.limit == 0 {
@@ -94,7 +105,7 @@ impl RejectedRows {
             Some(file) => file,
             None => {
                 rows::write(&mut text, names.iter().map(|name| Some(name.as_str())).chain([Some("reason")]));
-                file.insert(File::create(path).map_err(failed)?)
+                file.insert(privacy::create_file(path, readers.unwrap_or(Audience::Owner)).map_err(failed)?)
             }
         };
 
@@ -166,7 +177,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let rows: Vec<Row> = (0..100).map(|n| vec![Some(n.to_string())]).collect();
         let try_with = |limit| {
-            let mut rejected = RejectedRows::new(limit, home.path());
+            let mut rejected = RejectedRows::new(limit, home.path(), None);
             let mut inserted = Vec::new();
             rejected.set_columns(&["id".to_owned()]);
             let result = insert_bisecting(&rows, &mut rejected, &mut |rows| {

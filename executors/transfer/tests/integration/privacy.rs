@@ -240,6 +240,47 @@ fn decompressed_file_is_as_private_as_its_source() -> Result<()> {
 }
 
 #[test]
+fn bad_rows_are_as_private_as_their_source() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.sh(r"printf 'id,item\n1,a\n2\n' > in.csv; touch bad-rows.csv; chmod 644 bad-rows.csv")?;
+
+    for mode in ["644", "600"] {
+        workspace.sh(&format!("chmod {mode} in.csv"))?;
+        workspace
+            .run(&format!("from in.csv\nto {mode}.ndjson\nbad_rows 1"))?
+            .expect(exit::OK, "1 skipped")?;
+        ensure!(workspace.sh("test -s bad-rows.csv; stat -c %a bad-rows.csv")?.trim() == mode);
+    }
+    Ok(())
+}
+
+#[test]
+fn private_source_fails_where_another_user_keeps_the_destination_open() -> Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+
+    // The second workspace stays root's.
+    let [workspace, shared] = [Workspace::new()?, Workspace::new()?];
+    let to = shared.dir().display();
+    workspace.sh("umask 022; chmod 755 .; mkdir in; echo 1 > in/f")?;
+    shared.sh("chmod 755 .; mkdir -m 777 out bk bk/objects bk/generations bk/leases")?;
+
+    let copy = format!("from in/\nto {to}/out/");
+    let backup = format!("from in/\nto {to}/bk/\ngenerations 3");
+    workspace.run(&copy)?.expect(exit::OK, "")?;
+    for _ in 0..2 {
+        workspace.run_unprivileged(&backup)?.expect(exit::OK, "cannot close")?;
+    }
+
+    workspace.sh("chmod 700 in")?;
+    workspace.run_unprivileged(&copy)?.expect(exit::REJECTED, "delete that copy")?;
+    workspace.run_unprivileged(&backup)?.expect(exit::REJECTED, "the source is private")?;
+    ensure!(shared.sh("ls bk/generations")?.lines().count() == 2);
+    Ok(())
+}
+
+#[test]
 fn connection_error_omits_a_password_that_looks_like_a_path() -> Result<()> {
     let workspace = Workspace::new()?;
     let mut command = workspace.command("from https://localhost:1/SECRET@h/x\nto x")?;

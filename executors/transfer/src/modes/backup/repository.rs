@@ -87,12 +87,14 @@ impl Repository {
 
     /// Creates the directories, if the store has any. They hold private files, so they are closed to other users. That
     /// happens only once, unless they are missing, so that their owner can open them to someone.
-    pub(super) fn create(&self, was_closed: bool) -> Result<(), Error> {
+    /// Returns `false` if one could not be closed.
+    pub(super) fn create(&self, backup: &TransferSpec, was_closed: bool) -> Result<bool, Error> {
         let sink = location::open(&self.spec)?.sink;
         if !sink.capabilities().directories {
-            return Ok(());
+            return Ok(true);
         }
 
+        let mut is_closed = true;
         for directory in [OBJECTS, GENERATIONS, LEASES] {
             let named = Entry::at(directory.as_bytes().to_vec());
             let private = Entry { kind: EntryKind::Directory, mode: Some(privacy::PRIVATE_DIR), ..named };
@@ -102,18 +104,39 @@ impl Repository {
             }
 
             // The file system may have no modes, or the directory another owner.
-            let mode = if self.has_group_of_tenant(directory) { Some(TENANT_DIR) } else { private.mode };
+            let is_of_tenant = self.has_group_of_tenant(directory);
+            let mode = if is_of_tenant { Some(TENANT_DIR) } else { private.mode };
             match sink.finish_directory(&Entry { mode, ..private }) {
                 Err(error) if super::retention::is_refusal(&error) || error.kind == Kind::Disk => {
-                    progress::warn(&format!(
-                        "cannot close {}{directory} to other users: {error}",
-                        self.location()
-                    ));
+                    let cause =
+                        format!("cannot close {}{directory} to other users: {error}", self.location());
+                    if directory == OBJECTS && !is_of_tenant {
+                        self.ensure_private(backup, &cause)?;
+                    }
+                    progress::warn(&cause);
+                    is_closed = false;
                 }
                 closed => closed?,
             }
         }
-        Ok(())
+        Ok(is_closed)
+    }
+
+    /// Fails if the objects, which stay open for the given cause, would show users content that the source keeps from them.
+    fn ensure_private(&self, backup: &TransferSpec, cause: &str) -> Result<(), Error> {
+        // A command's output has no mode, only its temporary file has.
+        if self.is_encrypted() || backup.staged_from.is_some() {
+            return Ok(());
+        }
+        if privacy::find_readers(backup)?.includes(self.objects.ends.sink.audience()?) {
+            return Ok(());
+        }
+
+        let message = format!("{cause}; the source is private, so use a location of your own, or a key");
+        if privacy::has_modes(&self.objects.spec.to) {
+            return Err(Error::new(Kind::Rejected, message));
+        }
+        backup.report.notice_unless_exact(message)
     }
 
     /// Returns `true` if a directory is on a disk, and has the group that stands for this task's tenant.

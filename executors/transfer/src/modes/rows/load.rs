@@ -13,8 +13,6 @@
 //! A `Draft` is an open source, before any change to the destination. Preparing it creates the missing table
 //! or columns, and gives a `Load`, which writes the rows.
 
-use std::path::Path;
-
 use berth_transfer_spec::Store;
 use berth_transfer_spec::cast::Excess;
 use jiff::Timestamp;
@@ -476,7 +474,7 @@ impl<'a> Load<'a> {
 
     pub(super) fn import(&self) -> Import {
         let columns = self.mapping.written_columns();
-        let mut rejected = RejectedRows::new(self.spec.options.bad_rows, Path::new(""));
+        let mut rejected = RejectedRows::of(self.spec);
         rejected.set_columns(&column::names(&columns));
 
         let options = &self.spec.options;
