@@ -260,20 +260,21 @@ fn private_source_fails_where_another_user_keeps_the_destination_open() -> Resul
         return Ok(());
     }
 
-    // The second workspace stays root's.
+    // An unprivileged run takes over its own workspace, so the files are in another.
     let [workspace, shared] = [Workspace::new()?, Workspace::new()?];
-    let to = shared.dir().display();
-    workspace.sh("umask 022; chmod 755 .; mkdir in; echo 1 > in/f")?;
-    shared.sh("chmod 755 .; mkdir -m 777 out bk bk/objects bk/generations bk/leases")?;
+    let dir = shared.dir().display();
+    shared.sh("umask 022; mkdir in; echo 1 > in/f; chown -R 65534:65534 in")?;
+    shared.sh("mkdir -m 777 out bk bk/objects bk/generations bk/leases")?;
 
-    let copy = format!("from in/\nto {to}/out/");
-    let backup = format!("from in/\nto {to}/bk/\ngenerations 3");
-    workspace.run(&copy)?.expect(exit::OK, "")?;
+    let copy = format!("from {dir}/in/\nto {dir}/out/");
+    let backup = format!("from {dir}/in/\nto {dir}/bk/\ngenerations 3");
+    workspace.run_unprivileged(&copy)?.expect(exit::OK, "")?;
+    shared.sh("chown 0:0 out/f")?;
     for _ in 0..2 {
         workspace.run_unprivileged(&backup)?.expect(exit::OK, "cannot close")?;
     }
 
-    workspace.sh("chmod 700 in")?;
+    shared.sh("chmod 700 in")?;
     workspace.run_unprivileged(&copy)?.expect(exit::REJECTED, "delete that copy")?;
     workspace.run_unprivileged(&backup)?.expect(exit::REJECTED, "the source is private")?;
     ensure!(shared.sh("ls bk/generations")?.lines().count() == 2);
