@@ -242,13 +242,13 @@ fn decompressed_file_is_as_private_as_its_source() -> Result<()> {
 #[test]
 fn bad_rows_are_as_private_as_their_source() -> Result<()> {
     let workspace = Workspace::new()?;
-    workspace.sh(r"printf 'id,item\n1,a\n2\n' > in.csv; touch bad-rows.csv; chmod 644 bad-rows.csv")?;
+    workspace.sh("umask 022; mkdir in; echo '<p>text</p>' > in/page.html; touch bad-rows.csv")?;
+    workspace.write("in/logo.html", b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR")?;
 
     for mode in ["644", "600"] {
-        workspace.sh(&format!("chmod {mode} in.csv"))?;
-        workspace
-            .run(&format!("from in.csv\nto {mode}.ndjson\nbad_rows 1"))?
-            .expect(exit::OK, "1 skipped")?;
+        workspace.sh(&format!("chmod {mode} in/logo.html"))?;
+        let spec = format!("from in/\nto {mode}.ndjson\nextract html\nbad_rows 1");
+        workspace.run(&spec)?.expect(exit::OK, "")?.expect_output("skipped", 1)?;
         ensure!(workspace.sh("test -s bad-rows.csv; stat -c %a bad-rows.csv")?.trim() == mode);
     }
     Ok(())
