@@ -78,6 +78,9 @@ pub(crate) struct Watermark {
     /// The destination's columns that the load masks.
     #[serde(rename = "masked", default)]
     pub(crate) masked: Vec<String>,
+    /// Those that it writes without a mask. `None` if they were not recorded.
+    #[serde(rename = "unmasked", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unmasked: Option<Vec<String>>,
 }
 
 /// A value that changes whenever a merge may replace rows that it has not written itself.

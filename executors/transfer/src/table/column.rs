@@ -132,6 +132,17 @@ impl Column {
         name.split(" COLLATE ").next().unwrap_or(name)
     }
 
+    /// Returns the name of the column's collation, unless it is known to compare code points.
+    pub(crate) fn linguistic_collation(&self) -> Option<&str> {
+        if let Some(Collation { name, .. }) = &self.collation {
+            return Some(name.as_str()).filter(|name| !matches!(*name, "C" | "POSIX" | "ucs_basic"));
+        }
+
+        let (_, sql_type) = self.native_type.as_ref()?;
+        let (_, name) = sql_type.rsplit_once(" COLLATE ")?;
+        (!name.to_ascii_lowercase().contains("_bin")).then_some(name)
+    }
+
     /// Returns `true` if the column's strings can contain U+0000.
     pub(crate) fn holds_nul(&self) -> bool {
         self.native_type_in("pg").is_none()

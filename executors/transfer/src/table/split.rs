@@ -53,6 +53,9 @@ pub(crate) trait Staging {
     /// read [`CHECKPOINTS_TABLE`].
     fn records(&mut self, table: &str, prefix: &str) -> Result<BTreeMap<String, String>, Error>;
 
+    /// Returns the names of those records of a table that the account can see, but not change.
+    fn read_only_records(&mut self, table: &str) -> Result<Vec<String>, Error>;
+
     /// Creates [`CHECKPOINTS_TABLE`] unless it exists, and checks the privileges. Must be outside a transaction.
     fn create_records(&mut self) -> Result<(), Error>;
 

@@ -4,17 +4,23 @@
 //! A merge leaves alone the rows that its source lacks, so it reads the column after it has written its own rows. A
 //! [`Masked`] entry of the checkpoint spares later merges that scan, until a load writes the column without a mask.
 
+use berth_transfer_spec::cast::Excess;
 use tracing::debug;
 
 use super::load::Load;
 use super::transform::Mask;
 use super::{overlap, stream};
+use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::options::{RowsMode, Verify};
 use crate::table::checkpoint::{self, Checkpoint, Masked, Watermark};
+use crate::table::column::{self, Column};
 use crate::table::rows::Reader;
 use crate::table::{Destination, Export, ReadBack, Table};
+
+/// Number of digits of a masked value.
+const HASH_DIGITS: u32 = 32;
 
 /// Returns the destination's names of the columns that the load masks.
 pub(super) fn masked_columns(load: &Load<'_>) -> Vec<String> {
@@ -24,11 +30,17 @@ pub(super) fn masked_columns(load: &Load<'_>) -> Vec<String> {
     masked.map(|(_, to)| to.name.clone()).collect()
 }
 
+/// Returns the destination's names of the columns that the load writes without a mask.
+pub(super) fn unmasked_columns(load: &Load<'_>) -> Vec<String> {
+    let masked = masked_columns(load);
+    let written = load.mapping.written_pairs().map(|(_, to)| to.name.clone());
+    written.filter(|name| !masked.contains(name)).collect()
+}
+
 /// Removes the entries of the columns that the load is about to write without a mask.
 pub(super) fn forget_unmasked(load: &Load<'_>, checkpoint: &mut Checkpoint) {
-    let masked = masked_columns(load);
-    for (_, column) in load.mapping.written_pairs().filter(|(_, to)| !masked.contains(&to.name)) {
-        checkpoint.remove::<Masked>(&checkpoint::id(&column.name));
+    for column in unmasked_columns(load) {
+        checkpoint.remove::<Masked>(&checkpoint::id(&column));
     }
 }
 
@@ -37,9 +49,12 @@ pub(super) fn ensure_none(
     load: &Load<'_>,
     destination: &mut dyn Destination,
     mut checkpoint: Option<&mut Checkpoint>,
+    summary: &Summary,
 ) -> Result<(), Error> {
+    // A stream's later batches may still replace the clear text.
     let spec = load.spec;
-    if spec.options.rows != RowsMode::Merge || spec.batch.is_some() || overlap::is_log(spec) {
+    let is_unfinished = spec.batch.as_ref().is_some_and(|batch| !batch.is_last());
+    if spec.options.rows != RowsMode::Merge || is_unfinished || overlap::is_log(spec) {
         return Ok(());
     }
 
@@ -55,16 +70,16 @@ pub(super) fn ensure_none(
             None => false,
         };
         // After a conversion, a hash cannot be told from other values.
-        let is_converted =
-            !to.kind.is_text() || spec.options.cast(&to.name).or(spec.options.cast(&from.name)).is_some();
-        if is_converted || (is_recorded && !always_checks) {
+        if !to.kind.is_text() || (is_recorded && !always_checks) {
             continue;
         }
 
         debug!("looking for clear text");
         destination.expose(RowsMode::Merge)?;
-        let count = count_unmasked(destination, &to.name)?;
-        if count > rows_of_other_loads(spec, checkpoint.as_deref(), &to.name)? {
+        let count = count_unmasked(destination, &to.name, truncated_digits(spec, from, to))?;
+        if count > 0
+            && count > rows_of_other_loads(spec, destination, checkpoint.as_deref(), &to.name, summary)?
+        {
             return Err(refusal(spec, &to.name, count));
         }
 
@@ -79,35 +94,76 @@ pub(super) fn ensure_none(
 
 fn refusal(spec: &TransferSpec, column: &str, count: u64) -> Error {
     let cause = format!("{count} rows that this merge does not write have clear text there");
-    let remedy = "load it once with `rows.mode: replace`, or delete those rows";
+    let remedy = match spec.batch {
+        Some(_) => "delete those rows, or drop the destination to start over",
+        None => "load it once with `rows.mode: replace`, or delete those rows",
+    };
     Error::new(Kind::Rejected, format!("cannot mask `{column}` in {}: {cause}; {remedy}", spec.to))
 }
 
-/// Returns the number of rows that incremental loads of other rows keep without a mask.
+/// Returns the number of digits that are left of a hash, if a cast cuts it off.
+fn truncated_digits(spec: &TransferSpec, from: &Column, to: &Column) -> Option<usize> {
+    let cast = spec.options.cast(&to.name).or(spec.options.cast(&from.name))?;
+    let (column::Kind::Text(Some(length)) | column::Kind::Char(length)) = to.kind else { return None };
+    (cast.excess == Some(Excess::Truncate) && length < HASH_DIGITS).then_some(length as usize)
+}
+
+/// Returns the number of rows in which incremental loads of other rows keep a column without a mask.
 fn rows_of_other_loads(
     spec: &TransferSpec,
+    destination: &mut dyn Destination,
     checkpoint: Option<&Checkpoint>,
     column: &str,
+    summary: &Summary,
 ) -> Result<u64, Error> {
     let Some(checkpoint) = checkpoint else { return Ok(0) };
 
-    // Only an incremental load has ended the watermarks of other queries for the same keys.
-    let is_separate = |other: &Watermark| other.source != spec.from || spec.options.newer_by.is_some();
-    let others = checkpoint.all::<Watermark>()?.into_iter().map(|(_, other)| other);
-    let unmasked = others.filter(|other| is_separate(other) && other.masked.iter().all(|own| own != column));
-    Ok(unmasked.map(|other| other.source_rows).fold(0, u64::saturating_add))
+    let own_rows = overlap::rows_id(spec);
+    let mut rows = 0_u64;
+    for (_, other) in checkpoint.all::<Watermark>()? {
+        let writes_clear_text = match &other.unmasked {
+            Some(unmasked) => unmasked.iter().any(|name| name == column),
+            None => other.masked.iter().all(|name| name != column),
+        };
+        // The same selection is this load before it had the mask, whichever keys the source had then. Only an
+        // incremental load has ended the watermarks of other queries for the same keys.
+        let is_separate =
+            other.rows != own_rows && (other.source != spec.from || spec.options.newer_by.is_some());
+        if writes_clear_text && is_separate {
+            rows = rows.saturating_add(other.source_rows);
+        }
+    }
+    if rows == 0 || spec.options.newer_by.is_some() {
+        return Ok(rows);
+    }
+
+    // If fewer rows are left beside those of this merge, it has replaced theirs, as after a connection was renamed.
+    let unwritten = destination.count()?.saturating_sub(summary.rows.unwrap_or_default());
+    Ok(if unwritten < rows { 0 } else { rows })
 }
 
-fn count_unmasked(destination: &mut dyn Destination, column: &str) -> Result<u64, Error> {
+/// `digits` is the result of [`truncated_digits`].
+fn count_unmasked(
+    destination: &mut dyn Destination,
+    column: &str,
+    digits: Option<usize>,
+) -> Result<u64, Error> {
+    let is_hash = |value: &str| match digits {
+        Some(digits) => {
+            value.len() == digits && value.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+        }
+        None => Mask::is_hash(value),
+    };
     let mut count = 0;
-    let mut visit = |value: &str| count += u64::from(!value.is_empty() && !Mask::is_hash(value.trim_end()));
+    let mut visit = |value: &str| count += u64::from(!value.is_empty() && !is_hash(value.trim_end()));
 
     let table = match destination.read_back() {
         ReadBack::Scan(table) => table,
         ReadBack::Lookup(index) => return index.visit_values(column, &mut visit).map(|()| count),
     };
     if let Some(table) = table.as_sql() {
-        return table.count_mismatches(column, Mask::HASH_OR_EMPTY);
+        let truncated = digits.map(|digits| format!("^([0-9a-f]{{{digits}}})?$"));
+        return table.count_mismatches(column, truncated.as_deref().unwrap_or(Mask::HASH_OR_EMPTY));
     }
 
     stream::pipe(

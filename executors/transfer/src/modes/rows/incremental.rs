@@ -355,8 +355,8 @@ impl<'a> Increment<'a> {
         }
 
         let id = watermark_id(spec)?;
-        let rows = checkpoint::id(&(&spec.from, &options.query));
-        let next = Watermark { source: spec.from.clone(), rows, ..Watermark::default() };
+        let next =
+            Watermark { source: spec.from.clone(), rows: overlap::rows_id(spec), ..Watermark::default() };
         let previous = checkpoint.get::<Watermark>(&id)?.filter(|watermark| !watermark.value.is_empty());
 
         let overwrite = checkpoint.get::<Overwrite>(Overwrite::ID)?;
@@ -544,6 +544,7 @@ impl<'a> Increment<'a> {
         let hashes = self.previous.as_ref().and_then(|previous| previous.keys.clone()).unwrap_or_default();
         self.keys = KeySample::new(load.mapping.written_pairs().map(|(_, to)| to), hashes);
         self.next.masked = clear_text::masked_columns(load);
+        self.next.unmasked = Some(clear_text::unmasked_columns(load));
 
         clear_text::forget_unmasked(load, checkpoint);
         checkpoint.commit_ended_claims(destination)

@@ -251,7 +251,7 @@ fn load_increment(
     }
 
     let mut next = increment.save(destination, checkpoint, summary.rows.unwrap_or_default())?;
-    match clear_text::ensure_none(&load, destination, Some(&mut next)) {
+    match clear_text::ensure_none(&load, destination, Some(&mut next), &summary) {
         Err(error) if error.kind == Kind::Rejected && increment.is_partial() => {
             return Ok(Pass::Incomplete("a masked column has clear text"));
         }
@@ -316,8 +316,9 @@ impl<'a> Draft<'a> {
     /// Creates what the destination lacks, and maps the source to it.
     pub(super) fn prepare(self, destination: &mut dyn Destination) -> Result<Load<'a>, Error> {
         debug!(columns = self.wanted.len(), "preparing the destination");
-        let Draft { spec, source, wanted, .. } = self;
+        let Draft { spec, source, layout, wanted } = self;
         spec.report.ensure_exact()?;
+        mapping::report_collations(spec, destination, &layout, &wanted, &spec.report);
         let stored = if wanted.is_empty() { wanted } else { destination.prepare(&wanted, &spec.options)? };
         Load::new(spec, source, destination, &stored)
     }
@@ -378,6 +379,10 @@ impl<'a> Load<'a> {
         destination: &mut dyn Destination,
         checkpoint: &mut Option<Checkpoint>,
     ) -> Result<Option<Announcement>, Error> {
+        if checkpoint.is_none() {
+            overlap::ensure_permitted(self, destination)?;
+        }
+
         // A replacement discards the checkpoint with the rows.
         let spec = self.spec;
         if spec.options.rows == RowsMode::Replace
@@ -411,7 +416,7 @@ impl<'a> Load<'a> {
         if let Some((announcement, checkpoint)) = announcement.zip(checkpoint.as_deref_mut()) {
             announcement.settle(destination, checkpoint, summary.rows.unwrap_or_default())?;
         }
-        clear_text::ensure_none(self, destination, checkpoint)
+        clear_text::ensure_none(self, destination, checkpoint, summary)
     }
 
     /// Imports the rows, and compares their number with the source's own count.

@@ -8,6 +8,8 @@
 //! A source column that is `Field::Absent` stands for a field that the current documents lack. It sets an
 //! existing column to NULL, but never causes one to be created.
 
+use berth_transfer_spec::Store;
+
 use super::transform::{self, BadRow};
 use crate::error::Error;
 use crate::format::edm;
@@ -87,6 +89,36 @@ pub(super) fn wanted_columns(
 
     transform::ensure_distinct(columns.iter().map(|column| column.name.as_str()))?;
     Ok(columns)
+}
+
+/// Gives a notice about the collations of the `wanted` columns that are created in another kind of SQL database.
+pub(super) fn report_collations(
+    spec: &TransferSpec,
+    table: &dyn Destination,
+    layout: &Layout,
+    wanted: &[Column],
+    report: &Report,
+) {
+    let to = Store::of(&spec.to);
+    let has_collations = to.is_some_and(|to| to.is_sql() || matches!(to, Store::SqlServer | Store::Oracle));
+    if !has_collations || Store::of(&spec.from) == to {
+        return;
+    }
+
+    let is_typed = |column: &Column| spec.options.types.iter().any(|(name, _)| *name == column.name);
+    let lost: Vec<String> = wanted
+        .iter()
+        .filter(|column| !is_typed(column) && find(table, layout.columns(), &column.name).is_none())
+        .filter_map(|column| Some(format!("`{}` ({})", column.name, column.linguistic_collation()?)))
+        .collect();
+    if !lost.is_empty() {
+        report.notice(format_args!(
+            "{} may compare and sort text differently, because it does not get the collation of {}; to choose one, \
+             create the table first",
+            spec.to,
+            lost.join(", ")
+        ));
+    }
 }
 
 /// Adjusts a column's definition to the values that its cast produces.

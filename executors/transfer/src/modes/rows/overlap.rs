@@ -12,13 +12,15 @@ use std::collections::BTreeSet;
 use berth_transfer_spec::Store;
 use jiff::Timestamp;
 
+use super::clear_text;
+use super::load::Load;
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::options::RowsMode;
-use crate::table::Destination;
-use crate::table::checkpoint::{self, Checkpoint, Overwrite, Watermark};
+use crate::table::checkpoint::{self, Checkpoint, Entry as _, Masked, Overwrite, Watermark};
 use crate::table::column::Column;
 use crate::table::rows::Row;
+use crate::table::{CHECKPOINTS_TABLE, Destination, Table};
 
 /// Number of keys in a sample.
 const SAMPLE_KEYS: usize = 16;
@@ -29,6 +31,30 @@ const HASH_BITS: u32 = 53;
 /// rows cannot be compared.
 pub(super) fn is_log(spec: &TransferSpec) -> bool {
     spec.options.data_stream || Store::of(&spec.to) == Some(Store::Kafka)
+}
+
+/// Returns a digest of what selects the source's rows.
+pub(super) fn rows_id(spec: &TransferSpec) -> String {
+    checkpoint::id(&(&spec.from, &spec.options.query))
+}
+
+/// Fails if the load would make an entry of an SQL table's checkpoint false, and its account cannot change that entry.
+pub(super) fn ensure_permitted(load: &Load<'_>, destination: &mut dyn Destination) -> Result<(), Error> {
+    let Some(table) = destination.read_back().table().and_then(Table::as_sql) else { return Ok(()) };
+    let name = table.table_name().to_owned();
+
+    let unmasked = clear_text::unmasked_columns(load);
+    let is_at_risk = |record: &String| match record.strip_prefix(Masked::PREFIX) {
+        Some(id) => unmasked.iter().any(|column| checkpoint::id(column) == id),
+        None => record.starts_with(Watermark::PREFIX) && load.spec.options.rows != RowsMode::Append,
+    };
+    if !table.read_only_records(&name)?.iter().any(is_at_risk) {
+        return Ok(());
+    }
+
+    let cause = "an incremental or masked load also writes to it, and would not notice this one";
+    let remedy = format!("grant this account SELECT, INSERT, UPDATE and DELETE on `{CHECKPOINTS_TABLE}`");
+    Err(Error::new(Kind::AccessDenied, format!("cannot write to {}: {cause}; {remedy}", load.spec.to)))
 }
 
 /// The record that a merge in progress may replace the rows of incremental loads.

@@ -248,12 +248,15 @@ fn prepare(
         from.switch_to(&name)?;
         to.switch_to(&name)?;
 
+        // In the table's own report, a notice would fail an `exact` transfer.
+        let report = &spec.report;
         let is_new = with_table(spec, &name, |spec| {
             let typed = |column| if is_in_key(definition, &column) { to.key_column(column) } else { column };
             let columns: Vec<Column> = columns_of(from, &spec.from)?.into_iter().map(typed).collect();
             let layout = to.layout()?;
             let wanted = mapping::wanted_columns(spec, to, &layout, columns)?;
             to.prepare(&wanted, &spec.options)?;
+            mapping::report_collations(spec, to, &layout, &wanted, report);
             Ok(layout == Layout::Missing)
         })?;
         if is_new {

@@ -7,6 +7,7 @@
 //!
 //! Rows are streamed: `with_rows` gives its callback a function that returns the next row.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{BufRead, BufReader};
 
 use berth_transfer_spec::Store;
@@ -375,7 +376,15 @@ impl<'a> RowSource<'a> {
             return Ok(());
         }
 
+        // Without a snapshot, inserts and deletions can cancel out in both counts.
         let from = location::masked(&self.spec.from);
+        let table = self.table()?;
+        if table.as_sql().is_none() && is_changing(table, read)? {
+            return self.spec.report.notice_unless_exact(format_args!(
+                "{from} has changed while it was read without a snapshot: {read} rows were read, and it now has {after}"
+            ));
+        }
+
         let remedy = "run it again while the source is not written to, or set `verify: none`";
         let message =
             format!("cannot read all of {from}: {read} rows were read, but it counts {after}; {remedy}");
@@ -471,6 +480,33 @@ impl<'a> RowSource<'a> {
         self.bytes = meter.bytes;
         Ok(count)
     }
+}
+
+/// Returns `false` if further reads return the same rows, and as many as the one that has returned `read` rows.
+fn is_changing(table: &mut dyn Table, read: u64) -> Result<bool, Error> {
+    let (rows, checksum) = tally(table)?;
+    Ok(rows != read || tally(table)? != (rows, checksum))
+}
+
+/// Reads a table, and returns the number of its rows and a checksum that does not depend on their order.
+fn tally(table: &mut dyn Table) -> Result<(u64, u64), Error> {
+    stream::pipe(
+        |to| table.export(&Export::default(), to),
+        |from| {
+            let mut from = Reader::new(from);
+            from.read_header().map_err(Error::from_read)?;
+
+            let mut rows = 0_u64;
+            let mut checksum = 0_u64;
+            while let Some(row) = from.next_checked().map_err(Error::from_read)? {
+                let mut hasher = DefaultHasher::new();
+                row.hash(&mut hasher);
+                rows += 1;
+                checksum = checksum.wrapping_add(hasher.finish());
+            }
+            Ok((rows, checksum))
+        },
+    )
 }
 
 /// Returns the settings with which the spec's source is read.

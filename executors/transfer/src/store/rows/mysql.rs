@@ -46,11 +46,13 @@ const MAX_NAME_CHARS: usize = 64;
 const MARIADB_UUID_VERSION: (u32, u32) = (10, 7);
 /// Session settings. The first line ensures that values are formatted consistently and that the server
 /// rejects data instead of truncating it. The timeouts limit how long the server waits for a slow reader or
-/// for a lock, and how long it holds the locks of a dead transfer. The last line overrides server defaults that
-/// would drop rows or admit duplicates. The time zone stays the server's, because views and defaults depend on it.
+/// for a lock, and how long it holds the locks of a dead transfer. The rest overrides server defaults that
+/// would drop rows, admit duplicates or open a transaction. The time zone stays the server's, because views and defaults
+/// depend on it.
 const SESSION_SETTINGS: &str = "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION', \
                         sql_notes = 1, net_write_timeout = 3600, wait_timeout = 3600, innodb_lock_wait_timeout = 3600, \
-                        sql_select_limit = 18446744073709551615, sql_auto_is_null = 0, sql_safe_updates = 0, unique_checks = 1";
+                        sql_select_limit = 18446744073709551615, sql_auto_is_null = 0, sql_safe_updates = 0, unique_checks = 1, \
+                        autocommit = 1";
 /// Restores the server's modes that decide what `"a"` and `a || b` mean in a query.
 const QUERY_MODES: &str = "SET sql_mode = concat_ws(',', @@sql_mode, \
                            if(find_in_set('ANSI_QUOTES', @@global.sql_mode), 'ANSI_QUOTES', NULL), \
@@ -314,6 +316,29 @@ impl Mysql {
         self.execute("START TRANSACTION")
     }
 
+    /// Adds the collations to the text columns of a query. Its metadata has only that of the connection.
+    fn with_collations(&mut self, mut columns: Vec<Column>) -> Result<Vec<Column>, Error> {
+        let mut texts: Vec<&mut Column> = columns.iter_mut().filter(|column| column.kind.is_text()).collect();
+        if texts.is_empty() {
+            return Ok(columns);
+        }
+
+        // An aggregate yields a row, although the server reads none.
+        let selected =
+            import::list(texts.iter().map(|column| &**column), |name| format!("collation(max({name}))"));
+        let query = format!("SELECT concat_ws(' ', {selected}) FROM {} WHERE FALSE", self.relation());
+        let found = self.conn.query_first::<String, _>(query).map_err(|error| self.failed(&error))?;
+
+        for (column, collation) in texts.iter_mut().zip(found.unwrap_or_default().split_whitespace()) {
+            if let Some((_, sql_type)) = &mut column.native_type
+                && collation != "binary"
+            {
+                sql_type.push_str(&format!(" COLLATE {collation}"));
+            }
+        }
+        Ok(columns)
+    }
+
     fn column_from_catalog(&self, info: ColumnInfo) -> Column {
         let (name, mut sql_type, collation, is_required, key_ordinal, is_computed) = info;
         if let Some(collation) = collation
@@ -381,7 +406,8 @@ impl Table for Mysql {
         if self.query.is_some() {
             let query = format!("SELECT * FROM {}", self.relation());
             let prepared = self.conn.prep(query).map_err(|error| self.failed(&error))?;
-            return Ok(Some(prepared.columns().iter().map(types::from_result_column).collect()));
+            let columns = prepared.columns().iter().map(types::from_result_column).collect();
+            return self.with_collations(columns).map(Some);
         }
 
         // MySQL has a JSON type. Its condition is always false, and only uses up the same two parameters.

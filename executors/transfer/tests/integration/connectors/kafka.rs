@@ -34,7 +34,7 @@ type Case = fn(&Fixture, &Broker) -> Result<()>;
 
 #[test]
 fn transfers_with_kafka() -> Result<()> {
-    let cases: [(&str, Case); 25] = [
+    let cases: [(&str, Case); 26] = [
         ("committed", only_committed_records_are_appended_once),
         ("merge", merge_keeps_the_latest_record_and_applies_tombstones),
         ("malformed", malformed_records_are_skipped_only_with_bad_rows),
@@ -50,6 +50,7 @@ fn transfers_with_kafka() -> Result<()> {
         ("new member", new_member_can_be_transformed_from_its_first_record),
         ("added key", added_value_can_change_unless_it_is_in_the_key),
         ("overtaken", overtaken_merge_does_not_overwrite_newer_documents),
+        ("masked", first_merge_with_a_mask_leaves_no_clear_text),
         ("index", topics_share_an_index),
         ("files", files_continue_after_the_newest_position),
         ("batches", large_range_is_committed_in_batches),
@@ -85,6 +86,24 @@ fn ensure_numbers(fixture: &Fixture, table: &str, count: u32) -> Result<()> {
     let found = fixture
         .sql(&format!("SELECT concat_ws(' ', count(*), count(DISTINCT n), max(n) + 1) FROM {table}"))?;
     ensure!(found == format!("{count} {count} {count}"), "{table} has {found} instead of {count}");
+    Ok(())
+}
+
+fn first_merge_with_a_mask_leaves_no_clear_text(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    fixture.workspace.write("spec/mask_key", "secret")?;
+    fixture.sql(
+        "CREATE TABLE contacts (_key text PRIMARY KEY, mail text); \
+         INSERT INTO contacts VALUES ('ann', 'ann@x'), ('bob', 'bob@x')",
+    )?;
+    broker.call(&json!(["create", "contacts", 1]))?;
+    broker.send("contacts", &json!([[0, "ann", r#"{"mail": "ann@x"}"#]]))?;
+    let options = "rows merge\nnew_columns ignore\nmask mail\nmask_key key";
+    let merge = || fixture.copy("kafka://bus/contacts", "pg://crm/contacts", options);
+
+    merge()?.expect(exit::REJECTED, "1 rows that this merge does not write")?;
+    fixture.sql("DELETE FROM contacts WHERE _key = 'bob'")?;
+    merge()?.expect(exit::OK, "")?;
+    ensure!(fixture.sql("SELECT concat_ws(' ', count(*), bool_or(mail LIKE '%@%')) FROM contacts")? == "1 f");
     Ok(())
 }
 

@@ -68,3 +68,27 @@ fn incomplete_or_malformed_stream_is_never_published() -> Result<()> {
     ensure!(fixture.workspace.read("out.csv")? == b"id\n1\n");
     Ok(())
 }
+
+#[test]
+fn count_may_differ_only_while_the_source_changes() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fs::set_permissions(
+        fixture.workspace.write("berth-connect-faulty", FAULTY)?,
+        Permissions::from_mode(0o755),
+    )?;
+    // The source counts one row, but each read also returns one with this ID.
+    let copy = |id: &str, options: &str| {
+        let fault = format!("send(b'R', [[str({id})]]); send(b'C', {{'reply': 'count', 'rows': 2}})");
+        fixture.workspace.connect("own", &format!("kind=connector\nprogram=faulty\n\n{fault}"))?;
+        fixture.copy("connector://own/t", "$DIR/out.csv", options)
+    };
+    let changing = "reads := globals().get('reads', 1) + 1";
+
+    copy("2", "")?.expect(exit::REJECTED, "2 rows were read, but it counts 1")?;
+    copy(changing, "exact true")?.expect(exit::REJECTED, "has changed while it was read")?;
+    ensure!(!fixture.workspace.path("out.csv").exists());
+
+    copy(changing, "")?.expect(exit::OK, "")?;
+    ensure!(fixture.workspace.read("out.csv")? == b"id\n1\n2\n");
+    Ok(())
+}

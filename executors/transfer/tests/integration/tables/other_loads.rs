@@ -23,6 +23,9 @@ pub(super) const CASES: &[Case] = &[
     checksum_covers_keys_of_every_type,
     new_mask_is_refused_while_clear_text_remains,
     only_one_of_two_regions_is_masked,
+    own_earlier_watermark_excuses_no_clear_text,
+    truncated_hash_is_told_from_clear_text,
+    account_that_cannot_announce_a_load_is_refused,
 ];
 
 #[test]
@@ -259,11 +262,12 @@ fn checksum_covers_keys_of_every_type(servers: &Servers) -> Result<()> {
             (bytes, texts, ""),
             ("varchar(9)", texts, "mask k; mask_key key"),
         ] {
+            let collation = if source == "shop" { "COLLATE utf8mb4_bin" } else { "" };
             servers.sql(destination, "DROP TABLE IF EXISTS keyed_copy")?;
             servers.sql(
                 source,
                 &format!(
-                    "DROP TABLE IF EXISTS keyed; CREATE TABLE keyed (k {sql_type}, flag boolean, at date, PRIMARY KEY (k, flag)); \
+                    "DROP TABLE IF EXISTS keyed; CREATE TABLE keyed (k {sql_type}, flag boolean, at date, PRIMARY KEY (k, flag)) {collation}; \
                      INSERT INTO keyed VALUES ({old}, true, '2021-01-01'), ({middle}, false, '2022-01-01'), \
                          ({newest}, true, '2023-01-01')"
                 ),
@@ -323,6 +327,89 @@ fn only_one_of_two_regions_is_masked(servers: &Servers) -> Result<()> {
                 .expect_output("rows", rows)?;
             people.expect_clear(150)?;
         }
+    }
+    Ok(())
+}
+
+fn own_earlier_watermark_excuses_no_clear_text(servers: &Servers) -> Result<()> {
+    for people in create_people(servers, "restocked")? {
+        people.load(INCREMENTAL)?;
+        people.source("UPDATE $T SET id = id + 1000, at = at + 1000")?;
+        people.run(
+            &format!("{INCREMENTAL}; {MASK}"),
+            exit::REJECTED,
+            "300 rows that this merge does not write",
+        )?;
+        people.expect_clear(300)?;
+    }
+
+    for people in create_people(servers, "respelled")? {
+        people.load(INCREMENTAL)?;
+        people.source("DELETE FROM $T WHERE id <= 2")?;
+        let People { scheme, connection, name, .. } = &people;
+        let route = format!("pg://a/public.{name} -> {scheme}://{connection}/{name}");
+        servers.copy(
+            &route,
+            &format!("rows merge; {MASK}"),
+            exit::REJECTED,
+            "2 rows that this merge does not write",
+        )?;
+    }
+    Ok(())
+}
+
+fn truncated_hash_is_told_from_clear_text(servers: &Servers) -> Result<()> {
+    for width in [20, 64] {
+        for people in create_people(servers, &format!("cut{width}"))? {
+            people.destination(&format!(
+                "CREATE TABLE $T (id int PRIMARY KEY, mail varchar({width}), at int); INSERT INTO $T VALUES (0, 'ann@x', 0)"
+            ))?;
+            let options = format!("rows merge; {MASK}; cast mail=truncate");
+            people.run(&options, exit::REJECTED, "1 rows that this merge does not write")?;
+
+            people.destination("DELETE FROM $T")?;
+            people.load(&options)?.expect_output("rows", 300)?;
+            people.expect_clear(0)?;
+        }
+    }
+    Ok(())
+}
+
+fn account_that_cannot_announce_a_load_is_refused(servers: &Servers) -> Result<()> {
+    const WRITE: &str = "GRANT SELECT, INSERT, UPDATE, DELETE ON";
+    for people in create_people(servers, "guarded")? {
+        let People { scheme, connection, name, .. } = &people;
+        let (port, user) = match *scheme {
+            "pg" => (servers.0.postgres.port, "CREATE ROLE deputy LOGIN"),
+            _ => (
+                servers.0.mariadb.port,
+                "CREATE USER deputy IDENTIFIED BY 'x'; GRANT SELECT, CREATE TEMPORARY TABLES ON shop.* TO deputy",
+            ),
+        };
+        let settings =
+            format!("kind={scheme}\nendpoint=127.0.0.1:{port}/{connection}\naccount=deputy\n\nx\n");
+        servers.write("order/deputy.connection", &settings)?;
+
+        people.load(INCREMENTAL)?;
+        people.destination(&format!(
+            "{user}; CREATE TABLE unguarded (id int PRIMARY KEY, mail varchar(64)); \
+             {WRITE} $T TO deputy; {WRITE} unguarded TO deputy"
+        ))?;
+        let load = |table: &str, mode: &str, code: i32, text: &str| {
+            let options = format!("rows {mode}; query SELECT 1 AS id, 'other' AS mail");
+            servers.copy(&format!("pg://a -> {scheme}://deputy/{table}"), &options, code, text)
+        };
+
+        for mode in ["replace", "merge"] {
+            load("unguarded", mode, exit::OK, "")?;
+            load(name, mode, exit::ACCESS_DENIED, "on `berth_checkpoints`")?;
+            people.ensure_has("TABLE $T")?;
+        }
+
+        people.destination(&format!("{WRITE} berth_checkpoints TO deputy"))?;
+        load(name, "merge", exit::OK, "")?;
+        people.load(INCREMENTAL)?;
+        people.ensure_has("TABLE $T")?;
     }
     Ok(())
 }

@@ -10,8 +10,10 @@ use crate::support::exit;
 pub(super) const CASES: &[Case] = &[
     replace_keeps_the_rows_of_a_hidden_table,
     hidden_foreign_keys_still_apply,
+    replace_keeps_the_references_to_every_unique_key,
     child_tables_never_show_a_row_twice,
     created_columns_keep_their_collations,
+    mysql_collation_is_kept_or_reported,
     short_read_is_not_committed,
     // This changes the servers, so it comes last.
     defaults_and_triggers_see_the_local_zone,
@@ -90,6 +92,48 @@ fn hidden_foreign_keys_still_apply(servers: &Servers) -> Result<()> {
     servers.expect("shop", "SELECT * FROM parts", "1|b")
 }
 
+fn replace_keeps_the_references_to_every_unique_key(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "shop",
+        "CREATE DATABASE stock; CREATE DATABASE depot; \
+         CREATE TABLE stock.items (id int AUTO_INCREMENT PRIMARY KEY, code varchar(9) NOT NULL UNIQUE); \
+         CREATE TABLE depot.by_id (id int, FOREIGN KEY (id) REFERENCES stock.items (id) \
+             ON UPDATE CASCADE ON DELETE CASCADE); \
+         CREATE TABLE depot.by_code (code varchar(9), FOREIGN KEY (code) REFERENCES stock.items (code) \
+             ON UPDATE CASCADE ON DELETE CASCADE)",
+    )?;
+    grant(servers, "SELECT", "shop.*")?;
+    grant(servers, "ALL", "stock.*")?;
+
+    for (rows, by_id, by_code) in [
+        // The table generates the IDs.
+        ("SELECT * FROM (VALUES ('new'), ('b'), ('a')) v (code)", "1|a;2|b", "a;b"),
+        // A row has a new ID.
+        ("SELECT * FROM (VALUES (1, 'a'), (7, 'b')) v (id, code)", "1|a;7|b", "a;b"),
+        // Two rows swap their codes, and another one gets a new code.
+        ("SELECT * FROM (VALUES (1, 'b'), (2, 'a'), (3, 'z')) v (id, code)", "1|b;2|a;3|z", "a;b;z"),
+    ] {
+        servers.sql("a", &format!("DROP TABLE IF EXISTS items; CREATE TABLE items AS {rows}"))?;
+        servers.sql("a", "ALTER TABLE items ADD PRIMARY KEY (code)")?;
+        for options in ["verify read_back", "splits 2"] {
+            servers.sql(
+                "shop",
+                "DELETE FROM stock.items; INSERT INTO stock.items VALUES (1, 'a'), (2, 'b'), (3, 'c'); \
+                 INSERT INTO depot.by_id SELECT id FROM stock.items; \
+                 INSERT INTO depot.by_code SELECT code FROM stock.items",
+            )?;
+            servers.copy("pg://a/items -> mysql://narrow/stock.items", options, exit::OK, "")?;
+
+            let referenced = "SELECT id, code FROM depot.by_id LEFT JOIN stock.items USING (id) ORDER BY id";
+            servers.expect("shop", referenced, by_id)?;
+            servers.expect("shop", "SELECT code FROM depot.by_code ORDER BY code", by_code)?;
+            let codes = servers.sql("a", "SELECT code FROM items ORDER BY code")?;
+            servers.expect("shop", "SELECT code FROM stock.items ORDER BY code", &codes)?;
+        }
+    }
+    Ok(())
+}
+
 fn child_tables_never_show_a_row_twice(servers: &Servers) -> Result<()> {
     servers.sql("a", "CREATE TABLE events (id int PRIMARY KEY); INSERT INTO events VALUES (1), (2)")?;
     servers.sql(
@@ -147,6 +191,32 @@ fn created_columns_keep_their_collations(servers: &Servers) -> Result<()> {
         let route = format!("pg://a/club.members -> {to}");
         servers.copy(&route, "", exit::INVALID, "cannot keep the collation")?;
         servers.copy(&route, "types mail=varchar(50)", exit::OK, "3 rows")?;
+    }
+    Ok(())
+}
+
+fn mysql_collation_is_kept_or_reported(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "shop",
+        "CREATE DATABASE guild; \
+         CREATE TABLE guild.fellows (id int PRIMARY KEY, mail varchar(20) COLLATE utf8mb4_unicode_ci); \
+         INSERT INTO guild.fellows VALUES (1, 'Ann@x.org'); CREATE TABLE more_fellows (id int)",
+    )?;
+    for (route, options, table) in [
+        ("mysql://shop/guild.* -> mysql://shop/guild_copy.*", "", "guild_copy.fellows"),
+        ("mysql://shop/guild.fellows -> mysql://shop/fellows", "", "fellows"),
+        ("mysql://shop -> mysql://shop/some_fellows", "query SELECT * FROM guild.fellows", "some_fellows"),
+        ("mysql://shop/guild.fellows -> mysql://shop/more_fellows", "new_columns add", "more_fellows"),
+    ] {
+        servers.copy(route, options, exit::OK, "")?;
+        servers.expect("shop", &format!("SELECT id FROM {table} WHERE mail = 'ann@x.org'"), "1")?;
+    }
+
+    for route in ["mysql://shop/guild.* -> pg://b/guild.*", "mysql://shop/guild.fellows -> pg://b/fellows"] {
+        let created = servers.copy(route, "exact true", exit::OK, "")?;
+        ensure!(created.output("warnings").contains("`mail` (utf8mb4_unicode_ci)"), "{created:?}");
+        let again = servers.copy(route, "exact true", exit::OK, "")?;
+        ensure!(!again.output("warnings").contains("collation"), "{again:?}");
     }
     Ok(())
 }

@@ -10,6 +10,8 @@
 //! Each batch runs under a savepoint. If the database rejects it, it is rolled back and halved until the bad
 //! rows are found. Those are skipped, up to the limit that the user has set with `bad_rows`.
 
+use std::collections::HashMap;
+
 use mysql::prelude::Queryable;
 
 use super::{Mysql, has_timestamp, json, quoted, replace, values};
@@ -48,50 +50,47 @@ const HARMLESS_WARNINGS: [u16; 3] = [1287, 1592, 1681];
 
 /// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
 pub(super) fn import(table: &mut Mysql, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
-    with_writer(table, options, |writer, options| {
-        let mut spooled = None;
+    with_writer(table, options, |writer, plan, options| {
+        let mut spool = plan.map(|plan| plan.delete_returning(writer.table, rows)).transpose()?;
         if options.rows == RowsMode::Replace {
-            if let Some(keys) = replace::plan(writer.table, &writer.columns)? {
-                spooled = Some(keys.delete_returning(writer.table, &writer.columns, rows)?);
-            }
             replace::delete_all(writer.table)?;
         }
 
-        let mut next = || match &mut spooled {
-            Some(reader) => reader.next().map_err(Error::from_read),
-            None => rows(),
-        };
-        let Import { rejected, rounded, report, .. } = options;
-        rows::in_batches(&mut next, |rows| {
-            rejected::insert_bisecting(rows, rejected, &mut |rows| {
-                writer.check_json(rows, rounded, report)?;
-                writer.try_write(rows)
-            })
-        })
+        match &mut spool {
+            Some(spool) => writer.write_all(&mut || spool.next().map_err(Error::from_read), options),
+            None => writer.write_all(rows, options),
+        }
     })
 }
 
 /// Like [`import`], for the rows of staging tables.
 pub(super) fn import_staged(table: &mut Mysql, names: &[String], options: &mut Import) -> Result<u64, Error> {
-    with_writer(table, options, |writer, options| {
+    with_writer(table, options, |writer, plan, options| {
+        let mut spool = plan.map(|plan| plan.delete_staged(writer.table, names)).transpose()?.flatten();
         if options.rows == RowsMode::Replace {
-            if let Some(keys) = replace::plan(writer.table, &writer.columns)? {
-                names.iter().try_for_each(|name| keys.delete_staged(writer.table, name))?;
-            }
             replace::delete_all(writer.table)?;
         }
-        names.iter().map(|name| writer.copy(name)).sum()
+
+        match &mut spool {
+            Some(spool) => writer.write_all(&mut || spool.next().map_err(Error::from_read), options),
+            None => names.iter().map(|name| writer.copy(name)).sum(),
+        }
     })
 }
 
-/// Opens a transaction, and calls `write`.
+/// Opens a transaction, and calls `write`, with a plan if old rows must be spared.
 fn with_writer(
     table: &mut Mysql,
     options: &mut Import,
-    write: impl FnOnce(&mut Writer<'_>, &mut Import) -> Result<u64, Error>,
+    write: impl FnOnce(&mut Writer<'_>, Option<&replace::Plan>, &mut Import) -> Result<u64, Error>,
 ) -> Result<u64, Error> {
-    let columns = options.destination_columns(&table.columns()?.unwrap_or_default(), &table.display_name)?;
+    let mut columns =
+        options.destination_columns(&table.columns()?.unwrap_or_default(), &table.display_name)?;
     ensure_transactional(table)?;
+
+    let plan = if options.rows == RowsMode::Replace { replace::plan(table, &columns)? } else { None };
+    let source_width = columns.len();
+    columns.extend(plan.as_ref().and_then(|plan| plan.serial.clone()));
 
     // Some servers forbid creating a temporary table inside a transaction.
     let stage = match options.rows {
@@ -111,13 +110,14 @@ fn with_writer(
     let mut writer = Writer {
         table,
         columns,
+        source_width,
         stage,
         is_merge: options.rows == RowsMode::Merge,
         max_packet,
         batch: 0,
         written: 0,
     };
-    let count = write(&mut writer, options);
+    let count = write(&mut writer, plan.as_ref(), options);
 
     // In a parallel load, another task may publish these rows without seeing this report.
     if count.is_ok() && !options.rounded.is_empty() {
@@ -327,6 +327,8 @@ impl Stage {
 struct Writer<'a> {
     table: &'a mut Mysql,
     columns: Vec<Column>,
+    /// The number of columns that come from the source. After them, a row may have a value of the row that it replaces.
+    source_width: usize,
     stage: Option<Stage>,
     is_merge: bool,
     /// The server's `max_allowed_packet`.
@@ -337,6 +339,31 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
+    /// Writes the rows in batches, and skips those that may be rejected.
+    fn write_all(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
+        let Import { rejected, rounded, report, .. } = options;
+        let width = self.source_width;
+        let has_kept_value = width < self.columns.len();
+        let mut put = |rows: &[Row]| -> Result<u64, Error> {
+            self.check_json(rows, rounded, report)?;
+            self.try_write(rows)
+        };
+
+        rows::in_batches(rows, |batch| {
+            if !has_kept_value {
+                return rejected::insert_bisecting(batch, rejected, &mut put);
+            }
+
+            // A rejected row is recorded with the source's values only. Of equal rows, the first has the kept value.
+            let own: Vec<Row> = batch.iter().map(|row| row[..width].to_vec()).collect();
+            let whole: HashMap<&Row, &Row> = own.iter().zip(batch).rev().collect();
+            rejected::insert_bisecting(&own, rejected, &mut |part| {
+                let part: Vec<Row> = part.iter().map(|row| whole[row].clone()).collect();
+                put(&part)
+            })
+        })
+    }
+
     /// Rejects the rows if the server would round a number in a JSON column that is not among the `rounded` ones.
     fn check_json(&mut self, rows: &[Row], rounded: &[String], report: &Report) -> Result<(), Error> {
         for change in json::find_changes(self.table, &self.columns, rows)? {

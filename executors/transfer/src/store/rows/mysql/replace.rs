@@ -3,6 +3,9 @@
 //! The catalog shows only the foreign keys of tables that the account can access, but a deletion cascades along all of
 //! them. Unless the account sees every table, the rows whose keys come back are therefore deleted with foreign keys
 //! switched off. To the other tables, that is an update. The remaining rows are deleted as usual.
+//!
+//! A foreign key can reference any unique index, so each of them is a key here. A row that comes back also keeps its
+//! `AUTO_INCREMENT` value, if the load does not write that column.
 
 use std::fs::File;
 use std::io::{BufReader, Seek, Write};
@@ -15,7 +18,7 @@ use crate::error::{Error, Kind};
 use crate::table::column::{self, Column};
 use crate::table::rows::{self, Reader, Row, Rows};
 use crate::table::schema::Schema as _;
-use crate::table::{Count as _, Deletions, SqlTable as _, Table as _};
+use crate::table::{Count as _, Deletions, Export, SqlTable as _, Table as _};
 
 /// A query that finds another table with a cascading foreign key to this one.
 const CASCADING_TABLE: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME) \
@@ -24,20 +27,34 @@ const CASCADING_TABLE: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME)
                     AND DELETE_RULE IN ('CASCADE', 'SET NULL', 'SET DEFAULT') \
                     AND NOT (CONSTRAINT_SCHEMA = UNIQUE_CONSTRAINT_SCHEMA AND TABLE_NAME = REFERENCED_TABLE_NAME) \
                     LIMIT 1";
+const SERIAL_COLUMN: &str = "SELECT COLUMN_NAME FROM information_schema.COLUMNS \
+                    WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND EXTRA LIKE '%auto_increment%'";
 /// The size of the rows whose keys one statement names.
 const BATCH_BYTES: usize = 1 << 20;
 const DUPLICATE_ENTRY: u16 = 1062;
 
-/// The written columns that another table can reference.
-pub(super) struct Keys {
-    /// What identifies a row: the primary key, or else a unique index.
+/// Rows in a temporary file.
+pub(super) type Spool = Reader<BufReader<File>>;
+
+/// How to find the old rows that come back.
+pub(super) struct Plan {
+    written: Vec<Column>,
+    /// The key that is tried first: the primary key, if the load writes it.
+    first: Key,
+    others: Vec<Key>,
+    /// The `AUTO_INCREMENT` column, if the load does not write it.
+    pub(super) serial: Option<Column>,
+}
+
+/// A unique index whose columns are all written.
+struct Key {
     identity: Vec<Column>,
-    /// The other columns of unique indexes.
+    /// The other written columns of unique indexes.
     unique: Vec<Column>,
 }
 
 /// Fails if a known foreign key would cascade. Returns the keys to spare, if the table may have unknown ones.
-pub(super) fn plan(table: &mut Mysql, written: &[Column]) -> Result<Option<Keys>, Error> {
+pub(super) fn plan(table: &mut Mysql, written: &[Column]) -> Result<Option<Plan>, Error> {
     // A reload has switched foreign keys off.
     if table.is_reloading {
         return Ok(None);
@@ -55,22 +72,36 @@ pub(super) fn plan(table: &mut Mysql, written: &[Column]) -> Result<Option<Keys>
 
     let all = table.columns()?.unwrap_or_default();
     let indexes = table.indexes()?;
-    let unique = indexes.iter().filter(|index| index.is_unique).map(|index| &index.columns);
-    let unique: Vec<Vec<&str>> =
-        unique.map(|parts| parts.iter().map(|part| part.name.as_str()).collect()).collect();
-
     let primary = column::primary_key(&all);
-    let identity = if primary.is_empty() { unique.first().cloned().unwrap_or_default() } else { primary };
-    let select = |is_wanted: &dyn Fn(&str) -> bool| -> Vec<Column> {
-        written.iter().filter(|column| is_wanted(&column.name)).cloned().collect()
-    };
-    let keys = Keys {
-        identity: select(&|name| identity.contains(&name)),
-        unique: select(&|name| !identity.contains(&name) && unique.iter().any(|index| index.contains(&name))),
-    };
+    let mut unique: Vec<Vec<&str>> = vec![primary.clone()];
+    for index in indexes.iter().filter(|index| index.is_unique) {
+        unique.push(index.columns.iter().map(|part| part.name.as_str()).collect());
+    }
 
-    // If the table generates its keys, none of them comes back.
-    Ok((!identity.is_empty() && keys.identity.len() == identity.len()).then_some(keys))
+    let is_written = |name: &str| written.iter().any(|column| column.name == name);
+    let serial = find_in_catalog(table, SERIAL_COLUMN)?.filter(|name| !is_written(name));
+    // If a default generates the primary key, none comes back, and its references must not be left dangling.
+    if !primary.iter().all(|name| is_written(name) || serial.as_deref() == Some(*name)) {
+        return Ok(None);
+    }
+
+    let mut keys = Vec::new();
+    for names in unique.iter().filter(|names| !names.is_empty() && names.iter().all(|name| is_written(name)))
+    {
+        let (identity, mut rest): (Vec<Column>, Vec<Column>) =
+            written.iter().cloned().partition(|column| names.contains(&column.name.as_str()));
+        rest.retain(|column| unique.iter().any(|other| other.contains(&column.name.as_str())));
+        keys.push(Key { identity, unique: rest });
+    }
+    if keys.is_empty() {
+        return Ok(None);
+    }
+
+    // In a new row, NULL stands for the next value.
+    let serial = all.iter().find(|column| serial.as_ref() == Some(&column.name));
+    let serial = serial.map(|column| Column { is_required: false, key_position: None, ..column.clone() });
+    let first = keys.remove(0);
+    Ok(Some(Plan { written: written.to_vec(), first, others: keys, serial }))
 }
 
 /// Deletes the rows that are left, and the progress of the loads that wrote them.
@@ -79,95 +110,272 @@ pub(super) fn delete_all(table: &mut Mysql) -> Result<(), Error> {
     table.forget_progress()
 }
 
-impl Keys {
-    /// Deletes the rows that have the keys of `rows`, and returns a reader of those rows. The table can take them only
-    /// once all old rows are gone, because a unique value may have moved to another key.
-    pub(super) fn delete_returning(
-        &self,
-        table: &mut Mysql,
-        columns: &[Column],
-        rows: &mut Rows<'_>,
-    ) -> Result<Reader<BufReader<File>>, Error> {
-        let failed = |error| Error::from_disk("keep the rows in a temporary file", &error);
-        let mut file = tempfile::tempfile().map_err(failed)?;
-        let position = |key: &Column| columns.iter().position(|column| column.name == key.name);
-        let indexes: Vec<usize> = self.identity.iter().chain(&self.unique).filter_map(position).collect();
+impl Plan {
+    /// Deletes the rows that have a key of `rows`, and returns `rows` again, each followed by the value of the `serial`
+    /// column if there is one. The table can take them only once all old rows are gone, because a unique value may have
+    /// moved to another key.
+    pub(super) fn delete_returning(&self, table: &mut Mysql, rows: &mut Rows<'_>) -> Result<Spool, Error> {
+        let mut spool = spool_batches(rows, &mut |batch| {
+            if self.serial.is_some() {
+                batch.iter_mut().for_each(|row| row.push(None));
+            }
+            self.spare(table, &self.first, batch, false)
+        })?;
 
-        while let batch @ [_, ..] = &rows::next_batch(rows, Deletions::STATEMENT_KEYS, BATCH_BYTES)?[..] {
-            let mut text = Vec::new();
-            batch.iter().for_each(|row| rows::write(&mut text, row.iter().map(Option::as_deref)));
-            file.write_all(&text).map_err(failed)?;
+        for key in &self.others {
+            if !table.has_rows()? {
+                break;
+            }
+            let mut earlier = spool;
+            let mut next = || earlier.next().map_err(Error::from_read);
+            spool = spool_batches(&mut next, &mut |batch| self.spare(table, key, batch, true))?;
+        }
+        Ok(spool)
+    }
 
-            let keys =
-                batch.iter().map(|row| indexes.iter().map(|index| row[*index].clone()).collect::<Row>());
-            let keys: Vec<Row> = keys.filter(|key| !key[..self.identity.len()].contains(&None)).collect();
-            if !keys.is_empty() {
-                table.in_zone_of(&self.identity, |table| self.delete_keys(table, &keys))?;
+    /// Like [`Plan::delete_returning`], for the rows of staging tables. Returns `None` if they can be copied from there.
+    pub(super) fn delete_staged(&self, table: &mut Mysql, names: &[String]) -> Result<Option<Spool>, Error> {
+        let mut is_plain = self.serial.is_none();
+        for key in std::iter::once(&self.first).chain(&self.others) {
+            for staging in names {
+                is_plain = is_plain && !key.has_changes(table, staging)?;
             }
         }
 
-        file.rewind().map_err(failed)?;
-        Ok(Reader::new(BufReader::new(file)))
-    }
-
-    /// Like [`Keys::delete_returning`], for the rows of a staging table.
-    pub(super) fn delete_staged(&self, table: &mut Mysql, staging: &str) -> Result<(), Error> {
-        let name = table.name();
-        let join = format!(
-            "{name} JOIN {} AS a USING ({})",
-            table.qualified(staging),
-            list(&self.identity, |key| key)
-        );
-        if !self.unique.is_empty() {
-            let changed = list(&self.unique, |column| format!("{name}.{column}"));
-            let changed =
-                format!("NOT ({changed}) <=> ({})", list(&self.unique, |column| format!("a.{column}")));
-            let set = list(&self.unique, |column| format!("{name}.{column} = a.{column}"));
-            update_unique(table, &join, &set, &changed)?;
+        if !is_plain {
+            let mut staged = self.read_staged(table, names)?;
+            return self.delete_returning(table, &mut || staged.next().map_err(Error::from_read)).map(Some);
         }
-        without_foreign_keys(table, &format!("DELETE {name} FROM {join}"))
+
+        for staging in names {
+            let statement = format!("DELETE {} FROM {}", table.name(), self.first.join(table, staging));
+            without_foreign_keys(table, &statement)?;
+        }
+        Ok(None)
     }
 
-    /// Each of the `keys` has the values of `identity`, followed by those of `unique`.
-    fn delete_keys(&self, table: &mut Mysql, keys: &[Row]) -> Result<(), Error> {
-        let name = table.name();
-        let selection = key_condition(&self.identity, keys)?;
+    /// Returns the rows of staging tables, with their values in the order of the written columns.
+    fn read_staged(&self, table: &mut Mysql, names: &[String]) -> Result<Spool, Error> {
+        let own_name = table.table.clone();
+        let mut file = tempfile::tempfile().map_err(spool_failed)?;
 
-        for (index, column) in (self.identity.len()..).zip(&self.unique) {
-            let mut value = "CASE".to_owned();
-            for key in keys {
-                value.push_str(&format!(
-                    " WHEN {} THEN ",
-                    key_condition(&self.identity, std::slice::from_ref(key))?
-                ));
-                match &key[index] {
-                    Some(text) => values::write_literal(column, text, &mut value),
-                    None => value.push_str("NULL"),
+        for staging in names {
+            let mut exported = tempfile::tempfile().map_err(spool_failed)?;
+            table.switch_to(staging)?;
+            let result = table.export(&Export::default(), &mut exported);
+            table.switch_to(&own_name)?;
+            result?;
+
+            let mut exported = rewound(exported)?;
+            let header = exported.read_header().map_err(Error::from_read)?;
+            let position = |column: &Column| header.iter().position(|name| *name == column.name);
+            let indexes: Vec<usize> = self.written.iter().filter_map(position).collect();
+            rows::in_batches(&mut || exported.next_checked().map_err(Error::from_read), |batch| {
+                let mut text = Vec::new();
+                for row in batch {
+                    rows::write(&mut text, indexes.iter().map(|index| row[*index].as_deref()));
+                }
+                file.write_all(&text).map(|()| 0).map_err(spool_failed)
+            })?;
+        }
+        rewound(file)
+    }
+
+    /// Keeps the references to those values of `key` that are in `batch` from being deleted. `is_leftover` says that the
+    /// table has only rows whose first key does not come back.
+    fn spare(&self, table: &mut Mysql, key: &Key, batch: &mut [Row], is_leftover: bool) -> Result<(), Error> {
+        let columns = [key.identity.clone(), key.unique.clone()].concat();
+        let position = |wanted: &Column| self.written.iter().position(|column| column.name == wanted.name);
+        let indexes: Vec<usize> = columns.iter().filter_map(position).collect();
+        let values_of = |row: &Row| indexes.iter().map(|index| row[*index].clone()).collect::<Row>();
+
+        let has_key = |row: &Row| indexes[..key.identity.len()].iter().all(|index| row[*index].is_some());
+        let mut batch: Vec<&mut Row> = batch.iter_mut().filter(|row| has_key(row)).collect();
+        let mut keys: Vec<Row> = batch.iter().map(|row| values_of(row)).collect();
+        let nullable = key.identity.iter().find(|column| is_leftover && !column.is_required);
+
+        table.in_zone_of(&columns, |table| {
+            if is_leftover || self.serial.is_some() {
+                let serial = self.serial.as_ref().filter(|_| nullable.is_none());
+                let found = find_keys(table, &key.identity, &keys, serial)?;
+                keys = found.iter().map(|(number, _)| keys[*number].clone()).collect();
+
+                for (number, value) in found.into_iter().filter(|(_, value)| value.is_some()) {
+                    let Some(kept) = batch[number].last_mut() else { continue };
+                    if std::mem::replace(kept, value).is_some() {
+                        return Err(fused_rows(table, key));
+                    }
                 }
             }
 
-            let column = quoted(&column.name);
-            let changed = format!("{selection} AND {column} IS NOT NULL AND NOT {column} <=> {value} END");
-            update_unique(table, &name, &format!("{column} = {value} END"), &changed)?;
-        }
-        without_foreign_keys(table, &format!("DELETE FROM {name} WHERE {selection}"))
+            if keys.is_empty() {
+                return Ok(());
+            }
+            let Some(nullable) = nullable else { return key.delete(table, &keys) };
+
+            // Without this key, the row can be deleted as usual, which affects only the references to its other keys.
+            let selection = key_condition(&key.identity, &keys)?;
+            let name = table.name();
+            without_foreign_keys(
+                table,
+                &format!("UPDATE {name} SET {} = NULL WHERE {selection}", quoted(&nullable.name)),
+            )
+        })
     }
 }
 
-/// Gives rows their new unique values while foreign keys are on, so that the rows that reference an old value follow
-/// it, or make the load fail.
-fn update_unique(table: &mut Mysql, relation: &str, set: &str, changed: &str) -> Result<(), Error> {
-    // An account needs the privilege to update only if a value changes.
-    let found = table.conn.query_first::<u8, _>(format!("SELECT 1 FROM {relation} WHERE {changed} LIMIT 1"));
-    if found.map_err(|error| table.failed(&error))?.is_none() {
-        return Ok(());
+impl Key {
+    fn join(&self, table: &Mysql, staging: &str) -> String {
+        let identity = list(&self.identity, |name| name);
+        format!("{} JOIN {} AS a USING ({identity})", table.name(), table.qualified(staging))
     }
 
-    match table.conn.query_drop(format!("UPDATE {relation} SET {set} WHERE {changed}")) {
-        // A value has moved to another row, where references will find it.
-        Err(mysql::Error::MySqlError(error)) if error.code == DUPLICATE_ENTRY => Ok(()),
-        result => result.map_err(|error| table.failed(&error)),
+    /// Returns `true` if a staged row has the key of an old row, but other unique values.
+    fn has_changes(&self, table: &mut Mysql, staging: &str) -> Result<bool, Error> {
+        if self.unique.is_empty() {
+            return Ok(false);
+        }
+
+        let name = table.name();
+        let old = list(&self.unique, |column| format!("{name}.{column}"));
+        let new = list(&self.unique, |column| format!("a.{column}"));
+        let join = self.join(table, staging);
+        has_match(table, &join, &format!("NOT ({old}) <=> ({new})"))
     }
+
+    /// Deletes rows without affecting other tables. Each of the `keys` has the values of `identity`, followed by the
+    /// new ones of `unique`.
+    fn delete(&self, table: &mut Mysql, keys: &[Row]) -> Result<(), Error> {
+        for (index, column) in (self.identity.len()..).zip(&self.unique) {
+            if self.try_update(table, column, index, keys)? {
+                continue;
+            }
+
+            // A value that another row has is moving, and references will find it. The others must still be followed.
+            let new: Vec<Row> = keys.iter().map(|key| vec![key[index].clone()]).collect();
+            let taken = find_keys(table, std::slice::from_ref(column), &new, None)?;
+            let is_free = |key: &&Row| taken.iter().all(|(number, _)| keys[*number][index] != key[index]);
+            let free: Vec<Row> = keys.iter().filter(is_free).cloned().collect();
+            if !free.is_empty() {
+                self.try_update(table, column, index, &free)?;
+            }
+        }
+
+        let statement =
+            format!("DELETE FROM {} WHERE {}", table.name(), key_condition(&self.identity, keys)?);
+        without_foreign_keys(table, &statement)
+    }
+
+    /// Sets a unique column to the value at `index` of each key while foreign keys are on, so that the rows that reference
+    /// an old value follow it, or make the load fail. Returns `false` if a value is a duplicate, and nothing has changed.
+    fn try_update(
+        &self,
+        table: &mut Mysql,
+        column: &Column,
+        index: usize,
+        keys: &[Row],
+    ) -> Result<bool, Error> {
+        let name = quoted(&column.name);
+        let mut new = String::new();
+        let mut is_same = String::new();
+        for key in keys {
+            let mut value = String::new();
+            match &key[index] {
+                Some(text) => values::write_literal(column, text, &mut value),
+                None => value.push_str("NULL"),
+            }
+
+            // Unlike the result of a `CASE`, a literal can be compared with a column of any character set.
+            let condition = key_condition(&self.identity, std::slice::from_ref(key))?;
+            new.push_str(&format!(" WHEN {condition} THEN {value}"));
+            is_same.push_str(&format!(" WHEN {condition} THEN {name} <=> {value}"));
+        }
+
+        // An account needs the privilege to update only if a value changes.
+        let relation = table.name();
+        let selection = key_condition(&self.identity, keys)?;
+        let changed = format!("{selection} AND {name} IS NOT NULL AND NOT CASE{is_same} END");
+        if !has_match(table, &relation, &changed)? {
+            return Ok(true);
+        }
+
+        match table.conn.query_drop(format!("UPDATE {relation} SET {name} = CASE{new} END WHERE {changed}")) {
+            Err(mysql::Error::MySqlError(error)) if error.code == DUPLICATE_ENTRY => Ok(false),
+            result => result.map(|()| true).map_err(|error| table.failed(&error)),
+        }
+    }
+}
+
+/// Returns the numbers of the `keys` that the table has, each with its row's value of `selected`. The server compares
+/// them, because it applies the collations.
+fn find_keys(
+    table: &mut Mysql,
+    columns: &[Column],
+    keys: &[Row],
+    selected: Option<&Column>,
+) -> Result<Vec<(usize, Option<String>)>, Error> {
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut cases = String::new();
+    for (number, key) in keys.iter().enumerate() {
+        cases
+            .push_str(&format!(" WHEN {} THEN {number}", key_condition(columns, std::slice::from_ref(key))?));
+    }
+
+    let selected = selected.map_or("NULL".to_owned(), |column| quoted(&column.name));
+    let selection = key_condition(columns, keys)?;
+    let query =
+        format!("SELECT DISTINCT CASE{cases} END, {selected} FROM {} WHERE {selection}", table.name());
+    let found = table.conn.query::<(Option<usize>, Option<String>), _>(query);
+    let found = found.map_err(|error| table.failed(&error))?.into_iter();
+    Ok(found
+        .filter_map(|(number, value)| Some((number.filter(|number| *number < keys.len())?, value)))
+        .collect())
+}
+
+fn has_match(table: &mut Mysql, relation: &str, condition: &str) -> Result<bool, Error> {
+    let found =
+        table.conn.query_first::<u8, _>(format!("SELECT 1 FROM {relation} WHERE {condition} LIMIT 1"));
+    Ok(found.map_err(|error| table.failed(&error))?.is_some())
+}
+
+fn fused_rows(table: &Mysql, key: &Key) -> Error {
+    let names = list(&key.identity, |name| name);
+    let cause = format!(
+        "a row takes {names} from one old row and another key from a second, and tables that this account cannot see \
+         may reference both; delete one of them first"
+    );
+    Error::new(Kind::Rejected, format!("cannot replace the rows of {}: {cause}", table.display_name))
+}
+
+/// Passes each batch of `rows` to `visit`, and returns the rows as it has left them.
+fn spool_batches(
+    rows: &mut Rows<'_>,
+    visit: &mut dyn FnMut(&mut [Row]) -> Result<(), Error>,
+) -> Result<Spool, Error> {
+    let mut file = tempfile::tempfile().map_err(spool_failed)?;
+    loop {
+        let mut batch = rows::next_batch(rows, Deletions::STATEMENT_KEYS, BATCH_BYTES)?;
+        if batch.is_empty() {
+            return rewound(file);
+        }
+        visit(&mut batch)?;
+
+        let mut text = Vec::new();
+        batch.iter().for_each(|row| rows::write(&mut text, row.iter().map(Option::as_deref)));
+        file.write_all(&text).map_err(spool_failed)?;
+    }
+}
+
+fn rewound(mut file: File) -> Result<Spool, Error> {
+    file.rewind().map_err(spool_failed)?;
+    Ok(Reader::new(BufReader::new(file)))
+}
+
+fn spool_failed(error: std::io::Error) -> Error {
+    Error::from_disk("keep the rows in a temporary file", &error)
 }
 
 fn without_foreign_keys(table: &mut Mysql, statement: &str) -> Result<(), Error> {

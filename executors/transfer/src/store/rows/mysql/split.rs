@@ -125,6 +125,17 @@ impl Staging for Mysql {
         }
     }
 
+    fn read_only_records(&mut self, table: &str) -> Result<Vec<String>, Error> {
+        let checks = sql::privilege_checks(&self.qualified(CHECKPOINTS_TABLE));
+        match checks.iter().try_for_each(|statement| self.execute(statement)) {
+            Err(error) if error.kind == error::Kind::AccessDenied => {
+                Ok(self.records(table, "")?.into_keys().collect())
+            }
+            Err(error) if error.kind != error::Kind::NotFound => Err(error),
+            _ => Ok(Vec::new()),
+        }
+    }
+
     fn create_records(&mut self) -> Result<(), Error> {
         let records = self.qualified(CHECKPOINTS_TABLE);
         self.ensure_table(

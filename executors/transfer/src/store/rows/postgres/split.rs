@@ -75,6 +75,21 @@ impl Postgres {
         row.map(|row| row.get(0)).map_err(|error| self.failed(&error))
     }
 
+    /// Lets all accounts see which tables have which kinds of record, if this one owns `records`. The values stay private.
+    fn publish_record_names(&mut self, records: &str) -> Result<(), Error> {
+        let query = format!(
+            "SELECT count(*) FROM pg_class \
+             WHERE oid = to_regclass({0}) AND pg_has_role(relowner, 'USAGE') \
+             AND NOT has_column_privilege('public', to_regclass({0}), 'name', 'SELECT')",
+            literal(records)
+        );
+        if self.query_count(&query)? > 0 {
+            // This fails if another task is granting the same. In any case, the next load tries again.
+            let _ = self.execute(&format!("GRANT SELECT (destination, name) ON {records} TO PUBLIC"));
+        }
+        Ok(())
+    }
+
     /// Returns what follows `FROM` in a statement on the records of `table` whose names start with `prefix`.
     fn records_of(&self, table: &str, prefix: &str) -> String {
         let records = self.qualified(CHECKPOINTS_TABLE);
@@ -116,10 +131,26 @@ impl Staging for Postgres {
         rows.and_then(|rows| rows.iter().map(record).collect()).map_err(|error| self.failed(&error))
     }
 
+    fn read_only_records(&mut self, table: &str) -> Result<Vec<String>, Error> {
+        let records = self.qualified(CHECKPOINTS_TABLE);
+        let oid = format!("to_regclass({})", literal(&records));
+        let can = |privilege| format!("has_table_privilege({oid}, '{privilege}')");
+        let can_change = ["SELECT", "INSERT", "UPDATE", "DELETE"].map(can).join(" AND ");
+        let can_see = format!("has_column_privilege({oid}, 'name', 'SELECT')");
+        if self.query_count(&format!("SELECT count(*) WHERE {can_see} AND NOT ({can_change})"))? == 0 {
+            return Ok(Vec::new());
+        }
+
+        let rows = self.client.query(&format!("SELECT name FROM {}", self.records_of(table, "")), &[]);
+        rows.and_then(|rows| rows.iter().map(|row| row.try_get(0)).collect())
+            .map_err(|error| self.failed(&error))
+    }
+
     fn create_records(&mut self) -> Result<(), Error> {
         let records = self.qualified(CHECKPOINTS_TABLE);
         let columns = "destination text, name text, value text NOT NULL, PRIMARY KEY (destination, name)";
         self.ensure_table(&records, columns)?;
+        self.publish_record_names(&records)?;
         self.execute(&sql::privilege_checks(&records).join("; "))
     }
 
