@@ -172,6 +172,11 @@ pub(super) fn write_literal(column: &Column, value: &str, into: &mut String) {
             Some(digits) => into.extend(["X'", digits, "'"]),
             None => quote(value, into),
         },
+        // MySQL compares a `time(3)` in a row constructor with a string as text, and then misses `12:00:00.000`.
+        (Kind::Time(_), _) => {
+            into.push_str("TIME");
+            quote(value, into);
+        }
         // A session that writes such a column is in UTC.
         (Kind::TimestampTz(_), _) => quote(value.strip_suffix("+00").unwrap_or(value), into),
         _ => quote(value, into),
