@@ -164,16 +164,18 @@ fn load_all(
         let values = names.zip(last_row).filter_map(|(name, value)| Some((name, value?)));
         stream::count_rows(spec, destination, checkpoint, &summary, values.collect())?;
     }
-    // Verify before the commit if the destination can show uncommitted rows, so that a mismatch is rolled
-    // back. Otherwise, verify after it.
-    if spec.options.verify == Verify::ReadBack && destination.expose(spec.options.rows)? {
-        load.read_back(destination, &mut summary)?;
-    }
 
     // Through a connector, writing a checkpoint can conflict or be unsupported. That must not fail a load that needs
     // no checkpoint, so such a load commits its rows on their own.
-    debug!("committing");
     let is_deferred = !is_required && Store::of(&spec.to).is_some_and(Store::has_connector);
+
+    // Verify before the commit if the destination can show uncommitted rows, so that a mismatch is rolled
+    // back. Otherwise, verify after it.
+    if spec.options.verify == Verify::ReadBack && !is_deferred && destination.expose(spec.options.rows)? {
+        load.read_back(destination, &mut summary)?;
+    }
+
+    debug!("committing");
     if is_deferred {
         destination.commit(None)?;
     }
