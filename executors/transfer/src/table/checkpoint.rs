@@ -75,10 +75,7 @@ pub(crate) struct Watermark {
     /// A sample of the hashes of the keys. `None` if the load did not look out for other loads.
     #[serde(rename = "keys", default)]
     pub(crate) keys: Option<BTreeSet<u64>>,
-    /// The destination's columns that the load masks.
-    #[serde(rename = "masked", default)]
-    pub(crate) masked: Vec<String>,
-    /// Those that it writes without a mask. `None` if they were not recorded.
+    /// The destination's columns that the load writes without a mask. `None` if they were not recorded.
     #[serde(rename = "unmasked", default, skip_serializing_if = "Option::is_none")]
     pub(crate) unmasked: Option<Vec<String>>,
 }

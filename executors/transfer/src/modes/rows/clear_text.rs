@@ -23,7 +23,7 @@ use crate::table::{Destination, Export, ReadBack, Table};
 const HASH_DIGITS: u32 = 32;
 
 /// Returns the destination's names of the columns that the load masks.
-pub(super) fn masked_columns(load: &Load<'_>) -> Vec<String> {
+fn masked_columns(load: &Load<'_>) -> Vec<String> {
     let transforms = &load.spec.options.transforms;
     let is_masked = |name: &str| transforms.mask.iter().any(|own| transforms.name_after(own) == Some(name));
     let masked = load.mapping.written_pairs().filter(|(from, _)| is_masked(&from.name));
@@ -121,10 +121,7 @@ fn rows_of_other_loads(
     let own_rows = overlap::rows_id(spec);
     let mut rows = 0_u64;
     for (_, other) in checkpoint.all::<Watermark>()? {
-        let writes_clear_text = match &other.unmasked {
-            Some(unmasked) => unmasked.iter().any(|name| name == column),
-            None => other.masked.iter().all(|name| name != column),
-        };
+        let writes_clear_text = other.unmasked.is_none_or(|names| names.iter().any(|name| name == column));
         // The same selection is this load before it had the mask, whichever keys the source had then. Only an
         // incremental load has ended the watermarks of other queries for the same keys.
         let is_separate =

@@ -543,7 +543,6 @@ impl<'a> Increment<'a> {
 
         let hashes = self.previous.as_ref().and_then(|previous| previous.keys.clone()).unwrap_or_default();
         self.keys = KeySample::new(load.mapping.written_pairs().map(|(_, to)| to), hashes);
-        self.next.masked = clear_text::masked_columns(load);
         self.next.unmasked = Some(clear_text::unmasked_columns(load));
 
         clear_text::forget_unmasked(load, checkpoint);
