@@ -293,7 +293,14 @@ fn other_stores_get_plain_values_and_can_be_merged_back() -> Result<()> {
         .copy("mongodb://docs/a", "pg://crm/a", "types zip=text\nverify read_back")?
         .expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT string_agg(zip, ' ' ORDER BY zip) FROM a")? == "01234 12345");
-    fixture.copy("pg://crm/a", "mongodb://docs/a", "rows merge\nverify read_back")?.expect(exit::OK, "")?;
+
+    // The number would become a string, which only `types` permits.
+    let merge = |options: &str| {
+        fixture.copy("pg://crm/a", "mongodb://docs/a", &format!("rows merge\nverify read_back\n{options}"))
+    };
+    merge("")?.expect(exit::REJECTED, "the type of `zip`")?;
+    fixture.python("assert db.a.count_documents({'zip': 12345}) == 1")?;
+    merge("types zip=text")?.expect(exit::OK, "")?;
     fixture.python("assert [type(d['_id']) for d in db.a.find()] == [ObjectId] * 2").map(drop)
 }
 

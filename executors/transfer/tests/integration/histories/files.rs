@@ -88,8 +88,8 @@ fn destination_equals_the_model() -> Result<()> {
             world.transfer(history)?;
         }
 
-        world.deliver_to_collector(history)?;
-        world.rename_during_divided_mirror(history)
+        world.rename_during_divided_mirror(history)?;
+        world.deliver_to_collector(history)
     })
 }
 

@@ -46,6 +46,8 @@ pub(super) const OUTCOMES: [&str; 10] = [
     "another load wrote its own keys",
     "stayed incremental beside another load",
 ];
+/// What the other writer loads. The seeds take turns.
+const SELECTIONS: [Selection; 4] = [Selection::Separate, Selection::All, Selection::Separate, Selection::One];
 /// The other writer's own keys are above this one.
 const OTHER_KEYS: i32 = 100_000;
 
@@ -142,15 +144,8 @@ pub(super) fn run(
          INSERT INTO source SELECT n, {from_tick} n, 'first' FROM generate_series(1, {FIRST_ROWS}) n"
     ))?;
 
-    let writer = Writer {
-        selection: history.random.pick(&[
-            Selection::All,
-            Selection::One,
-            Selection::Separate,
-            Selection::Separate,
-        ]),
-        is_incremental: !history.random.one_in(4),
-    };
+    let selection = SELECTIONS[usize::try_from(history.seed)? % SELECTIONS.len()];
+    let writer = Writer { selection, is_incremental: !history.random.one_in(4) };
 
     let mut world = World {
         history,
@@ -176,7 +171,9 @@ pub(super) fn run(
     };
     for _ in 0..RUNS {
         world.transfer()?;
-        if world.history.random.one_in(3) {
+        // Separate keys show something only if the next load has no other reason to read all rows, which is rare.
+        let other_runs_in_three = if selection == Selection::Separate { 2 } else { 1 };
+        if world.history.random.below(3) < other_runs_in_three {
             world.write_as_other()?;
         }
         for _ in 0..world.history.random.below(4) {

@@ -116,7 +116,8 @@ pub(super) fn merge_finds_a_misplaced_document_among_thousands(server: &SearchSe
 
 pub(super) fn copy_answers_the_same_queries(server: &SearchServer) -> Result<()> {
     let workspace = server.workspace()?;
-    let settings = json!({ "analysis": { "analyzer": { "words": { "tokenizer": "whitespace" } } } });
+    // Unlike the default analyzer, this one keeps upper case.
+    let settings = json!({ "analysis": { "analyzer": { "words": { "tokenizer": "standard" } } } });
     let mappings = json!({ "properties": {
         "lines": { "type": "nested", "properties": { "n": { "type": "integer" } } },
         "place": { "type": "geo_point" },
@@ -126,7 +127,8 @@ pub(super) fn copy_answers_the_same_queries(server: &SearchServer) -> Result<()>
         "unused": { "type": "ip" },
     } });
     let place = json!({ "lat": 1.5, "lon": 2.5 });
-    let document = json!({ "lines": [{ "n": 1 }], "place": place, "code": "A-1", "title": "C++ b", "at": 0 });
+    let document =
+        json!({ "lines": [{ "n": 1 }], "place": place, "code": "A-1", "title": "Rust b", "at": 0 });
     server.put("/typed", &json!({ "settings": settings, "mappings": mappings }))?;
     server.put("/typed/_doc/1?refresh", &document)?;
     let copy = |to: &str, options: &str| {
@@ -135,8 +137,8 @@ pub(super) fn copy_answers_the_same_queries(server: &SearchServer) -> Result<()>
 
     let query = json!({ "query": { "bool": { "filter": [
         { "term": { "code": "A-1" } },
-        { "term": { "title": "C++" } },
-        { "term": { "title.raw": "C++ b" } },
+        { "term": { "title": "Rust" } },
+        { "term": { "title.raw": "Rust b" } },
         { "range": { "at": { "lt": "1970-01-02" } } },
         { "geo_distance": { "distance": "1km", "place": place } },
         { "nested": { "path": "lines", "query": { "term": { "lines.n": 1 } } } },
