@@ -2,8 +2,6 @@ apiVersion: berth/v1
 kind: Job
 name: countries
 tasks:
-  - name: load
-    exec: { command: ["sh", "load.sh", "${task.value}"] }
   - name: report
     for_each: [de, "${tenant}"]
     exec: { command: ["sh", "report.sh", "${task.value}"] }

@@ -1,0 +1,6 @@
+apiVersion: berth/v1
+kind: Job
+name: countries
+tasks:
+  - name: load
+    exec: { command: ["sh", "load.sh", "${task.value}"] }
