@@ -275,6 +275,15 @@ impl StoreServer {
         ]);
         check_output(&command.args(flags).stdin(fs::File::open(key)?).output()?, exit::OK, &["lake: set"])
     }
+
+    /// Makes this PostgreSQL server the cluster's connection `crm`.
+    fn connect_as_crm(&self, secure: &SecureServer) -> Result<()> {
+        fs::write(secure.dir.join("key"), "secret")?;
+        let mut connect = secure.command(&secure.socket);
+        connect.args(["connection", "set", "crm", "--kind", "pg", "--account", "postgres", "--endpoint"]);
+        connect.arg(format!("{}/postgres", self.address)).stdin(fs::File::open(secure.dir.join("key"))?);
+        check_output(&connect.output()?, exit::OK, &[])
+    }
 }
 
 /// Creates a directory with many small files and one large file.
@@ -576,11 +585,7 @@ fn array_loads_a_table_in_splits_and_a_rerun_loads_it_again() {
         until("the database", READY_TIMEOUT, async || Ok(sql("SELECT 1").ok())).await?;
         sql("CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders SELECT generate_series(1, 20000)")?;
 
-        fs::write(secure.dir.join("key"), "secret")?;
-        let mut connect = secure.command(&secure.socket);
-        connect.args(["connection", "set", "crm", "--kind", "pg", "--account", "postgres", "--endpoint"]);
-        connect.arg(format!("{}/postgres", database.address)).stdin(fs::File::open(secure.dir.join("key"))?);
-        check_output(&connect.output()?, exit::OK, &[])?;
+        database.connect_as_crm(&secure)?;
 
         // Three tasks share six parts of the table. Afterwards, `berth_checkpoints` keeps one row for the
         // run.
@@ -594,6 +599,37 @@ fn array_loads_a_table_in_splits_and_a_rerun_loads_it_again() {
         sql("DELETE FROM orders WHERE id > 100")?;
         check_output(&secure.local(&["run", "retry", "split", "--from", "copy", "--wait"])?, exit::OK, &[])?;
         ensure!(sql("SELECT count(*) FROM copy")? == "100");
+        Ok(())
+    });
+}
+
+#[test]
+fn incremental_load_reads_all_rows_if_an_added_value_changes_but_not_for_another_run() {
+    with_cluster(0, async |cluster| {
+        let Some(programs) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(()) };
+        let database = StoreServer::postgres(&programs, cluster.path()).await?;
+        let secure = SecureServer::start(cluster).await?;
+        let _node = secure.node("a").await?;
+
+        let sql = |text: &str| database.psql(&programs, "postgres", text);
+        until("the database", READY_TIMEOUT, async || Ok(sql("SELECT 1").ok())).await?;
+        sql("CREATE TABLE orders (id int PRIMARY KEY, at int);
+             INSERT INTO orders SELECT n, n FROM generate_series(1, 100) n")?;
+        database.connect_as_crm(&secure)?;
+
+        let add = "{ region: '${params.region}', batch: '${run.id}' }";
+        let rows = format!(", rows: {{ mode: merge, newer_by: at, lookback: '0', add: {add} }} }}\n");
+        let text = spec("load", "pg://crm/orders", "pg://crm/copy").replace(" }\n", &rows);
+        fs::write(secure.dir.join("load.yaml"), text + "params: { region: { default: eu } }\n")?;
+        check_output(&secure.local(&["job", "apply", "load.yaml"])?, exit::OK, &[])?;
+
+        // The second run reads only the newest row, so the others keep the first one's ID.
+        for (region, expected) in [("eu", "eu|1"), ("eu", "eu|2"), ("emea", "emea|1")] {
+            let run = ["job", "run", "load", "-p", &format!("region={region}"), "--wait"];
+            check_output(&secure.local(&run)?, exit::OK, &["succeeded"])?;
+            let found = sql("SELECT region, count(DISTINCT batch) FROM copy GROUP BY region")?;
+            ensure!(found == expected, "{found} instead of {expected}");
+        }
         Ok(())
     });
 }
