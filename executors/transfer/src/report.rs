@@ -109,6 +109,12 @@ impl Report {
 
     /// Adds the content of another report, with a prefix before each message.
     pub fn include(&self, prefix: &str, other: &Totals) {
+        // These are all notices, which must not become entries that fail an `exact` transfer.
+        if other.skipped == 0 && other.altered == 0 {
+            other.messages.iter().for_each(|message| self.notice(format_args!("{prefix}{message}")));
+            return;
+        }
+
         let totals = &mut self.entries().totals;
         let messages = other.messages.iter().take(MAX_MESSAGES - totals.messages.len());
         totals.messages.extend(messages.map(|message| printable(&format!("{prefix}{message}"))));
@@ -230,6 +236,17 @@ mod tests {
         assert_eq!(totals.counts(), ", 1 skipped, 3 altered");
         assert_eq!(totals.first_messages(1), ["skipped a\\nfiles=0: it is a FIFO", "and 1 more"]);
         report.ensure_exact().unwrap();
+    }
+
+    #[test]
+    fn included_notice_does_not_fail_an_exact_transfer() {
+        let part = Report::new(true);
+        part.notice("retention was skipped");
+
+        let whole = Report::new(true);
+        whole.include("a: ", &part.totals());
+        whole.ensure_exact().unwrap();
+        assert_eq!(whole.totals().messages, ["a: retention was skipped"]);
     }
 
     #[test]

@@ -197,13 +197,13 @@ fn add_batch(total: &Summary, summary: Summary, batch: &Batch) -> Summary {
 /// A destination that can store a position. It is opened for one batch.
 enum Destination<'a> {
     Rows(Box<dyn table::Destination + 'a>),
-    Files(Directory),
+    Files(Box<Directory>),
 }
 
 impl<'a> Destination<'a> {
     fn open(spec: &'a TransferSpec) -> Result<Destination<'a>, Error> {
         if Store::of(&spec.to).is_some_and(Store::has_files) {
-            Directory::open(spec).map(Destination::Files)
+            Directory::open(spec).map(Box::new).map(Destination::Files)
         } else {
             rows::open_destination(spec).map(Destination::Rows)
         }
