@@ -6,8 +6,10 @@ use crate::{Origin, Problem};
 
 /// What has no meaning within a word of a shell, or within a string of most other languages.
 const PUNCTUATION: &str = "_-./:+=@,%";
+/// What has no meaning within a string of most languages, but has one in a shell or a regular expression.
+const STRING_PUNCTUATION: &str = "_-./:+=@,%()[]?&!*~";
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Language {
     /// Commands that consist of words, as for a nested or remote shell.
     Shell,
@@ -15,13 +17,16 @@ pub enum Language {
     Sed,
     /// Perl, which expands `@name` in strings.
     Perl,
+    /// A query that a script passes to a client.
+    Sql,
     Other,
 }
 
 /// Where a value stands in code.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
-    Bare,
+    /// Outside of strings, after this character.
+    Bare(char),
     /// In a string or a pattern, which this character ends.
     Delimited(char),
 }
@@ -43,12 +48,22 @@ pub(crate) fn check_holes<'h, 'v: 'h>(
 
         let is_inert = |item: &str| match (language, place) {
             (Language::Perl, Place::Delimited(_)) if item.contains('@') => false,
+            // Some clients expand `$`.
+            (Language::Sql, Place::Delimited('\'')) => {
+                !item.contains(['\'', '\\', '$']) && !item.contains(char::is_control)
+            }
+            (Language::Other, Place::Delimited(_)) => {
+                item.split(' ').all(|word| has_only(word, STRING_PUNCTUATION))
+            }
             (_, Place::Delimited(end)) => {
                 item.split(' ').all(|word| has_only(word, PUNCTUATION)) && !item.contains(end)
             }
-            (Language::Sed, Place::Bare) => is_integer(item),
-            (Language::Shell, Place::Bare) => has_only(item, PUNCTUATION),
-            (Language::Perl | Language::Other, Place::Bare) => is_word(item),
+            (Language::Sed, Place::Bare(_)) => is_integer(item),
+            (Language::Shell, Place::Bare(_)) => has_only(item, PUNCTUATION),
+            // `--` would start a comment.
+            (Language::Sql, Place::Bare('-')) if item.starts_with('-') => false,
+            (Language::Sql, Place::Bare('(')) if is_integer_list(item) => true,
+            (Language::Perl | Language::Sql | Language::Other, Place::Bare(_)) => is_word(item),
         };
 
         // Only a shell takes the items of a list for what they are.
@@ -68,16 +83,27 @@ pub(crate) fn is_word(text: &str) -> bool {
     has_only(text, "_-.:") && !text.contains("--")
 }
 
+/// Returns true for text such as `1, 2`.
+pub(crate) fn is_integer_list(text: &str) -> bool {
+    text.split(',').all(|item| is_integer(item.trim_matches(' ')))
+}
+
+/// Returns for each hole the quote of the string that it is in.
+pub(crate) fn quotes(code: &str) -> impl Iterator<Item = Option<char>> {
+    places(code).into_iter().map(|place| if let Place::Delimited(quote) = place { Some(quote) } else { None })
+}
+
 /// Returns the place of each hole. A quote counts only within its line, so that an apostrophe in a comment has no
 /// lasting effect.
 fn places(code: &str) -> Vec<Place> {
     let mut places = Vec::new();
     let mut quote = None;
     let mut is_escaped = false;
+    let mut previous = ' ';
 
     for character in code.chars() {
         match character {
-            HOLE => places.push(quote.map_or(Place::Bare, Place::Delimited)),
+            HOLE => places.push(quote.map_or(Place::Bare(previous), Place::Delimited)),
             '\n' => quote = None,
             '"' | '\'' if !is_escaped && quote.is_none() => quote = Some(character),
             _ if !is_escaped && quote == Some(character) => quote = None,
@@ -85,6 +111,7 @@ fn places(code: &str) -> Vec<Place> {
         }
 
         is_escaped = character == '\\' && !is_escaped;
+        previous = character;
     }
     places
 }
@@ -113,7 +140,7 @@ fn sed_places(script: &str) -> Vec<Place> {
             _ => continue,
         };
         if delimiter == HOLE {
-            places.push(Place::Bare);
+            places.push(Place::Bare(' '));
             continue;
         }
 

@@ -114,7 +114,8 @@ impl Problem {
         match self {
             Problem::Code(runner) => format!(
                 "its value has characters that could change the code for {runner}; add \
-                 `env: {{ VALUE: \"${{{variable}}}\" }}`, and let that code read the variable, or write \
+                 `env: {{ VALUE: \"${{{variable}}}\" }}`, and let that code itself read the variable, as with \
+                 `os.environ`, `awk -v` or `psql -v`, instead of pasting it into the code; or write \
                  `${{raw:{variable}}}` if the value is meant to be code"
             ),
             Problem::WasCode => format!(

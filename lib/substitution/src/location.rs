@@ -87,7 +87,7 @@ pub(crate) fn check_segments(draft: &mut Draft<'_>, path: Range<usize>) {
             !own.split(['/', '\\']).any(|name| name == ".."),
             "would add the segment `..` to the path",
         );
-        hole.require(!is_empty && !own.contains("//"), "would leave a segment of the path empty");
+        hole.require(!is_empty && !own.contains("//"), "would leave a segment of the path empty or `.`; give it a name, or put `raw:` before the variable's");
 
         let first = &mut draft.holes[holes.start];
         if draft.text[..first.at].ends_with('/') {

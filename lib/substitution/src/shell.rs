@@ -41,7 +41,7 @@ pub(crate) fn escape(draft: &mut Draft<'_>, start: usize, scope: usize) {
     }
 
     let script = parser::parse(&draft.text, start);
-    nested::check(draft, &script.commands);
+    nested::check(draft, &script);
 
     let mut prelude = Prelude { scope, parts: Vec::new(), variables: 0 };
     for (hole, place) in draft.holes.iter_mut().zip(&script.places) {
@@ -124,7 +124,8 @@ fn escape_hole(hole: &mut Hole<'_>, place: &Place, script: &str, prelude: &mut P
 
     let names_variable = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || "_{".contains(c));
     let is_interpreted = |item: &String| {
-        item.contains([' ', '\t', '\n', '*', '?', '['])
+        item.contains([' ', '\t', '\n', '*', '?', '[', '|'])
+            || (item.contains(',') && before.ends_with('{'))
             || item.starts_with('~')
             || item.split('$').skip(1).any(names_variable)
     };

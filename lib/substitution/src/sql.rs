@@ -69,6 +69,8 @@ fn check_bare(hole: &mut Hole<'_>, around: &Surroundings) {
 
     if json::is_number(&text) {
         hole.set(number_literal(&text, around));
+    } else if around.previous == "(" && code::is_integer_list(&text) {
+        // As in `IN (1, 2)`.
     } else if is_compared {
         // With the name of the column, `id = VALUE` would match every row.
         require_inert(hole, is_integer(&text) || matches!(text.as_str(), "true" | "false"));
@@ -109,8 +111,12 @@ fn escape_bare(hole: &mut Hole<'_>, around: &Surroundings, dialect: Dialect) {
     if (is_name && around.expects_name) || is_direction {
         return;
     }
-    if is_name && around.is_compared && value.origin == Origin::Free {
-        let problem = "could be a column or text; put the variable in the quotes of a name or of a string";
+
+    // Among a query's results, any text may be meant as columns or an expression.
+    let may_be_column = is_name || (around.is_selected && !json::is_number(&text));
+    if may_be_column && !around.expects_text && value.origin == Origin::Free {
+        let problem = "could be a column or text; put the variable in the quotes of a name or of a string, or put \
+                       `raw:` before its name if it is meant as code";
         hole.require(false, problem);
     }
 

@@ -72,6 +72,10 @@ pub(crate) fn escape(draft: &mut Draft<'_>) {
             && text[hole.at + 1..].chars().next().is_none_or(|next| matches!(next, '&' | '#'));
         hole.require(!is_whole_field || !hole.text().contains('='), ADDS_FIELDS);
 
+        if hole.at + 1 == text.len() && hole.at < query_start && hole.text().contains('?') {
+            hole.refuse_if_it_was_code();
+        }
+
         // A secret in a URL is often a signed query, which has been encoded already.
         let reserved = if hole.at < query_start { IN_PATH } else { RESERVED };
         hole.set(utf8_percent_encode(hole.text(), reserved).to_string());

@@ -39,7 +39,7 @@ const SHELL: Syntax = Syntax::Shell { scope: 0 };
 pub(super) const NESTED_SHELL: Syntax = code(Language::Shell, "the nested shell");
 const SQL: Syntax = Syntax::Sql(Dialect::Unknown);
 /// For clients that expand variables of their own within strings, or in whose strings a doubled quote is no escape.
-const OTHER_SQL: Syntax = Syntax::other_code("the database");
+const OTHER_SQL: Syntax = Syntax::Code { language: Language::Sql, runner: "the database" };
 
 const fn code(language: Language, runner: &'static str) -> Syntax {
     Syntax::Code { language, runner }

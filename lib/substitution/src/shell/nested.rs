@@ -1,7 +1,9 @@
 //! Finds the values that a script passes on as code: to `eval`, to bash's arithmetic, or to another interpreter.
 
+use std::collections::HashSet;
+
 use super::NOT_AN_INTEGER;
-use super::parser::{Command, PIPE_NAME, Word};
+use super::parser::{Command, PIPE_NAME, Script, Word};
 use crate::command::{NOT_AN_OPERAND, usage};
 use crate::draft::{Draft, HOLE, HOLE_BYTE, is_integer};
 use crate::{Language, Syntax, code};
@@ -12,7 +14,75 @@ const INTEGER_TESTS: [&str; 7] = ["-eq", "-ne", "-lt", "-le", "-gt", "-ge", "-v"
 const DECLARATIONS: [&str; 5] = ["declare", "export", "local", "readonly", "typeset"];
 const TAKE_NAMES: [&str; 4] = ["mapfile", "read", "readarray", "unset"];
 
-pub(super) fn check(draft: &mut Draft<'_>, commands: &[Command]) {
+/// A shell variable that the script expands into code.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Pasted {
+    name: String,
+    /// The quote of the code's string in which it stands.
+    quote: Option<char>,
+    language: Language,
+    runner: &'static str,
+}
+
+pub(super) fn check(draft: &mut Draft<'_>, script: &Script) {
+    let mut pasted = Vec::new();
+    check_commands(draft, &mut pasted, &script.commands);
+
+    // What is assigned to such a variable is code too, and so are the variables in that.
+    let mut seen = HashSet::new();
+    while let Some(variable) = pasted.pop() {
+        if seen.insert(variable.clone()) {
+            for word in script.assignments.get(&variable.name).into_iter().flatten() {
+                check_assignment(draft, &mut pasted, word, &variable);
+            }
+        }
+    }
+
+    // In arithmetic, bash evaluates the text of a variable, and runs the commands in its subscripts.
+    for word in script.operands.iter().filter_map(|name| script.assignments.get(name)).flatten() {
+        for hole in &word.holes {
+            let hole = &mut draft.holes[*hole];
+            hole.require(!hole.text().contains('['), NOT_AN_INTEGER);
+        }
+    }
+}
+
+fn check_assignment(draft: &mut Draft<'_>, pasted: &mut Vec<Pasted>, word: &Word, variable: &Pasted) {
+    let Pasted { quote, language, runner, .. } = *variable;
+    let opening = String::from_iter(quote);
+    pasted.extend(variables_in(&opening, word, language, runner));
+
+    // Of all commands whose output is assigned, only this one is known to print its values as they are.
+    let source = &draft.text[word.span.clone()];
+    let printed = source.split_once("$(cat <<").or_else(|| source.split_once("$(cat<<"));
+    if let Some((_, document)) = printed.filter(|(before, _)| !before.contains(HOLE)) {
+        let (code, holes) = (opening + document, draft.holes_in(&word.span));
+        return code::check_holes(&code, draft.holes[holes].iter_mut(), language, runner);
+    }
+
+    let all = draft.holes_in(&word.span);
+    let holes = all.clone().zip(&mut draft.holes[all]);
+    let own = holes.filter(|(position, _)| word.holes.binary_search(position).is_ok()).map(|(_, hole)| hole);
+    code::check_holes(&(opening + &text_of(word)), own, language, runner);
+}
+
+/// Returns the shell variables in a word that is code, and continues the code `opening`.
+fn variables_in(opening: &str, word: &Word, language: Language, runner: &'static str) -> Vec<Pasted> {
+    // The variables take the place of the values as holes.
+    let mut code = opening.as_bytes().to_vec();
+    let mut copied = 0;
+    for (at, _) in &word.variables {
+        code.extend(word.text[copied..*at].iter().filter(|byte| **byte != HOLE_BYTE));
+        code.push(HOLE_BYTE);
+        copied = *at;
+    }
+
+    let code = String::from_utf8_lossy(&code);
+    let quoted = word.variables.iter().zip(code::quotes(&code));
+    quoted.map(|((_, name), quote)| Pasted { name: name.clone(), quote, language, runner }).collect()
+}
+
+fn check_commands(draft: &mut Draft<'_>, pasted: &mut Vec<Pasted>, commands: &[Command]) {
     // For each command, the syntax in which a later one of its pipeline reads its output.
     let mut readers: Vec<Option<Syntax>> = vec![None; commands.len()];
     // The compound commands around the current one whose output is code, each with the position of its first command.
@@ -22,12 +92,12 @@ pub(super) fn check(draft: &mut Draft<'_>, commands: &[Command]) {
         let words = words_of(draft, command);
         let usage = usage::analyze(&words, 0);
         for (word, syntax) in command.words.iter().zip(&usage.words) {
-            check_word(draft, word, *syntax);
+            check_word(draft, pasted, word, *syntax);
         }
         for (script, syntax) in usage.scripts.iter().filter(|(script, _)| words[*script] == PIPE_NAME) {
-            check_word(draft, &command.words[*script], *syntax);
+            check_word(draft, pasted, &command.words[*script], *syntax);
         }
-        check_builtin(draft, command, &words);
+        check_builtin(draft, pasted, command, &words);
 
         let operands = usage.operands.iter().filter_map(|operand| command.words.get(*operand));
         for operand in operands.filter(|word| word.text.starts_with(&[HOLE_BYTE])) {
@@ -44,12 +114,12 @@ pub(super) fn check(draft: &mut Draft<'_>, commands: &[Command]) {
         if let Some(syntax) = reader
             && matches!(words.first().map(String::as_str), Some("echo" | "printf"))
         {
-            command.words.iter().for_each(|word| check_word(draft, word, syntax));
+            command.words.iter().for_each(|word| check_word(draft, pasted, word, syntax));
         }
 
         let input = usage.input.or(reader);
         if let Some(syntax) = input {
-            command.inputs.iter().for_each(|word| check_word(draft, word, syntax));
+            command.inputs.iter().for_each(|word| check_word(draft, pasted, word, syntax));
         }
         if let Some(before) = command.piped_from {
             readers[before] = input;
@@ -90,13 +160,14 @@ fn as_code(syntax: Syntax) -> Option<(Language, &'static str)> {
         Syntax::Shell { .. } => Some((Language::Shell, "the nested shell")),
         Syntax::Words { runner } => Some((Language::Shell, runner)),
         Syntax::Code { language, runner } => Some((language, runner)),
-        Syntax::Sql(_) => Some((Language::Other, "the database")),
+        Syntax::Sql(_) => Some((Language::Sql, "the database")),
         _ => None,
     }
 }
 
-fn check_word(draft: &mut Draft<'_>, word: &Word, syntax: Syntax) {
+fn check_word(draft: &mut Draft<'_>, pasted: &mut Vec<Pasted>, word: &Word, syntax: Syntax) {
     let Some((language, runner)) = as_code(syntax) else { return };
+    pasted.extend(variables_in("", word, language, runner));
 
     // A hole inside an expansion is not in the word's text, and nothing is known about the quotes around it.
     let all = draft.holes_in(&word.span);
@@ -109,7 +180,7 @@ fn check_word(draft: &mut Draft<'_>, word: &Word, syntax: Syntax) {
     code::check_holes(&bare, expanded.into_iter().map(|(_, hole)| hole), Language::Shell, runner);
 }
 
-fn check_builtin(draft: &mut Draft<'_>, command: &Command, words: &[String]) {
+fn check_builtin(draft: &mut Draft<'_>, pasted: &mut Vec<Pasted>, command: &Command, words: &[String]) {
     let start = words.iter().take_while(|word| matches!(word.as_str(), "command" | "builtin" | "-p")).count();
     let program = words.get(start).map_or("", String::as_str);
     let declares = DECLARATIONS.contains(&program);
@@ -124,10 +195,12 @@ fn check_builtin(draft: &mut Draft<'_>, command: &Command, words: &[String]) {
         let is_argument = position > start;
 
         match program {
-            "eval" if is_argument => check_word(draft, word, Syntax::Words { runner: "`eval`" }),
-            "trap" if is_argument => check_word(draft, word, Syntax::Words { runner: "`trap`" }),
-            "alias" if is_argument => check_word(draft, word, Syntax::Words { runner: "`alias`" }),
-            _ if declares_code => check_word(draft, word, Syntax::Words { runner: "the declaration" }),
+            "eval" if is_argument => check_word(draft, pasted, word, Syntax::Words { runner: "`eval`" }),
+            "trap" if is_argument => check_word(draft, pasted, word, Syntax::Words { runner: "`trap`" }),
+            "alias" if is_argument => check_word(draft, pasted, word, Syntax::Words { runner: "`alias`" }),
+            _ if declares_code => {
+                check_word(draft, pasted, word, Syntax::Words { runner: "the declaration" })
+            }
             _ => {}
         }
 

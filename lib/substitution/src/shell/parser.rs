@@ -1,6 +1,7 @@
 //! Reads as much of a script as decides how each hole is quoted, and which simple commands there are. It accepts any text,
 //! and leaves syntax errors to the shell.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use crate::draft::HOLE_BYTE;
@@ -47,13 +48,15 @@ pub(super) struct Place {
     pub(super) starts_command: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct Word {
     pub(super) span: Range<usize>,
     /// The word without its quotes and expansions, and with a hole for each of `holes`.
     pub(super) text: Vec<u8>,
     /// The positions among all holes of those that are not inside an expansion.
     pub(super) holes: Vec<usize>,
+    /// The shell variables that it expands as they are, each with its offset in `text`.
+    pub(super) variables: Vec<(usize, String)>,
 }
 
 #[derive(Debug, Default)]
@@ -92,6 +95,10 @@ pub(super) struct Script {
     pub(super) places: Vec<Place>,
     pub(super) commands: Vec<Command>,
     pub(super) quoted_heredocs: Vec<Heredoc>,
+    /// The words that assign to each shell variable.
+    pub(super) assignments: BTreeMap<String, Vec<Word>>,
+    /// The shell variables that arithmetic evaluates.
+    pub(super) operands: BTreeSet<String>,
 }
 
 struct Parser<'a> {
@@ -155,6 +162,10 @@ pub(super) fn parse(text: &str, start: usize) -> Script {
 
 fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
+}
+
+fn leading_name(text: &[u8]) -> String {
+    text.iter().take_while(|byte| is_name_byte(**byte)).map(|byte| char::from(*byte)).collect()
 }
 
 /// Returns true for a word such as `NAME=...`, `NAME+=...`, `NAME[...]=...` or an array's `[...]=...`.
@@ -318,6 +329,10 @@ impl Parser<'_> {
             }
         }
 
+        if assigns {
+            self.script.assignments.entry(leading_name(source)).or_default().push(word.clone());
+        }
+
         match source {
             b"]]" => list.is_in_test = false,
             // What follows the name is the function's body.
@@ -347,7 +362,7 @@ impl Parser<'_> {
         let start = self.at;
         if self.skip("<(") || self.skip(">(") {
             self.nested(false, |parser| parser.commands(true));
-            let word = Word { span: start..self.at, text: PIPE_NAME.into(), holes: Vec::new() };
+            let word = Word { span: start..self.at, text: PIPE_NAME.into(), ..Word::default() };
             return self.script.commands[command].words.push(word);
         }
 
@@ -444,7 +459,7 @@ impl Parser<'_> {
             self.single_quoted(word, Quoting::Single);
         } else if self.skip("$'") {
             self.single_quoted(word, Quoting::AnsiC);
-        } else if !self.expansion(false) {
+        } else if !self.expansion(word, false) {
             self.take(word, Quoting::None, false);
         }
     }
@@ -465,14 +480,27 @@ impl Parser<'_> {
             if is_escaped && self.peek().is_some_and(|byte| !b"$`\"\\\n".contains(&byte)) {
                 word.text.push(b'\\');
             }
-            if is_escaped || !self.expansion(true) {
+            if is_escaped || !self.expansion(word, true) {
                 self.take(word, quoting, is_escaped);
             }
         }
     }
 
+    /// Returns the name in `$name` or `${name}`, if that starts here.
+    fn variable(&self) -> Option<String> {
+        let rest = self.text[self.at..].strip_prefix(b"$")?;
+        let Some(braced) = rest.strip_prefix(b"{") else {
+            return Some(leading_name(rest)).filter(|name| !name.is_empty());
+        };
+
+        let name = leading_name(braced);
+        braced[name.len()..].starts_with(b"}").then_some(name)
+    }
+
     /// Reads an expansion with brackets, if one starts here.
-    fn expansion(&mut self, is_quoted: bool) -> bool {
+    fn expansion(&mut self, word: &mut Word, is_quoted: bool) -> bool {
+        word.variables.extend(self.variable().map(|name| (word.text.len(), name)));
+
         if self.skip("$((") {
             self.nested(false, |parser| parser.arithmetic(b'(', b')', 2));
         } else if self.skip("$[") {
@@ -498,11 +526,15 @@ impl Parser<'_> {
         while open_count > 0
             && let Some(byte) = self.peek()
         {
-            if !self.expansion(true) {
+            if !self.expansion(&mut ignored, true) {
                 open_count = open_count + usize::from(byte == open) - usize::from(byte == close);
                 self.take(&mut ignored, Quoting::Arithmetic, false);
             }
         }
+
+        let names = ignored.text.split(|byte| !is_name_byte(*byte)).filter(|name| !name.is_empty());
+        self.script.operands.extend(names.map(leading_name));
+        self.script.operands.extend(ignored.variables.into_iter().map(|(_, name)| name));
     }
 
     /// Reads the rest of `${name}`, `${name[subscript]}`, `${name:offset}` or `${name:-word}`.

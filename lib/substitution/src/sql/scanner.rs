@@ -3,6 +3,24 @@
 use super::Dialect;
 use crate::draft::HOLE;
 
+/// The words that text follows, apart from the signs of comparisons. Those of OData are words too.
+const BEFORE_TEXT: [&str; 14] = [
+    "between",
+    "like",
+    "ilike",
+    "regexp",
+    "contains",
+    "date",
+    "timestamp",
+    "interval",
+    "eq",
+    "ne",
+    "lt",
+    "le",
+    "gt",
+    "ge",
+];
+
 pub(super) enum Place {
     /// In a string or a name, in which the closing quote is escaped by doubling it.
     Quoted {
@@ -36,8 +54,10 @@ pub(super) struct Surroundings {
     pub(super) is_part_of_name: bool,
     /// Stands where a table or a column to sort by does.
     pub(super) expects_name: bool,
-    /// Is the left side of a comparison.
-    pub(super) is_compared: bool,
+    /// Stands where text is far more usual than a column: on the right side of a comparison, or in the list of `IN`.
+    pub(super) expects_text: bool,
+    /// Is a result of the query, or an argument of a function that is one.
+    pub(super) is_selected: bool,
     pub(super) is_in_parentheses: bool,
 }
 
@@ -52,6 +72,14 @@ pub(super) enum Clause {
     Other,
 }
 
+struct Parenthesis {
+    /// The clause around it.
+    clause: Clause,
+    /// It follows `IN` or `VALUES`.
+    is_list: bool,
+    is_selected: bool,
+}
+
 struct Scanner<'a> {
     rest: &'a str,
     dialect: Dialect,
@@ -60,8 +88,12 @@ struct Scanner<'a> {
     /// Nothing separates `previous` from `rest`.
     is_attached: bool,
     clause: Clause,
-    /// The clause around each open parenthesis.
-    outer: Vec<Clause>,
+    /// The open parentheses.
+    outer: Vec<Parenthesis>,
+    /// The next `AND` is that of `BETWEEN`.
+    is_in_range: bool,
+    /// `previous` is the `AND` of `BETWEEN`.
+    ends_range: bool,
 }
 
 /// Returns the place of each hole.
@@ -74,6 +106,8 @@ pub(super) fn places(query: &str, dialect: Dialect) -> Vec<Place> {
         is_attached: false,
         clause: Clause::Other,
         outer: Vec::new(),
+        is_in_range: false,
+        ends_range: false,
     };
     while let Some(first) = scanner.rest.chars().next() {
         scanner.token(first);
@@ -123,6 +157,8 @@ impl<'a> Scanner<'a> {
         };
 
         self.update_clause(&token);
+        self.ends_range = self.is_in_range && token == "and";
+        self.is_in_range = token == "between" || (self.is_in_range && !self.ends_range);
         self.previous = token;
         self.is_attached = true;
     }
@@ -135,11 +171,16 @@ impl<'a> Scanner<'a> {
         self.clause = match token {
             _ if self.previous == "." => self.clause,
             "(" => {
-                self.outer.push(self.clause);
+                let is_list = matches!(self.previous.as_str(), "in" | "values");
+                self.outer.push(Parenthesis {
+                    clause: self.clause,
+                    is_list,
+                    is_selected: self.is_selected(),
+                });
                 // The arguments of `extract(day FROM ...)` are no clause, but a list after `IN` is still a condition.
                 if self.clause == Clause::Condition { Clause::Condition } else { Clause::Other }
             }
-            ")" => self.outer.pop().unwrap_or(Clause::Other),
+            ")" => self.outer.pop().map_or(Clause::Other, |outer| outer.clause),
             "select" => Clause::Select,
             "from" if self.clause == Clause::Select && self.previous != "distinct" => Clause::From,
             "join" | "table" => Clause::From,
@@ -148,6 +189,20 @@ impl<'a> Scanner<'a> {
             "limit" | "offset" | "fetch" | ";" => Clause::Other,
             _ => self.clause,
         };
+    }
+
+    fn is_selected(&self) -> bool {
+        let is_argument =
+            self.clause == Clause::Other && self.outer.last().is_some_and(|outer| outer.is_selected);
+        self.clause == Clause::Select || is_argument
+    }
+
+    fn expects_text(&self) -> bool {
+        let is_item = matches!(self.previous.as_str(), "(" | ",")
+            && self.outer.last().is_some_and(|outer| outer.is_list);
+        let follows_operator =
+            self.previous.ends_with(['=', '<', '>']) || BEFORE_TEXT.contains(&self.previous.as_str());
+        is_item || follows_operator || self.ends_range
     }
 
     fn hole(&mut self) {
@@ -168,7 +223,8 @@ impl<'a> Scanner<'a> {
             is_part_of_name: (self.is_attached && self.previous.ends_with(touches))
                 || self.rest.starts_with(touches),
             expects_name: is_list_item || starts_clause,
-            is_compared: after.starts_with(['=', '<', '>', '!']) && !self.previous.ends_with(['=', '<', '>']),
+            expects_text: self.expects_text(),
+            is_selected: self.is_selected(),
             is_in_parentheses: !self.outer.is_empty(),
         }));
     }

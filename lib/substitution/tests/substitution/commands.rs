@@ -110,11 +110,44 @@ fn code_within_a_script_takes_only_plain_values() {
         "{ echo begin; echo \"select '§';\"; } | psql",
         "sqlite3 -csv db \"select '§'\"",
         "sqlite3 db 'select 1' \"select '§'\"",
+        "Q=\"select '§'\"; psql -c \"$Q\"",
+        "V=§; export Q=\"select '${V}'\"; psql <<E\n$Q\nE",
+        "Q=$(cat <<E\nselect '§'\nE\n); psql -c \"$Q\"",
+        "CMD=\"echo §\"; eval \"$CMD\"",
+        "CMD=\"echo §\"; sh -c \"$CMD\"",
     ] {
         assert!(render(SHELL, template, &[text("eu_1")]).is_ok(), "{template}");
         let result = render(SHELL, template, &[text(AWKWARD)]);
         assert!(matches!(result, Err(Error { problem: Problem::Code(_), .. })), "{template}: {result:?}");
     }
+}
+
+#[test]
+fn a_shell_variable_is_code_only_where_it_is_pasted_into_code() {
+    for template in [
+        "V=§; psql -v v=\"$V\" -f q.sql",
+        "export V=§; sh -c 'echo \"$V\"'",
+        "N=$(grep -c \"§\" file); psql -c \"select $N\"",
+    ] {
+        assert!(render(SHELL, template, &[text(AWKWARD)]).is_ok(), "{template}");
+    }
+    assert!(render(SHELL, "V=§; psql -c \"select '$V'\"", &[text("Acme (EU)")]).is_ok());
+    assert_refused(
+        SHELL,
+        &[["V=§; psql -c \"select $V\"", "1 or true"], ["n=§; echo $((n + 1))", "a[$(id)]"]],
+    );
+}
+
+#[test]
+fn code_takes_what_cannot_end_its_string_or_start_a_comment() {
+    for [template, value] in [
+        ["python3 -c \"print('§')\"", "https://x.example/a(1)?b=1&c=2"],
+        ["psql -c \"select '§'::jsonb\"", "{\"a\": 1}"],
+        ["psql -c \"select 1 where 1 in (§)\"", "1,2"],
+    ] {
+        assert!(render(SHELL, template, &[text(value)]).is_ok(), "{template}");
+    }
+    assert_refused(SHELL, &[["psql -c \"select 5-§ where false\"", "-3"]]);
 }
 
 #[test]

@@ -60,6 +60,25 @@ fn a_plain_identifier_may_be_a_name_or_a_part_of_one() {
         ],
     );
     assert_refused(POSTGRES, &[["select * from orders_§", "a, secrets"], ["select 1 where § = 1", "a"]]);
+    assert_refused(
+        POSTGRES,
+        &[
+            ["select id, § from t", "amount"],
+            ["select § from t", "id,name"],
+            ["select § from t", "*"],
+            ["select count(distinct §) from t", "amount"],
+            ["select 1 where true and § is null", "amount"],
+            ["select 1 where lower(§) = 'a'", "name"],
+        ],
+    );
+    assert_results(
+        POSTGRES,
+        &[
+            ["select a = § from t", "b", "select a = 'b' from t"],
+            ["select 1 where a in (1, §)", "b", "select 1 where a in (1, 'b')"],
+            ["select 1 where a between 'a' and §", "b", "select 1 where a between 'a' and 'b'"],
+        ],
+    );
 }
 
 #[test]
@@ -70,7 +89,7 @@ fn each_dialect_has_its_own_strings() {
         Syntax::Sql(Dialect::Mysql),
         &[["# it's\nselect 'a\\'§', `§`", "\\'`", "# it's\nselect 'a\\'\\\\''`', `\\'```"]],
     );
-    assert_results(Syntax::Sql(Dialect::SqlServer), &[["select [§], §", "]'", "select []]'], N']'''"]]);
+    assert_results(Syntax::Sql(Dialect::SqlServer), &[["select [§] = §", "]'", "select []]'] = N']'''"]]);
     assert_refused(Syntax::Sql(Dialect::Oracle), &[["select q'[§]' from dual", "]'"]]);
     assert_results(Syntax::Sql(Dialect::OData), &[["Name eq '§'", "O'Brien", "Name eq 'O''Brien'"]]);
 }

@@ -9,7 +9,7 @@ use berth_types::job_spec::{
 };
 
 /// A value that no syntax takes for one piece of text, unless it is quoted.
-const AWKWARD_VALUE: &str = "[a: b], \"c\" *";
+const AWKWARD_VALUE: &str = "[a: b], \"c\" *?";
 
 /// Returns the syntax of each of the task's files, or nothing if none of them has a variable in its text.
 pub(super) fn of_files(task: &TaskSpec) -> Vec<Syntax> {
@@ -121,6 +121,11 @@ pub fn has_unquoted_values(job: &JobSpec) -> bool {
 fn escaped_templates(task: &TaskSpec) -> Vec<(&Template, Syntax)> {
     let files = task.files.iter().zip(of_files(task));
     let mut templates = Vec::from_iter(files.filter_map(|(file, syntax)| Some((text_of(file)?, syntax))));
+    for file in &task.files {
+        if let FileContent::Download { url, .. } = &file.content {
+            templates.push((url, Syntax::Url));
+        }
+    }
 
     match &task.program {
         ProgramSpec::Exec { command } | ProgramSpec::Container { command, .. } => {
@@ -136,16 +141,21 @@ fn escaped_templates(task: &TaskSpec) -> Vec<(&Template, Syntax)> {
         }
         ProgramSpec::Transfer(transfer) => {
             templates.extend([(&transfer.from, Syntax::Location), (&transfer.to, Syntax::Location)]);
+            let lookups = transfer.options.get("rows").and_then(|rows| rows.get("lookup")?.as_list());
+            let sources =
+                lookups.unwrap_or_default().iter().filter_map(|lookup| lookup.get("from")?.as_text());
+            templates.extend(sources.map(|source| (source, Syntax::Location)));
             templates.extend(transfer.query().map(|query| (query, of_query(transfer, query))));
         }
         ProgramSpec::Wait(wait) => {
             templates.extend(wait.conditions.iter().map(|it| (&it.subject, of_condition(it.kind))));
         }
-        ProgramSpec::Python { .. }
-        | ProgramSpec::Remote(_)
-        | ProgramSpec::Sql(_)
-        | ProgramSpec::Fake(_)
-        | ProgramSpec::Control(_) => {}
+        ProgramSpec::Remote(remote) => {
+            let texts = remote.settings.iter().filter_map(|(name, value)| Some((name, value.as_text()?)));
+            templates.extend(texts.map(|(name, text)| (text, of_remote_setting(remote, name, text))));
+        }
+        ProgramSpec::Python { .. } | ProgramSpec::Sql(_) | ProgramSpec::Fake(_) | ProgramSpec::Control(_) => {
+        }
     }
     templates
 }
