@@ -7,7 +7,7 @@
 
 static int delayed(long call, int fd) {
     const char *path = getenv("SLOW_FSYNC_SWITCH");
-    if (path != NULL && access(path, F_OK) == 0) {
+    if (path != nullptr && access(path, F_OK) == 0) {
         struct timespec left = {.tv_sec = DELAY_MS / 1000, .tv_nsec = DELAY_MS % 1000 * 1000000L};
         while (nanosleep(&left, &left) != 0) {
         }

@@ -24,7 +24,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define NONE -1
+constexpr int NONE = -1;
 
 #ifndef SECCOMP_IOCTL_NOTIF_SET_FLAGS
 #define SECCOMP_IOCTL_NOTIF_SET_FLAGS SECCOMP_IOW(4, __u64)
@@ -90,9 +90,9 @@ static const struct call CALLS[] = {
     {SYS_mount_setattr, "mount", 0, 1, NONE},
     {SYS_pivot_root, "mount", NONE, 0, NONE},
 };
-#define CALL_COUNT (sizeof CALLS / sizeof CALLS[0])
+constexpr size_t CALL_COUNT = sizeof CALLS / sizeof CALLS[0];
 
-static void die(const char *what) {
+[[noreturn]] static void die(const char *what) {
     perror(what);
     _exit(2);
 }
@@ -105,11 +105,11 @@ static void read_proc_link(int thread, const char *name, char target[PATH_MAX]) 
     target[length < 0 ? 0 : length] = '\0';
 }
 
-static int is_berth(int thread) {
+static bool is_berth(int thread) {
     char program[PATH_MAX];
     read_proc_link(thread, "exe", program);
     const char *name = strrchr(program, '/');
-    return name != NULL && strstr(name, "berth") != NULL;
+    return name != nullptr && strstr(name, "berth") != nullptr;
 }
 
 /* Asks the test about a call, and returns the errno with which it must fail, or 0. */
@@ -117,7 +117,7 @@ static int ask(int test, int agent, const char *wanted, const struct seccomp_not
     const struct call *call = CALLS;
     while (call->number != request->data.nr) call++;
     const __u64 *arguments = request->data.args;
-    int creates = call->flags_argument != NONE && (arguments[call->flags_argument] & O_CREAT);
+    bool creates = call->flags_argument != NONE && (arguments[call->flags_argument] & O_CREAT);
     const char *kind = creates ? "create" : call->name;
     if (wanted[0] != '\0' && strcmp(wanted, kind) != 0) return 0;
     if (!is_berth(request->pid)) return 0;
@@ -158,7 +158,7 @@ static void monitor(int listener, int agent) {
     if (connect(test, (struct sockaddr *)&address, sizeof address) != 0) die("cannot connect to the test");
     signal(SIGPIPE, SIG_IGN);
 
-    const char *wanted = mmap(NULL, 1, PROT_READ, MAP_SHARED, open(getenv("TRAP_CALL"), O_RDONLY), 0);
+    const char *wanted = mmap(nullptr, 1, PROT_READ, MAP_SHARED, open(getenv("TRAP_CALL"), O_RDONLY), 0);
     if (wanted == MAP_FAILED) die("cannot map $TRAP_CALL");
 
     /* Since Linux 6.6, this switches between a caller and the monitor without going through the run queue. */
@@ -166,7 +166,7 @@ static void monitor(int listener, int agent) {
 
     struct pollfd ready = {.fd = listener, .events = POLLIN};
     while (poll(&ready, 1, -1) > 0 && !(ready.revents & POLLHUP)) {
-        struct seccomp_notif request = {0};
+        struct seccomp_notif request = {};
         if (ioctl(listener, SECCOMP_IOCTL_NOTIF_RECV, &request) != 0) continue;
 
         int error = ask(test, agent, wanted, &request);
@@ -177,9 +177,10 @@ static void monitor(int listener, int agent) {
 }
 
 /* Installs the filter, and returns the descriptor on which the suspended calls arrive. */
-static int install_filter(void) {
+static int install_filter() {
     /* A shell reads its standard input byte by byte, so those reads pass. */
-    enum { PREFIX = 5, LENGTH = PREFIX + CALL_COUNT + 2 };
+    constexpr size_t PREFIX = 5;
+    constexpr size_t LENGTH = PREFIX + CALL_COUNT + 2;
     struct sock_filter filter[LENGTH] = {
         BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
         BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_read, 0, 2),
@@ -201,8 +202,7 @@ static int install_filter(void) {
     return listener;
 }
 
-int main(int count, char **arguments) {
-    (void)count;
+int main(int, char **arguments) {
     int agent = getpid();
     int pair[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair) != 0) die("cannot create sockets");
@@ -220,7 +220,7 @@ int main(int count, char **arguments) {
         monitor(listener, agent);
         _exit(0);
     }
-    wait(NULL);
+    wait(nullptr);
     close(pair[1]);
 
     /* The monitor closes its socket once it has copied the listener, which `exec` then closes here. */

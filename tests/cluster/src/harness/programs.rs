@@ -48,12 +48,13 @@ pub(crate) fn install(name: &str, dir: &Path) -> Result<PathBuf> {
     Ok(dir.join(name))
 }
 
-/// Compiles a C program or library to `target`.
+/// Compiles a C23 program or library to `target`.
 pub(crate) fn compile_c(source: &str, flags: &[&str], target: &Path) -> Result<()> {
     let file = target.with_extension("c");
     fs::write(&file, source)?;
-    let output =
-        Command::new("cc").args(flags).arg("-o").arg(target).arg(file).output().context("cannot run cc")?;
+    let mut cc = Command::new("cc");
+    cc.arg("-std=gnu23").args(flags).arg("-o").arg(target).arg(file);
+    let output = cc.output().context("cannot run cc")?;
     ensure!(output.status.success(), "cc failed: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

@@ -22,7 +22,9 @@
 #include <unistd.h>
 
 // Both ports serve HTTP. Health checks use only the first, so every connection to the second is an event.
-enum { HTTP_PORT = 8080, RECORDED_PORT = 9000, LEAK_BYTES = 128 << 10 };
+constexpr int HTTP_PORT = 8080;
+constexpr int RECORDED_PORT = 9000;
+constexpr size_t LEAK_BYTES = 128 << 10;
 
 static char identity[256];
 static const char *version;
@@ -41,7 +43,7 @@ static void stop(int signal) {
 
 static void spawn(void *(*function)(void *), intptr_t argument) {
     pthread_t thread;
-    if (pthread_create(&thread, NULL, function, (void *)argument)) abort();
+    if (pthread_create(&thread, nullptr, function, (void *)argument)) abort();
     pthread_detach(thread);
 }
 
@@ -49,8 +51,8 @@ static void spawn(void *(*function)(void *), intptr_t argument) {
 static int handle(const char *request) {
     if (strstr(request, " /healthz ")) return is_sick || !strcmp(version, "unready") || !access("sick", F_OK) ? 503 : 200;
     if (strstr(request, " /crash ")) stop(SIGABRT);
-    if (strstr(request, " /hang ")) is_hung = 1;
-    if (strstr(request, " /sicken ")) is_sick = 1;
+    if (strstr(request, " /hang ")) is_hung = true;
+    if (strstr(request, " /sicken ")) is_sick = true;
     if (strstr(request, " /probe ")) record("probe");
     if (strstr(request, " /slow ")) sleep(1);
     if (strstr(request, " /long ")) {
@@ -65,18 +67,18 @@ static void *serve(void *argument) {
     int connection = (intptr_t)argument;
     FILE *input = fdopen(connection, "r");
     char request[1024], header[1024];
-    for (int keep_alive = 1; keep_alive && fgets(request, sizeof request, input);) {
+    for (bool keep_alive = true; keep_alive && fgets(request, sizeof request, input);) {
         int length = 0;
         while (fgets(header, sizeof header, input) && header[0] != '\r') {
             if (!strncasecmp(header, "content-length:", 15)) length = atoi(header + 15);
-            if (!strncasecmp(header, "connection: close", 17)) keep_alive = 0;
+            if (!strncasecmp(header, "connection: close", 17)) keep_alive = false;
         }
         while (length-- > 0) fgetc(input);
         dprintf(connection, "HTTP/1.1 %d \r\nContent-Length: %zu\r\n\r\nresponse%s", handle(request),
                 strlen("response") + strlen(identity), identity);
     }
     fclose(input);
-    return NULL;
+    return nullptr;
 }
 
 static void *listen_on(void *argument) {
@@ -85,7 +87,7 @@ static void *listen_on(void *argument) {
     setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
     if (bind(listener, &address, sizeof address) || listen(listener, SOMAXCONN)) abort();
     for (;;) {
-        int connection = accept(listener, NULL, NULL);
+        int connection = accept(listener, nullptr, nullptr);
         if (connection < 0) continue;
         if (port == RECORDED_PORT) record("connection");
         spawn(serve, connection);

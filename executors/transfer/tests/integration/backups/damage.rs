@@ -162,7 +162,7 @@ fn bad_sector_fails_only_its_own_files_and_is_replaced_by_reading_back() -> Resu
     let workspace = source("seq 60000 > a; echo 2 > b")?;
     workspace.run(BACKUP)?.expect(exit::OK, "")?;
     workspace.write("sector.c", BAD_SECTOR)?;
-    workspace.sh(&format!("cc -shared -fPIC -o sector.so sector.c; chmod +t {OBJECT_OF_A}"))?;
+    workspace.sh(&format!("cc -std=gnu23 -shared -fPIC -o sector.so sector.c; chmod +t {OBJECT_OF_A}"))?;
     let run = |spec: &str| Run::of(workspace.command(spec)?.env("LD_PRELOAD", workspace.path("sector.so")));
 
     run(RESTORE)?.expect(exit::REJECTED, "cannot restore a: ")?;
