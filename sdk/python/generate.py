@@ -1,5 +1,6 @@
 """Build hook that generates the `berth.v1` package from `api.binpb`, the compiled `.proto` files."""
 
+import re
 import shutil
 from pathlib import Path
 
@@ -18,8 +19,22 @@ class Generate(BuildHookInterface):
         options = [f"--descriptor_set_in={api}", f"--python_out={source}", f"--pyi_out={source}"]
         if protoc.main(["protoc", *options, *names]):
             raise RuntimeError(f"cannot generate code from {api}")
+        for module in source.glob("berth/v1/*_pb2.py"):
+            module.write_text(without_version_check(module.read_text()))
         (source / "berth/v1/__init__.py").write_text('"""Generated API messages."""\n')
         (source / "berth/v1/stubs.py").write_text("\n".join(stub_lines(public_files)) + "\n")
+
+
+def without_version_check(code):
+    """Removes the demand for a protobuf runtime as new as the compiler, which dbt does not allow.
+
+    What remains is a serialized descriptor, and the calls that have built its classes since protobuf 3.20.
+    """
+    check = r"^_runtime_version\.ValidateProtobufRuntimeVersion\(.*?^\)\n"
+    code, count = re.subn(check, "", code, flags=re.MULTILINE | re.DOTALL)
+    if count != 1:
+        raise RuntimeError("cannot find the version check in the generated code")
+    return code
 
 
 def stub_lines(files):
