@@ -266,7 +266,7 @@ jobs:
           name: release
       # The SDK's wheel comes last. If it were alone on the index, installers would choose it and get no programs.
       - run: |
-          pipx install uv==0.13.15
+          pipx install uv==0.14.1
           uv publish --trusted-publishing always ./*-manylinux*.whl ./*-macosx*.whl
           uv publish --trusted-publishing always ./*-any.whl
 

@@ -5,6 +5,7 @@
 
 mod docker;
 mod image;
+mod java;
 mod nginx;
 mod packages;
 mod remote;
@@ -111,7 +112,7 @@ impl fmt::Display for BuildFailed {
 }
 
 /// The release of uv that the tests use, and that the agent's image contains.
-pub(crate) const UV: &str = "uv==0.13.15";
+pub(crate) const UV: &str = "uv==0.14.1";
 
 pub(crate) const STORES: &[Prerequisite] =
     &[Postgres, MariaDb, Azurite, SeaweedFs, FakeGcs, Rclone, Sshd, StoreTools, BackupPython];
@@ -137,6 +138,11 @@ impl Environment {
     /// Returns [`Missing`] if it is absent and cannot be installed with the current permissions.
     pub(crate) fn provide(&mut self, prerequisite: Prerequisite) -> Result<()> {
         let host = &self.host;
+
+        let is_provided = |name| self.variables.iter().any(|(variable, _)| *variable == name);
+        if java::NEED_17.contains(&prerequisite) && !is_provided(java::VARIABLE_17) {
+            self.variables.push((java::VARIABLE_17, java::home_of_17(host)?.into()));
+        }
 
         // Tests find most prerequisites through an environment variable. Those that need none return early.
         let (variable, path) = match prerequisite {
@@ -230,7 +236,7 @@ impl Environment {
             Patroni => ("BERTH_TEST_PATRONI", patroni(host)?),
             Grpcurl => ("BERTH_TEST_GRPCURL", packages::conda(host, &["grpcurl=1.9.3"])?.join("bin/grpcurl")),
             NewestPython => {
-                ("BERTH_TEST_NEWEST_PYTHON", packages::conda(host, &["python=3.14"])?.join("bin/python"))
+                ("BERTH_TEST_NEWEST_PYTHON", packages::conda(host, &["python=3.15"])?.join("bin/python"))
             }
             OldestPython => {
                 let dir = packages::conda_named("oldest-python", &["python=3.9"])?;
@@ -328,7 +334,7 @@ impl Environment {
 
 /// Installs the OpenID Connect provider that the tests sign in to, and returns the directory with its `node_modules`.
 fn oidc_provider(host: &Host) -> Result<PathBuf> {
-    const PACKAGE: &str = "oidc-provider@9.16.1";
+    const PACKAGE: &str = "oidc-provider@9.17.0";
     host.require(&[("npm", "npm"), ("openssl", "openssl")])?;
 
     packages::cached("oidc-provider", PACKAGE, |dir| {

@@ -7,6 +7,7 @@ timeout: 30m
 defaults:
   env:
     SPARK_HOME: /opt/spark
+    JAVA_HOME: /opt/java-17
     # Small heaps and a fast start.
     SPARK_DAEMON_MEMORY: 128m
     JAVA_TOOL_OPTIONS: -XX:TieredStopAtLevel=1 -XX:+UseSerialGC

@@ -43,8 +43,8 @@ start_cassandra() {
     local files=$FIXTURES/connectors/cassandra jars=$BERTH_TEST_CASSANDRA
     sed "s/\$STORAGE_PORT/7000/; s/\$PORT/9042/; s/^rpc_address:.*/rpc_address: $HOST/; /^authenticator:/,\$d" \
         "$files/cassandra.yaml" >cassandra.yaml
-    java "@$files/jvm.options" -cp "$jars/*" "-javaagent:$jars/jamm-0.4.0.jar" "-Dcassandra.config=file://$PWD/cassandra.yaml" \
-        org.apache.cassandra.service.CassandraDaemon
+    "$BERTH_TEST_JAVA_17/bin/java" "@$files/jvm.options" -cp "$jars/*" "-javaagent:$jars/jamm-0.4.0.jar" \
+        "-Dcassandra.config=file://$PWD/cassandra.yaml" org.apache.cassandra.service.CassandraDaemon
 }
 
 start_solr() {

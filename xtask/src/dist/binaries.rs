@@ -31,7 +31,7 @@ const CRATES: [&[&str]; 3] = [
 const GLIBC_MINOR: u32 = 28;
 /// The crates whose manifests name only a license file, each with the SPDX identifier of that file.
 const LICENSE_FILES: [(&str, &str); 1] = [("webpki v0.22.4", "ISC")];
-const ZIG: [&str; 2] = ["cargo-zigbuild==0.24.1", "ziglang==0.17.1"];
+const ZIG: [&str; 2] = ["cargo-zigbuild==0.25.1", "ziglang==0.17.1"];
 
 /// Installs Zig and `cargo-zigbuild`, and returns their environment.
 pub(crate) fn install_zig() -> Result<Venv> {

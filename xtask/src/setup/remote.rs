@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
-use super::{Venv, packages};
+use super::{Venv, packages, system_python};
 use crate::host::Host;
 
 const LIVY: &[&str] = &["org.apache.livy:livy-server:0.7.1-incubating"];
@@ -25,13 +25,14 @@ pub(super) fn livy(host: &Host) -> Result<PathBuf> {
 
 /// Returns the directory with the JAR files of YARN and HDFS. The tests compile a launcher against them.
 pub(super) fn yarn(host: &Host) -> Result<PathBuf> {
-    host.require(&[("javac", "default-jdk-headless")])?;
     packages::maven(host, "yarn", YARN)
 }
 
 /// Returns a directory that can serve as `SPARK_HOME`.
 pub(super) fn spark(host: &Host) -> Result<PathBuf> {
     Venv::require(host)?;
+    // Spark 3.5 cannot serialize the functions of a current Python.
+    system_python(host)?;
     let dir = packages::cached("spark", SPARK, |dir| {
         Venv::named("spark")?.install(&["--no-deps", "--target", &dir.to_string_lossy(), SPARK])
     })?;

@@ -1,4 +1,4 @@
-//! Installs the distributions of Elasticsearch, OpenSearch and Solr. All run on the system's Java.
+//! Installs the distributions of Elasticsearch, OpenSearch and Solr.
 
 use std::path::{Path, PathBuf};
 
@@ -14,8 +14,7 @@ const OPENSEARCH: &str = "opensearch=2.19.1";
 const SOLR: &str = "org.apache.solr:solr-test-framework:9.10.0";
 
 /// What the tests need to start a server as another user, and to inspect it.
-const PROGRAMS: &[(&str, &str)] =
-    &[("java", "default-jre-headless"), ("setpriv", "util-linux"), ("curl", "curl")];
+const PROGRAMS: &[(&str, &str)] = &[("setpriv", "util-linux"), ("curl", "curl")];
 
 /// Returns the directory of the distribution that Elastic publishes for integration tests. It is the real
 /// server with few modules.

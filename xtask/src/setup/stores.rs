@@ -12,9 +12,9 @@ use crate::connect;
 use crate::host::Host;
 
 /// The Azure Storage emulator.
-const AZURITE: &str = "azurite@3.37.0";
-/// The oldest Node.js that it supports, which is newer than Debian's.
-const AZURITE_NODE: u32 = 22;
+const AZURITE: &str = "azurite@3.38.0";
+/// The Node.js that runs it. Debian's is too old.
+const AZURITE_NODE: u32 = 26;
 /// An S3-compatible object store.
 const SEAWEEDFS: &str = "seaweedfs=4.18";
 /// The Google Cloud Storage emulator, as a Go module.
@@ -28,9 +28,9 @@ const MYSQL: [&str; 2] = ["mysql-server=8.4", "mysql-client=8.4"];
 const KAFKA: &str = "org.apache.kafka:kafka_2.13:4.1.1";
 const CASSANDRA: &str = "org.apache.cassandra:cassandra-all:5.0.5";
 /// The independent clients with which tests inspect the stores of connectors, and a parser of SQL.
-const CONNECTOR_CLIENTS: [&str; 4] = ["cqlsh>=6.2,<7", "pymongo>=4.10,<5", "pyarrow>=21", "sqlfluff>=4.5,<5"];
+const CONNECTOR_CLIENTS: [&str; 4] = ["cqlsh~=6.2.2", "pymongo~=4.21", "pyarrow>=27", "sqlfluff~=4.6"];
 /// The libraries with which a test restores backups without Berth.
-const BACKUP_LIBRARIES: [&str; 2] = ["cryptography>=42", "zstandard>=0.22"];
+const BACKUP_LIBRARIES: [&str; 2] = ["cryptography>=51", "zstandard>=0.26"];
 
 pub(super) fn sshd(host: &Host) -> Result<PathBuf> {
     host.require(&[("sshd", "openssh-server")])?;
@@ -96,8 +96,7 @@ pub(super) fn kafka(host: &Host) -> Result<PathBuf> {
 /// Returns a Python interpreter that has the clients.
 pub(super) fn connector_clients(host: &Host) -> Result<PathBuf> {
     host.require(&[("pgrep", "procps")])?;
-    Venv::require(host)?;
-    let venv = Venv::named("connectors")?;
+    let venv = Venv::with_previous_python("connectors")?;
     venv.install(&CONNECTOR_CLIENTS)?;
     Ok(venv.bin_dir().join("python"))
 }

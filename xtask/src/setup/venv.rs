@@ -1,23 +1,34 @@
 //! Python virtual environments under the target directory.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, bail};
 
-use crate::command::{command, quiet};
+use super::packages;
+use crate::command::{command, program, quiet};
 use crate::host::{Host, Missing};
 use crate::workspace;
+
+/// The Python for the environments whose libraries have no build for 3.15 yet: Airflow, and Cassandra's driver.
+const PREVIOUS_PYTHON: &str = include_str!("../../.python-version").trim_ascii();
 
 #[derive(Debug)]
 pub(crate) struct Venv(PathBuf);
 
 impl Venv {
     pub(crate) fn require(host: &Host) -> Result<()> {
-        match quiet(&mut command("python3", &["-c", "import ensurepip, tomllib"])) {
-            Ok(_) => Ok(()),
-            Err(_) => host.install("Python 3.11 or later with venv", &["python3", "python3-venv"]),
+        let check = |code| quiet(&mut command("python3", &["-c", code]));
+        if check("import sys; sys.exit(sys.version_info < (3, 15))").is_err() {
+            bail!(Missing {
+                what: "Python 3.15 or later".to_owned(),
+                remedy: "install it as the first `python3` in PATH".to_owned()
+            });
         }
+        if check("import ensurepip").is_err() {
+            host.install("Python's venv module", &["python3-venv"])?;
+        }
+        Ok(())
     }
 
     /// Fails unless pip can reach its package index.
@@ -34,9 +45,24 @@ impl Venv {
 
     /// Returns the named environment, creating it if necessary.
     pub(crate) fn named(name: &str) -> Result<Venv> {
+        Venv::with_python(name, Path::new("python3"))
+    }
+
+    /// Like [`Venv::named`], with [`PREVIOUS_PYTHON`].
+    pub(crate) fn with_previous_python(name: &str) -> Result<Venv> {
+        let prefix = packages::conda_named("previous-python", &[&format!("python={PREVIOUS_PYTHON}")])?;
+        Venv::with_python(name, &prefix.join("bin/python"))
+    }
+
+    fn with_python(name: &str, python: &Path) -> Result<Venv> {
         let venv = Venv(workspace::target().join("python").join(name));
-        if quiet(&mut venv.command("pip", &["--version"])).is_err() {
-            quiet(command("python3", &["-m", "venv", "--clear"]).arg(&venv.0))?;
+
+        // An environment from an earlier run may be incomplete, or belong to another interpreter.
+        let wanted = quiet(program(python).arg("--version"))?;
+        let found = quiet(&mut venv.command("python", &["--version"]));
+        let has_pip = quiet(&mut venv.command("pip", &["--version"])).is_ok();
+        if !has_pip || !found.is_ok_and(|found| found == wanted) {
+            quiet(program(python).args(["-m", "venv", "--clear"]).arg(&venv.0))?;
         }
         Ok(venv)
     }

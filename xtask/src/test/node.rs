@@ -8,7 +8,7 @@ use crate::command::{command, quiet, run};
 use crate::setup::Venv;
 use crate::workspace;
 
-const BROWSER_MODULES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.1"];
+const BROWSER_MODULES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.2"];
 const GRPC_PACKAGES: [&str; 2] = ["grpcio-tools==1.86.1", "grpcio-status==1.86.1"];
 
 /// Installs the modules that drive the browser.

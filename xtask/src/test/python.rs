@@ -27,11 +27,11 @@ pub(super) fn test_airflow() -> Result<()> {
 pub(crate) fn run_tools(group: &str, tools: &[&[&str]]) -> Result<()> {
     // Building the wheel regenerates source files that the tools of another step may be reading.
     let _lock = workspace::lock("python")?;
-    let venv = Venv::named(if group == "airflow" { group } else { "test" })?;
+    let venv = if group == "airflow" { Venv::with_previous_python(group)? } else { Venv::named("test")? };
     let wheel = build_wheel(&venv)?;
     let wheel = wheel.to_string_lossy();
-    // The SDK must install without a compiler. Dependency groups need pip 25.1.
-    venv.install(&["--only-binary", ":all:", &wheel, "pip>=25.1"])?;
+    // The SDK must install without a compiler.
+    venv.install(&["--only-binary", ":all:", &wheel])?;
     // Force reinstallation, because a wheel from an earlier run has the same version.
     venv.install(&["--force-reinstall", "--no-deps", &wheel])?;
     venv.install(&["--group", &format!("{PYTHON_SOURCE}/pyproject.toml:{group}")])?;

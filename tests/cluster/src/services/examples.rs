@@ -3,6 +3,7 @@
 //! `Load` sends requests in the background, and its `finish` fails if any of them did.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -139,10 +140,12 @@ fn elected_command_runs_on_one_instance_and_moves_in_a_restart() {
 #[test]
 fn opensearch_keeps_its_data_through_a_rolling_restart() {
     let Some(distribution) = require_variable("BERTH_TEST_OPENSEARCH") else { return };
+    let Some(jdk) = require_variable("BERTH_TEST_JAVA_17") else { return };
     with_tenant(Lease::exclusive, async |tenant| {
         tenant.timeout *= 10;
         stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/opensearch")))?;
         fs::create_dir_all(tenant.site.path("tools/opensearch/plugins"))?;
+        symlink(&jdk, tenant.site.path("tools/opensearch/jdk"))?;
         copy_example(tenant, "opensearch")?;
 
         // The preloaded library reports the limit on open files that OpenSearch demands, which the host may
@@ -174,9 +177,11 @@ fn opensearch_keeps_its_data_through_a_rolling_restart() {
 #[test]
 fn concurrent_spark_runs_shuffle_across_nodes_and_leave_no_process() {
     let Some(distribution) = require_variable("BERTH_TEST_SPARK") else { return };
+    let Some(jdk) = require_variable("BERTH_TEST_JAVA_17") else { return };
     with_tenant(Lease::exclusive, async |tenant| {
         tenant.timeout *= 10;
         stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/spark")))?;
+        symlink(&jdk, tenant.site.path("tools/java-17"))?;
         copy_example(tenant, "spark")?;
         let start = |limit: u64| tenant.start_run(&format!("spark/sums.yaml --upload -p limit={limit}"));
         let runs = [(start(10_000)?, 10_000_u64), (start(20_000)?, 20_000)];

@@ -157,6 +157,7 @@ impl StoreServer {
     /// Starts Cassandra from the files of `berth-transfer`'s own tests, but without passwords and TLS.
     pub(super) async fn cassandra(dir: &Path) -> Result<Option<StoreServer>> {
         let Some(jars) = require_variable("BERTH_TEST_CASSANDRA") else { return Ok(None) };
+        let Some(jdk) = require_variable("BERTH_TEST_JAVA_17") else { return Ok(None) };
         let files = programs::repository().join("executors/transfer/tests/integration/connectors/cassandra");
         let address = ports::free();
         let config = dir.join("cassandra.yaml");
@@ -166,7 +167,7 @@ impl StoreServer {
         let without_security = settings.split("authenticator:").next().unwrap_or_default();
         fs::write(&config, without_security)?;
 
-        let mut java = Command::new("java");
+        let mut java = Command::new(jdk.join("bin/java"));
         java.arg(format!("@{}", files.join("jvm.options").display())).arg("-cp").arg(jars.join("*"));
         java.arg(format!("-javaagent:{}", jars.join("jamm-0.4.0.jar").display()));
         java.arg(format!("-Dcassandra.config=file://{}", config.display()));

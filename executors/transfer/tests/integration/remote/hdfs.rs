@@ -48,6 +48,7 @@ struct Cluster {
 impl Cluster {
     fn start() -> Result<Option<Cluster>> {
         let Some(jars) = require_variable("BERTH_TEST_YARN") else { return Ok(None) };
+        let Some(jdk) = require_variable("BERTH_TEST_JAVA_17") else { return Ok(None) };
         let home = Workspace::new()?;
         let port = free_port();
 
@@ -67,7 +68,7 @@ impl Cluster {
         }
         home.write("hdfs-site.xml", format!("<configuration>{xml}</configuration>"))?;
 
-        let mut java = Command::new("java");
+        let mut java = Command::new(jdk.join("bin/java"));
         java.args(JVM_OPTIONS).arg(format!("-Djava.io.tmpdir={}", home.dir().display()));
         java.arg("-cp").arg(format!("{}:{}/*", home.dir().display(), jars.display()));
         java.arg(home.write("Hdfs.java", include_str!("Hdfs.java"))?).arg(port.to_string());

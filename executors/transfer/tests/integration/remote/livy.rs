@@ -47,6 +47,7 @@ struct Livy {
     server: Option<Server>,
     port: u16,
     url: String,
+    jdk: PathBuf,
     jars: PathBuf,
     home: Workspace,
 }
@@ -58,6 +59,7 @@ impl Livy {
         else {
             return Ok(None);
         };
+        let Some(jdk) = require_variable("BERTH_TEST_JAVA_17") else { return Ok(None) };
         let home = Workspace::new()?;
         let port = free_port();
         fs::set_permissions(home.write("bin/spark-submit", SPARK_SUBMIT)?, Permissions::from_mode(0o755))?;
@@ -66,7 +68,7 @@ impl Livy {
              livy.file.local-dir-whitelist=/\nlivy.server.csrf-protection.enabled=true\n"
         );
         home.write("conf/livy.conf", settings)?;
-        let mut livy = Livy { server: None, port, url: format!("http://127.0.0.1:{port}"), jars, home };
+        let mut livy = Livy { server: None, port, url: format!("http://127.0.0.1:{port}"), jdk, jars, home };
         livy.restart()?;
         Ok(Some(livy))
     }
@@ -74,9 +76,10 @@ impl Livy {
     /// Starts a server that knows no batches, and whose IDs start at 0.
     fn restart(&mut self) -> Result<()> {
         self.server = None;
-        let mut java = Command::new("java");
+        let mut java = Command::new(self.jdk.join("bin/java"));
         java.args(JVM_OPTIONS).arg("-cp").arg(self.jars.join("*")).arg("org.apache.livy.server.LivyServer");
         java.envs(["LIVY_HOME", "LIVY_LOG_DIR", "SPARK_HOME"].map(|name| (name, self.home.dir())));
+        java.env("JAVA_HOME", &self.jdk).env("PYSPARK_PYTHON", "/usr/bin/python3");
         java.current_dir(self.home.dir());
         java.env("SPARK_LOCAL_IP", "127.0.0.1").env("SPARK_SUBMIT_OPTS", JVM_OPTIONS[..2].join(" "));
         self.server = Some(Server::start(&mut java, self.port, &self.home.path("log"), Signal::SIGKILL)?);

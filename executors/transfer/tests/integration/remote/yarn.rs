@@ -7,6 +7,7 @@
 
 use std::fmt::Write as _;
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -44,6 +45,7 @@ const OPEN_JAVA_LANG: &str = "--add-opens=java.base/java.lang=ALL-UNNAMED";
 struct Yarn {
     _server: Server,
     url: String,
+    jdk: PathBuf,
     class_path: String,
     home: Workspace,
 }
@@ -51,16 +53,17 @@ struct Yarn {
 impl Yarn {
     fn start() -> Result<Option<Yarn>> {
         let Some(jars) = require_variable("BERTH_TEST_YARN") else { return Ok(None) };
+        let Some(jdk) = require_variable("BERTH_TEST_JAVA_17") else { return Ok(None) };
         let home = Workspace::new()?;
         let port = free_port();
         home.write("yarn-site.xml", configuration(&home, port)?)?;
         let class_path = format!("{}:{}/*", home.dir().display(), jars.display());
 
-        let mut javac = Command::new("javac");
+        let mut javac = Command::new(jdk.join("bin/javac"));
         javac.args(JVM_OPTIONS.map(|option| format!("-J{option}"))).args(["-proc:none", "-cp", &class_path]);
         stdout_of(javac.arg(home.write("Yarn.java", include_str!("Yarn.java"))?))?;
 
-        let mut java = Command::new("java");
+        let mut java = Command::new(jdk.join("bin/java"));
         java.args(JVM_OPTIONS).arg(format!("-Djava.io.tmpdir={}", home.dir().display()));
         java.args([OPEN_JAVA_LANG, "-cp", &class_path, "Yarn"]).current_dir(home.dir());
         let server = Server::start(&mut java, port, &home.path("log"), Signal::SIGKILL)?;
@@ -72,7 +75,7 @@ impl Yarn {
         })
         .with_context(|| fs::read_to_string(home.path("log")).unwrap_or_default())?;
 
-        Ok(Some(Yarn { _server: server, url, class_path, home }))
+        Ok(Some(Yarn { _server: server, url, jdk, class_path, home }))
     }
 
     /// Returns a task whose application appends a line to the file `key`, and then runs `script`.
@@ -90,7 +93,8 @@ impl Yarn {
 
     /// Returns the command of an application master that reports a final status.
     fn master(&self, status: &str) -> String {
-        format!("java {} -cp '{}' Yarn {status}", JVM_OPTIONS.join(" "), self.class_path)
+        let java = self.jdk.join("bin/java");
+        format!("{} {} -cp '{}' Yarn {status}", java.display(), JVM_OPTIONS.join(" "), self.class_path)
             .replace('\'', "\\\"")
     }
 

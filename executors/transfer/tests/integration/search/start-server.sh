@@ -12,7 +12,7 @@ cd "$dir"
 
 program=bin/opensearch
 if [ -f bin/elasticsearch ]; then program=bin/elasticsearch; fi
-java=$(dirname "$(dirname "$(readlink -f "$(command -v java)")")")
+java=$BERTH_TEST_JAVA_17
 options="-Xms512m -Xmx512m -XX:TieredStopAtLevel=1"
 export ES_JAVA_HOME="$java" ES_JAVA_OPTS="$options" ES_TMPDIR="$dir/tmp"
 export OPENSEARCH_JAVA_HOME="$java" OPENSEARCH_JAVA_OPTS="$options" OPENSEARCH_TMPDIR="$dir/tmp"

@@ -29,6 +29,7 @@ pub(crate) struct Cassandra<'a> {
 impl Cassandra<'_> {
     pub(crate) fn start(fixture: &Fixture) -> Result<Option<Cassandra<'_>>> {
         let Some(jars) = require_variable("BERTH_TEST_CASSANDRA") else { return Ok(None) };
+        let Some(jdk) = require_variable("BERTH_TEST_JAVA_17") else { return Ok(None) };
         let home = &fixture.workspace;
         let ca = PrivateCa::new()?;
         let port = free_port();
@@ -44,7 +45,7 @@ impl Cassandra<'_> {
         let settings = include_str!("cassandra.yaml").replace("$STORAGE_PORT", &free_port().to_string());
         let settings = home.write("cassandra.yaml", settings.replace("$PORT", &port.to_string()))?;
 
-        let mut java = Command::new("java");
+        let mut java = Command::new(jdk.join("bin/java"));
         java.args(["@jvm.options", "-cp"]).arg(jars.join("*"));
         java.arg(format!("-javaagent:{}", jars.join("jamm-0.4.0.jar").display()));
         java.arg(format!("-Dcassandra.config=file://{}", settings.display()));
