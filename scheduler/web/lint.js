@@ -25,11 +25,12 @@ for (const [, file, original] of rows) {
 }
 
 for (const [tool, ...args] of [
-  ["openapi-typescript", "openapi.json", "--output", "openapi.d.ts"],
-  ["tsc"],
-  ["biome", "lint", "--error-on-warnings"],
+  [".bin/openapi-typescript", "openapi.json", "--output", "openapi.d.ts"],
+  // The package `typescript` is version 5, whose compiler API openapi-typescript needs.
+  ["typescript-7/bin/tsc"],
+  [".bin/biome", "lint", "--error-on-warnings"],
 ]) {
-  const { status, error } = spawnSync(`node_modules/.bin/${tool}`, args, { stdio: "inherit" });
+  const { status, error } = spawnSync(`node_modules/${tool}`, args, { stdio: "inherit" });
   assert.ifError(error);
   if (status !== 0) process.exitCode = 1;
 }
