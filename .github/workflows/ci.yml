@@ -73,11 +73,11 @@ jobs:
         with:
           persist-credentials: false
       - if: matrix.host == 'user'
-        run: sh -c "$COMMANDS"
+        run: rustup default 1.100 && sh -c "$COMMANDS"
       - if: matrix.host == 'container-root'
-        run: $DOCKER_RUN rust:1-bookworm sh -c "$COMMANDS"
+        run: $DOCKER_RUN rust:1.100-bookworm sh -c "$COMMANDS"
       - if: matrix.host == 'container-user'
-        run: $DOCKER_RUN --user "$(id -u):$(id -g)" rust:1-bookworm sh -c "$COMMANDS"
+        run: $DOCKER_RUN --user "$(id -u):$(id -g)" rust:1.100-bookworm sh -c "$COMMANDS"
 
   macos:
     uses: ./.github/workflows/macos.yml
