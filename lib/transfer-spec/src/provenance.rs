@@ -16,3 +16,5 @@ pub const GENERATIONS: &str = "BERTH_TASK_GENERATIONS";
 pub const DATA_DATE: &str = "BERTH_TASK_DATA_DATE";
 /// The run whose script has called `berth cp`. Unlike `BERTH_RUN_ID`, it does not make two calls the same transfer.
 pub const CALLER_RUN: &str = "BERTH_RUN_OF_CALLER";
+/// The variables of a command's backup that only an edit of its job changes, separated by spaces.
+pub const FIXED_ENV: &str = "BERTH_TASK_FIXED_ENV";

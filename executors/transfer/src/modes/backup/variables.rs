@@ -18,8 +18,6 @@ const SECRET_ENDINGS: [&str; 10] =
     ["PASS", "PASSFILE", "PASSWD", "PASSPHRASE", "PWD", "SECRET", "TOKEN", "KEY", "KEY_ID", "AUTH"];
 /// What marks a credential anywhere in a name, as in `PASSWORD_PROD`.
 const SECRET_PARTS: [&str; 4] = ["PASSWORD", "CREDENTIAL", "_PASS_", "_PWD_"];
-/// The variable in which the servers name those of a backup task that only an edit of its job changes, separated by spaces.
-const FIXED_ENV: &str = "BERTH_TASK_FIXED_ENV";
 
 /// The variables that can choose a command's data, with their values.
 #[derive(Debug)]
@@ -39,7 +37,7 @@ impl Variables {
 
     /// Returns the job's `env` and parameters, which a command's script may read. `None` outside a `transfer` task.
     pub(super) fn of_job() -> Option<Variables> {
-        let names = env::var(FIXED_ENV).ok()?;
+        let names = env::var(provenance::FIXED_ENV).ok()?;
         Some(Variables::read(names.split_whitespace()))
     }
 

@@ -18,8 +18,6 @@ use super::context::LaunchContext;
 
 /// The number of a job's newest runs in which a backup looks for its generations.
 const EARLIER_RUNS_MAX: usize = 200;
-/// Names the variables of a command's backup that only an edit of the job changes, separated by spaces.
-const FIXED_ENV: &str = "BERTH_TASK_FIXED_ENV";
 
 impl LaunchContext<'_> {
     /// Returns the variables of [`provenance`], except for those that the task sets itself.
@@ -38,7 +36,7 @@ impl LaunchContext<'_> {
             (provenance::TRIAL_OF, original.filter(|_| !is_inspection).cloned()),
             (provenance::VARIANT, variant(job, self.spec, self.run)),
             (provenance::VARYING_ENV, self.varying_env()),
-            (FIXED_ENV, backup.is_some_and(is_command).then(|| self.fixed_env(job))),
+            (provenance::FIXED_ENV, backup.is_some_and(is_command).then(|| self.fixed_env(job))),
             (provenance::GENERATIONS, backup.and_then(|_| self.own_generations(original))),
             (provenance::DATA_DATE, has_dated_source.then(|| self.run.logical_date.rfc3339())),
         ];
