@@ -112,7 +112,7 @@ impl Servers {
 
     /// Keeps reloading the settings that the agent saves, and closes idle connections.
     pub(super) async fn follow(&self) {
-        for reloads in 0_u64.. {
+        for reloads in 0..=u64::MAX {
             if reloads.is_multiple_of(RELOADS_PER_PREFERENCE) {
                 self.pool().preferred.clear();
             }

@@ -24,7 +24,7 @@ impl FromStr for TimestampArg {
             return Ok(TimestampArg(units::now_ms().saturating_add(duration.millis().0)));
         }
         let text = text.trim();
-        let local = || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(TimeZone::system()).ok();
+        let local = || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned_datetime(TimeZone::system()).ok();
         let timestamp = text.parse().ok().or_else(|| local().map(|local| local.timestamp()));
         let timestamp: jiff::Timestamp = timestamp.ok_or(EXPECTED)?;
         u64::try_from(timestamp.as_millisecond()).map(TimestampArg).map_err(|_| EXPECTED)

@@ -64,7 +64,7 @@ pub(crate) fn zone() -> TimeZone {
 pub(crate) fn timestamp(ms: u64) -> String {
     let second = i64::try_from(ms / 1000).ok().and_then(|second| jiff::Timestamp::from_second(second).ok());
     let Some(second) = second else { return format!("{ms} ms") };
-    let local = second.to_zoned(zone());
+    let local = second.to_zoned_datetime(zone());
     if local.offset().is_zero() {
         second.to_string()
     } else {
@@ -75,14 +75,14 @@ pub(crate) fn timestamp(ms: u64) -> String {
 /// Formats a timestamp in the given time zone: `Sun 2025-03-09 03:00:00 EDT`.
 pub(crate) fn in_zone(ms: u64, zone: &TimeZone) -> String {
     let timestamp = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    let local = timestamp.unwrap_or(jiff::Timestamp::MAX).to_zoned(zone.clone());
+    let local = timestamp.unwrap_or(jiff::Timestamp::MAX).to_zoned_datetime(zone.clone());
     local.strftime("%a %Y-%m-%d %H:%M:%S%.f %Z").to_string()
 }
 
 /// Formats the local time of day: `14:03:59`.
 pub(crate) fn time_of_day(ms: u64) -> String {
     let timestamp = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    timestamp.unwrap_or(jiff::Timestamp::MAX).to_zoned(zone()).strftime("%H:%M:%S").to_string()
+    timestamp.unwrap_or(jiff::Timestamp::MAX).to_zoned_datetime(zone()).strftime("%H:%M:%S").to_string()
 }
 
 /// Formats a resource amount: memory as `1.5Gi`, anything else as a number such as `0.5`.

@@ -29,9 +29,9 @@ use bollard::models::{
 };
 use bollard::query_parameters::{
     ContainerArchiveInfoOptions, CreateContainerOptions, CreateImageOptions, DownloadFromContainerOptions,
-    ImportImageOptions, InspectContainerOptions, InspectNetworkOptions, KillContainerOptions,
-    ListContainersOptions, RemoveContainerOptions, RemoveImageOptions, StartContainerOptions, StatsOptions,
-    WaitContainerOptions,
+    ImportImageOptions, InspectContainerOptions, InspectImageOptions, InspectNetworkOptions,
+    KillContainerOptions, ListContainersOptions, RemoveContainerOptions, RemoveImageOptions,
+    StartContainerOptions, StatsOptions, WaitContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -449,7 +449,7 @@ impl Engine {
 
     /// Inspects an image, given its canonical name or its ID. Returns `None` if the engine does not have it.
     pub(super) async fn image(&self, name: &str) -> Result<Option<ImageInspect>, Error> {
-        let send = async |client: Docker| client.inspect_image(name).await;
+        let send = async |client: Docker| client.inspect_image(name, None::<InspectImageOptions>).await;
         match self.call_patiently("inspect the image", SLOW_CALL_MAX, send).await {
             Ok(found) => Ok(Some(found)),
             Err(error) if error.is_not_found() => Ok(None),
@@ -575,7 +575,7 @@ impl Engine {
     pub(super) async fn start(&self, name: &str) -> Result<(), Error> {
         let options = None::<StartContainerOptions>;
         let send = async |client: Docker| client.start_container(name, options).await;
-        self.call_patiently("start the container", SLOW_CALL_MAX, send).await
+        self.call_patiently("start the container", SLOW_CALL_MAX, send).await.map(drop)
     }
 
     pub(super) async fn inspect(&self, name: &str) -> Result<ContainerInspectResponse, Error> {

@@ -20,6 +20,7 @@ use berth_shim::record::FailureSource;
 use berth_types::image_reference::{Reference, Registry};
 use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
+use bollard::query_parameters::ExportImageOptions;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
@@ -330,7 +331,7 @@ impl Lookup<'_> {
 /// Writes an image to a file, like `docker save`.
 pub(super) async fn save(engine: &engine::Engine, id: &str, path: &Path) -> Result<(), Error> {
     let mut file = tokio::fs::File::create(path).await?;
-    let mut chunks = std::pin::pin!(engine.client()?.export_image(id));
+    let mut chunks = std::pin::pin!(engine.client()?.export_image(id, None::<ExportImageOptions>));
     while let Some(chunk) = engine::next_item(&mut chunks, "export the image").await? {
         file.write_all(&chunk).await?;
     }

@@ -29,7 +29,7 @@ pub(crate) fn run(workload: &str) -> ExitCode {
         // Only a child allocates, so the main process survives if that child is OOM-killed.
         "keep-hog" => {
             start(&format!("hog {number}"));
-            run("sleep");
+            return run("sleep");
         }
         "daemons" => {
             for _ in 0..number {
@@ -88,7 +88,7 @@ fn hog(mib: u64) {
 /// process is frozen.
 fn count(path: &str) {
     let file = File::create(path).unwrap();
-    for number in 0u64.. {
+    for number in 0..=u64::MAX {
         file.write_all_at(&number.to_be_bytes(), 0).unwrap();
         std::thread::sleep(Duration::from_millis(1));
     }

@@ -571,7 +571,13 @@ fn container_uses_inspected_image_id() {
     let launch = fixture.script("true");
     agent.run_to_completion(&launch);
     let Program::Container { image, .. } = &launch.params.program else { panic!("expected a Docker task") };
-    let id = fixture.engine(async |docker| docker.inspect_image(image).await).unwrap().id.unwrap();
+    let id = fixture
+        .engine(async |docker| {
+            docker.inspect_image(image, None::<bollard::query_parameters::InspectImageOptions>).await
+        })
+        .unwrap()
+        .id
+        .unwrap();
     let name = fixture.container(&launch);
     let options = None::<InspectContainerOptions>;
     let response = fixture.engine(async |docker| docker.inspect_container(&name, options).await).unwrap();

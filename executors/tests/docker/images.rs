@@ -114,7 +114,13 @@ fn recorded_names(fixture: &DockerFixture) -> Vec<String> {
 }
 
 fn has_any(fixture: &DockerFixture, names: &[String]) -> bool {
-    names.iter().any(|name| fixture.engine(async |docker| docker.inspect_image(name).await).is_ok())
+    names.iter().any(|name| {
+        fixture
+            .engine(async |docker| {
+                docker.inspect_image(name, None::<bollard::query_parameters::InspectImageOptions>).await
+            })
+            .is_ok()
+    })
 }
 
 fn remove_recorded(fixture: &DockerFixture) {
@@ -281,7 +287,13 @@ fn local_image_runs_only_by_name_and_for_tenants_that_it_is_offered_to() {
         EndReason::Succeeded
     );
     assert!(agent.rejection(&launch(&fixture, "evil", &fixture.image)).contains("only to other tenants"));
-    let id = fixture.engine(async |docker| docker.inspect_image(&fixture.image).await).unwrap().id.unwrap();
+    let id = fixture
+        .engine(async |docker| {
+            docker.inspect_image(&fixture.image, None::<bollard::query_parameters::InspectImageOptions>).await
+        })
+        .unwrap()
+        .id
+        .unwrap();
 
     // The engine also finds an image by its ID or a prefix of it, which would bypass the grants by name.
     let hex = &id["sha256:".len()..];

@@ -394,7 +394,7 @@ impl<'a> Transfer<'a> {
         let add = |done: u64| Some((done + bytes).min(total.max(done)));
 
         // The update cannot fail, because `add` always returns a value.
-        let _ = self.counts.done_bytes.fetch_update(Relaxed, Relaxed, add);
+        let _ = self.counts.done_bytes.try_update(Relaxed, Relaxed, add);
     }
 }
 

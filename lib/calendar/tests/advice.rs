@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use berth_calendar::{CompiledSchedule, ScheduleCache, time_zone, warnings};
 use berth_types::job_spec::{Calendar as _, Pattern, Recurrence, ScheduleOwner};
 use berth_types::time::{Millis, Timestamp};
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use proptest::prelude::*;
 
@@ -101,14 +101,14 @@ struct Cycle {
     expression: &'static str,
     first: i8,
     last: i8,
-    read: fn(&Zoned) -> i8,
+    read: fn(&ZonedDateTime) -> i8,
 }
 
 const CYCLES: [Cycle; 5] = [
-    Cycle { expression: "_ * * * * *", first: 0, last: 59, read: Zoned::second },
-    Cycle { expression: "_ * * * *", first: 0, last: 59, read: Zoned::minute },
-    Cycle { expression: "0 _ * * *", first: 0, last: 23, read: Zoned::hour },
-    Cycle { expression: "0 0 1 _ *", first: 1, last: 12, read: Zoned::month },
+    Cycle { expression: "_ * * * * *", first: 0, last: 59, read: ZonedDateTime::second },
+    Cycle { expression: "_ * * * *", first: 0, last: 59, read: ZonedDateTime::minute },
+    Cycle { expression: "0 _ * * *", first: 0, last: 23, read: ZonedDateTime::hour },
+    Cycle { expression: "0 0 1 _ *", first: 1, last: 12, read: ZonedDateTime::month },
     Cycle { expression: "0 0 * * _", first: 0, last: 6, read: |time| time.weekday().to_sunday_zero_offset() },
 ];
 

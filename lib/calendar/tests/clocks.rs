@@ -135,7 +135,7 @@ fn expression() -> impl Strategy<Value = Expression> {
 /// Returns a start time for a test: `hours` before the zone's first transition in or after `year` (or before
 /// the start of that year if there is none), rounded down to a whole minute.
 fn start(zone: &TimeZone, year: i16, hours: i64) -> jiff::Timestamp {
-    let begin = jiff::civil::date(year, 1, 1).to_zoned(TimeZone::UTC).unwrap().timestamp();
+    let begin = jiff::civil::date(year, 1, 1).to_zoned_datetime(TimeZone::UTC).unwrap().timestamp();
     let change = zone.following(begin).next().map_or(begin, |change| change.timestamp());
     jiff::Timestamp::from_second(change.as_second() / 60 * 60).unwrap() - hours.hours()
 }

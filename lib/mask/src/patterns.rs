@@ -146,7 +146,8 @@ fn with_latin1(text: &[u8]) -> Vec<u8> {
 /// distinctive.
 fn pieces(pattern: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let last = &pattern[pattern.len().saturating_sub(PATTERN_BYTES_MAX)..];
-    pattern.chunks_exact(PATTERN_BYTES_MAX).chain([last]).map(<[u8]>::to_vec)
+    let (whole, _) = pattern.as_chunks::<PATTERN_BYTES_MAX>();
+    whole.iter().map(|piece| piece.to_vec()).chain([last.to_vec()])
 }
 
 /// Appends a range, and merges it with the last ones if they overlap.

@@ -50,7 +50,8 @@ impl CertificateAuthority {
     /// Returns whether the private key is the one that the certificate names.
     pub(crate) fn has_matching_key(&self) -> bool {
         let Ok(parsed) = x509_cert::Certificate::from_der(&self.certificate) else { return false };
-        parsed.tbs_certificate.subject_public_key_info.subject_public_key.raw_bytes() == self.key.der_bytes()
+        parsed.tbs_certificate().subject_public_key_info().subject_public_key.raw_bytes()
+            == self.key.der_bytes()
     }
 
     /// Returns the private key as PKCS #8. Anyone who has it can issue server and node certificates.

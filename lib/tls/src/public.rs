@@ -123,7 +123,7 @@ impl Loaded {
         let der = certified_key.end_entity_cert().map_err(invalid_key)?;
         let parsed = x509_cert::Certificate::from_der(der)
             .map_err(|error| Error::Key(format!("{}: {error}", chain.display())))?;
-        let expiry_seconds = parsed.tbs_certificate.validity.not_after.to_unix_duration().as_secs();
+        let expiry_seconds = parsed.tbs_certificate().validity().not_after.to_unix_duration().as_secs();
 
         let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()

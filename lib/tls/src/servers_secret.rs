@@ -75,7 +75,8 @@ impl ServersSecret {
             .map_err(|error| invalid_key(format!("cannot read the certificate: {error}")))?;
         let key = PrivateKeyDer::from_pem_slice(text)
             .map_err(|error| invalid_key(format!("cannot read the private key: {error}")))?;
-        let parsed = x509_cert::Certificate::from_der(&certificate).map_err(invalid_key)?.tbs_certificate;
+        let parsed = x509_cert::Certificate::from_der(&certificate).map_err(invalid_key)?;
+        let parsed = parsed.tbs_certificate();
 
         let key = ring::sign::any_supported_type(&key).map_err(invalid_key)?;
         let schemes = [SignatureScheme::ECDSA_NISTP256_SHA256, SignatureScheme::RSA_PKCS1_SHA256];
@@ -86,8 +87,8 @@ impl ServersSecret {
 
         let mut params = CertificateParams::default();
         params.distinguished_name =
-            distinguished_name(&parsed.subject).ok_or_else(|| invalid_key(UNSUPPORTED_SUBJECT))?;
-        let public_key = parsed.subject_public_key_info.subject_public_key.raw_bytes().to_vec();
+            distinguished_name(parsed.subject()).ok_or_else(|| invalid_key(UNSUPPORTED_SUBJECT))?;
+        let public_key = parsed.subject_public_key_info().subject_public_key.raw_bytes().to_vec();
         let issuer = Issuer::new(params, IssuerKey { signer, public_key });
         Ok(ServersSecret { certified_key: Arc::new(certified_key), issuer })
     }
@@ -152,8 +153,9 @@ impl ServersSecret {
         generation: usize,
         authority: &[u8],
     ) -> Result<CertificateDer<'static>, Error> {
-        let authority = x509_cert::Certificate::from_der(authority).map_err(invalid_key)?.tbs_certificate;
-        let public_key = PublicKey(authority.subject_public_key_info.subject_public_key.raw_bytes());
+        let authority = x509_cert::Certificate::from_der(authority).map_err(invalid_key)?;
+        let public_key =
+            PublicKey(authority.tbs_certificate().subject_public_key_info().subject_public_key.raw_bytes());
 
         let signed = ca_params(generation).signed_by(&public_key, &self.issuer).map_err(invalid_key)?;
         Ok(signed.der().clone())
@@ -176,8 +178,8 @@ impl ServersSecret {
 /// Converts a subject, or returns `None` if its encoding would change. Verifiers compare names byte for byte.
 fn distinguished_name(subject: &Name) -> Option<DistinguishedName> {
     let mut name = DistinguishedName::new();
-    for part in &subject.0 {
-        let [attribute] = part.0.as_slice() else { return None };
+    for part in subject.iter_rdn() {
+        let [attribute] = Vec::from_iter(part.iter())[..] else { return None };
         let text = std::str::from_utf8(attribute.value.value()).ok()?;
         let value = match attribute.value.tag() {
             Tag::Utf8String => DnValue::Utf8String(text.to_owned()),
@@ -190,7 +192,7 @@ fn distinguished_name(subject: &Name) -> Option<DistinguishedName> {
     }
 
     // An attribute that occurs twice has replaced its first value.
-    (name.iter().count() == subject.0.len()).then_some(name)
+    (name.iter().count() == subject.len()).then_some(name)
 }
 
 /// Signs certificates with a key of `rustls`, which unlike `rcgen` also reads the PKCS #1 keys that Helm generates.

@@ -46,10 +46,10 @@ impl Timestamp {
     }
 
     /// Returns the time in a zone, or `None` if it is after the year 9999.
-    pub fn in_zone(self, zone: &jiff::tz::TimeZone) -> Option<jiff::Zoned> {
+    pub fn in_zone(self, zone: &jiff::tz::TimeZone) -> Option<jiff::ZonedDateTime> {
         let millis = i64::try_from(self.0).ok()?;
         let instant = jiff::Timestamp::from_millisecond(millis).ok()?;
-        Some(instant.to_zoned(zone.clone()))
+        Some(instant.to_zoned_datetime(zone.clone()))
     }
 
     /// Formats the timestamp as RFC 3339 in UTC, such as `2025-11-02T06:00:00Z`. Milliseconds are omitted if

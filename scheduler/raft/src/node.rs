@@ -258,7 +258,7 @@ fn open_storage<M: StateMachine>(config: &Config, initial: M) -> Result<Opened<M
     let mode = if is_initialized { &StartMode::Existing } else { &config.mode };
     let mut opened = recovery::open(
         open_backend(&config.directory.join(LOG), log_file::LogFile::new)?,
-        open_backend(&config.directory.join(SNAPSHOTS), FileBackend::new)?,
+        open_backend(&config.directory.join(SNAPSHOTS), |file| Ok(FileBackend::new(file)))?,
         mode,
         initial,
         &config.settings,

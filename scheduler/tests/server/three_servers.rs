@@ -129,7 +129,7 @@ async fn follower_serves_submissions_while_leader_stops() {
 /// Changes the tenant weights in a stopped member's log, to simulate a bug or corruption that checksums miss.
 fn corrupt_log(data_dir: &Path) {
     let file = File::options().read(true).write(true).open(data_dir.join("raft-log.redb")).unwrap();
-    let (store, mut recovered) = LogStore::open(FileBackend::new(file).unwrap()).unwrap();
+    let (store, mut recovered) = LogStore::open(FileBackend::new(file)).unwrap();
     let mut changed = 0;
     for entry in &mut recovered.entries {
         // The other entries start a term or change the membership.

@@ -29,8 +29,6 @@
 //!
 //! The benchmarks measure only production code, clean up after themselves, and have a bounded running time.
 
-#![expect(clippy::print_stdout, reason = "benchmarks print their results")]
-
 mod all;
 mod baseline;
 mod components;

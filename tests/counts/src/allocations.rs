@@ -16,6 +16,8 @@ static ALLOCATOR: &stats_alloc::StatsAlloc<std::alloc::System> = &INSTRUMENTED_S
 #[cfg(not(debug_assertions))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+#[cfg(debug_assertions)]
+use mimalloc as _;
 
 pub(crate) fn check(table: &Table) -> Result<()> {
     ensure!(cfg!(debug_assertions), "cannot count allocations in a release build, which optimizes some away");

@@ -8,8 +8,6 @@
 //!
 //! Each command compares its counts with `counts.toml`. `cargo xtask test` runs the first, and its suite `counts` the others.
 
-#![expect(clippy::print_stdout, reason = "this program prints its results")]
-
 mod allocations;
 mod instructions;
 mod system_calls;

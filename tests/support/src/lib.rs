@@ -20,7 +20,6 @@ pub use ports::free_port;
 pub const SKIP_MARKER: &str = "SKIPPED: ";
 
 /// Reports that the current test, or a part of it, does not run.
-#[expect(clippy::print_stderr, reason = "the test runner reads this message")]
 pub fn skip(reason: impl Display) {
     eprintln!("{SKIP_MARKER}{reason}");
 }

@@ -1,8 +1,6 @@
 //! `cargo xtask bench trace`: replays a workload in simulated time through Berth's state machine and planner, and
 //! through the standard algorithms. The results do not depend on the host. See `docs/reference/scheduling-quality.md`.
 
-#![expect(clippy::print_stdout, reason = "benchmarks print their results")]
-
 mod baseline;
 mod replay;
 mod report;

@@ -155,7 +155,7 @@ fn progress(tracker: &Tracker) -> api::Progress {
 
 #[cfg(test)]
 mod tests {
-    use clap::{Args as _, FromArgMatches as _};
+    use clap::FromArgMatches as _;
     use serde_json::json;
 
     use super::*;

@@ -219,7 +219,7 @@ pub fn since(dir: &Path, stream: Stream, wall_ms: u64) -> io::Result<u64> {
     let all = segments(dir, stream)?;
     for segment in &all {
         let index = fs::read(Segment::index_path(dir, stream, segment.number))?;
-        let mut entries = index.chunks_exact(INDEX_ENTRY_BYTES).map(decode_entry);
+        let mut entries = index.as_chunks::<INDEX_ENTRY_BYTES>().0.iter().map(|entry| decode_entry(entry));
 
         // Data is written within `INDEX_MS` of the index entry that precedes it, because later data gets a
         // new entry.

@@ -61,7 +61,11 @@ impl Restricted<'_> {
         self.host.docker.engine(async |docker| {
             let mut names = Vec::new();
             for listed in docker.list_images(None::<ListImagesOptions>).await.unwrap() {
-                let source = docker.inspect_image(&listed.id).await.ok().and_then(|image| image.comment);
+                let source = docker
+                    .inspect_image(&listed.id, None::<bollard::query_parameters::InspectImageOptions>)
+                    .await
+                    .ok()
+                    .and_then(|image| image.comment);
                 if source.is_some_and(|source| source.starts_with(&self.host.registry.address)) {
                     names.extend(listed.repo_tags);
                 }

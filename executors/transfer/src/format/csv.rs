@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn bounds_the_size_of_a_record() {
-        for byte in [b'x', b','] {
+        for byte in *b"x," {
             let endless = io::BufReader::new(io::repeat(byte));
             assert!(Parser::new(endless, Dialect::STANDARD, 1 << 16).advance().is_err());
         }

@@ -101,7 +101,7 @@ fn reads_generated_body_to_its_end() -> Result<()> {
         send(stream, "200 OK", &["Transfer-Encoding: chunked"], chunks.as_bytes())
     })?;
     let workspace = Workspace::new()?;
-    for digit in [b'0', b'1'] {
+    for digit in *b"01" {
         workspace
             .run(&(site.spec() + "verify read_back\nexact true\n"))?
             .expect(exit::OK, "6005 bytes, 1 copied")?;

@@ -8,7 +8,7 @@
 use std::fmt;
 
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Span, Zoned};
+use jiff::{SignedDuration, Span, ZonedDateTime};
 
 use crate::encoding::canonical::canonical;
 use crate::time::Timestamp;
@@ -152,7 +152,7 @@ impl Operation {
         }
     }
 
-    fn apply(self, time: &Zoned) -> Result<Zoned, jiff::Error> {
+    fn apply(self, time: &ZonedDateTime) -> Result<ZonedDateTime, jiff::Error> {
         match self {
             Operation::Add { amount, unit } => time.checked_add(unit.span(amount.into())?),
             Operation::Truncate(unit) => unit.start(time),
@@ -200,7 +200,7 @@ impl Unit {
     }
 
     /// Returns the start of the period that contains `time`.
-    fn start(self, time: &Zoned) -> Result<Zoned, jiff::Error> {
+    fn start(self, time: &ZonedDateTime) -> Result<ZonedDateTime, jiff::Error> {
         // When daylight saving time ends, a local time such as 02:00 occurs twice. Subtracting the elapsed
         // seconds, instead of setting the clock fields, stays within the same occurrence.
         let rewind = |seconds| time.checked_sub(SignedDuration::new(seconds, time.subsec_nanosecond()));
@@ -215,7 +215,7 @@ impl Unit {
             Unit::Minute => return rewind(time.second().into()),
             Unit::Second => return rewind(0),
         };
-        first_day.to_zoned(time.time_zone().clone())
+        first_day.to_zoned_datetime(time.time_zone().clone())
     }
 }
 

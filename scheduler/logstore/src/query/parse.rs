@@ -269,7 +269,7 @@ fn absolute_time(text: &str) -> Option<u64> {
         Ok(timestamp) => timestamp,
         Err(_) => {
             let without_offset: civil::DateTime = text.parse().ok()?;
-            without_offset.to_zoned(TimeZone::UTC).ok()?.timestamp()
+            without_offset.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp()
         }
     };
     u64::try_from(timestamp.as_millisecond()).ok()

@@ -87,7 +87,7 @@ pub(crate) fn millis(time: jiff::Timestamp) -> u64 {
 
 /// Returns when the wall clock shows a time of day, or has just skipped it.
 fn local_time(zone: &str, day: Date, hour: i8, minute: i8) -> u64 {
-    let time = day.at(hour, minute, 0, 0).to_zoned(TimeZone::get(zone).unwrap()).unwrap();
+    let time = day.at(hour, minute, 0, 0).to_zoned_datetime(TimeZone::get(zone).unwrap()).unwrap();
     let is_skipped = time.hour() != hour;
     let time = millis(time.timestamp());
     if is_skipped { time / HOUR * HOUR } else { time }
@@ -239,7 +239,7 @@ impl Model {
 
     /// Returns a job's scheduled times after `from`, up to and including `until`.
     pub(crate) fn times(&self, job: usize, from: u64, until: u64) -> Vec<u64> {
-        let utc_day = |time: u64| instant(time).to_zoned(TimeZone::UTC).date();
+        let utc_day = |time: u64| instant(time).to_zoned_datetime(TimeZone::UTC).date();
         let last = utc_day(until + 11 * HOUR);
         let days = utc_day(from - 5 * HOUR).series(jiff::Span::new().days(1)).take_while(|day| *day <= last);
 
@@ -333,5 +333,5 @@ impl Model {
 
 /// Returns when a day begins in UTC.
 fn day_start(day: Date) -> u64 {
-    millis(day.to_zoned(TimeZone::UTC).unwrap().timestamp())
+    millis(day.to_zoned_datetime(TimeZone::UTC).unwrap().timestamp())
 }

@@ -27,7 +27,7 @@ pub(super) struct LogFile {
 impl LogFile {
     pub(super) fn new(file: File) -> Result<LogFile, DatabaseError> {
         let second = file.try_clone().map_err(|error| DatabaseError::Storage(error.into()))?;
-        Ok(LogFile { backend: FileBackend::new(file)?, file: second })
+        Ok(LogFile { backend: FileBackend::new(file), file: second })
     }
 
     fn fill(&self, from: u64, to: u64) -> io::Result<()> {
@@ -43,29 +43,29 @@ impl LogFile {
 }
 
 impl StorageBackend for LogFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.backend.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.backend.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let before = self.backend.len()?;
         self.backend.set_len(len)?;
-        self.fill(before, len.min(before.saturating_add(FILL_MAX)))
+        Ok(self.fill(before, len.min(before.saturating_add(FILL_MAX)))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.backend.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.backend.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.backend.close()
     }
 

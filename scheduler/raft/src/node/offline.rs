@@ -93,6 +93,6 @@ pub fn initialize<M: StateMachine>(
 }
 
 fn open<M: StateMachine>(directory: &Path, mode: &StartMode, initial: M) -> Result<Opened<M>, StartError> {
-    let store = |name| open_backend(&directory.join(name), FileBackend::new);
+    let store = |name| open_backend(&directory.join(name), |file| Ok(FileBackend::new(file)));
     Ok(recovery::open(store(LOG)?, store(SNAPSHOTS)?, mode, initial, &Settings::default(), 0)?)
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use crate::driver::splitmix64;
 
@@ -191,25 +191,25 @@ impl SimBackend {
 }
 
 impl StorageBackend for SimBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(length(self.state()?.current.len()))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let state = self.state()?;
         let offset = position(offset);
         let Some(bytes) = state.current.get(offset..offset + out.len()) else {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(BackendError::Io(io::ErrorKind::UnexpectedEof.into()));
         };
 
         out.copy_from_slice(bytes);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut state = self.powered()?;
         if state.faults.capacity.is_some_and(|capacity| len > capacity) {
-            return Err(io::ErrorKind::StorageFull.into());
+            return Err(BackendError::Io(io::ErrorKind::StorageFull.into()));
         }
 
         let len = position(len);
@@ -218,10 +218,10 @@ impl StorageBackend for SimBackend {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut state = self.powered()?;
         if std::mem::take(&mut state.faults.fail_next_sync) {
-            return Err(io::Error::other("simulated fsync failure"));
+            return Err(io::Error::other("simulated fsync failure").into());
         }
         if state.faults.ignores_fsync {
             return Ok(());
@@ -237,11 +237,11 @@ impl StorageBackend for SimBackend {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut state = self.powered()?;
         let end = offset + length(data.len());
         if state.faults.capacity.is_some_and(|capacity| end > capacity) {
-            return Err(io::ErrorKind::StorageFull.into());
+            return Err(BackendError::Io(io::ErrorKind::StorageFull.into()));
         }
 
         let offset = position(offset);

@@ -10,7 +10,7 @@ impl Backlog {
     /// Adds `amount`, unless the sum would exceed `max`. Returns whether it was added.
     pub(crate) fn add(&self, amount: usize, max: usize) -> bool {
         let added = |now: usize| now.checked_add(amount).filter(|sum| *sum <= max);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, added).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, added).is_ok()
     }
 
     /// Subtracts an amount that has left the queue.

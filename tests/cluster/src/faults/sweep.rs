@@ -6,8 +6,6 @@
 //! `BERTH_TEST_SEED` selects other random calls and errors. `BERTH_TEST_SITE=TEXT` tries only the sites that contain
 //! the text.
 
-#![expect(clippy::print_stdout, reason = "the sweep reports its findings as it runs")]
-
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::Mutex;

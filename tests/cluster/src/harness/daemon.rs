@@ -113,7 +113,6 @@ impl Daemon {
     }
 
     /// Prints the tail of the log, to diagnose a failed test.
-    #[expect(clippy::print_stdout, reason = "part of a failed test's output")]
     pub(crate) fn print_log_tail(&self) {
         let log = self.log().unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();

@@ -78,9 +78,9 @@ fn binary_dir() -> PathBuf {
 
 /// The directory into which Cargo builds binaries.
 pub(crate) fn output_dir() -> PathBuf {
-    // The test binary is at target/PROFILE/deps/NAME.
+    // The test binary is at target/PROFILE/build/PACKAGE/HASH/out/NAME.
     let this = env::current_exe().expect("cannot locate the test binary");
-    this.ancestors().nth(2).expect("test binaries are in target/PROFILE/deps").to_owned()
+    this.ancestors().nth(5).expect("test binaries are in target/PROFILE/build").to_owned()
 }
 
 /// The command that builds a workspace's binaries into [`output_dir`], reusing the libraries that `cargo test

@@ -207,7 +207,7 @@ fn applying_a_job_or_a_tenant_says_what_it_will_strand() {
         let directory = cluster.directory("jobs")?;
 
         // The invoice is for a day that is half a month away, so its period has long begun.
-        let day = (jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).day() + 13) % 28 + 1;
+        let day = (jiff::Timestamp::now().to_zoned_datetime(jiff::tz::TimeZone::UTC).day() + 13) % 28 + 1;
         let invoice = format!("schedule: {{ cron: '0 0 {day} * *' }}\nafter: [ingest]");
         let jobs = [("ingest", "schedule: { cron: '0 */6 * * *' }"), ("invoice", invoice.as_str())];
         for (name, triggers) in jobs {

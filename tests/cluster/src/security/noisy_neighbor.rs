@@ -144,7 +144,6 @@ async fn timed<T>(latencies: &mut Vec<Duration>, request: impl Future<Output = T
     result
 }
 
-#[expect(clippy::print_stdout, reason = "the figures are for the reader, and too noisy to assert")]
 fn report(idle: Vec<Duration>, attacked: Vec<Duration>) {
     let p99 = |mut latencies: Vec<Duration>| {
         latencies.sort();

@@ -255,7 +255,6 @@ impl Tenant {
         Ok(pids.filter(is_own).collect())
     }
 
-    #[expect(clippy::print_stdout, reason = "part of a failed test's output")]
     fn print_diagnosis(&self) {
         self.site.print_logs();
         for arguments in ["service show web", "logs web --tail 10", "run list"] {

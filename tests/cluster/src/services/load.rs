@@ -84,7 +84,6 @@ impl<'a> Load<'a> {
     }
 
     /// Stops the load, and checks that every request has succeeded.
-    #[expect(clippy::print_stdout, reason = "reports how much the test has covered")]
     pub(super) async fn finish(self) -> Result<()> {
         self.wait_for_responses().await?;
         for source in SOURCES {

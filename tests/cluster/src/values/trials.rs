@@ -210,7 +210,6 @@ impl Lab {
     }
 
     /// Sends each value to each place. Fails with all cases in which it has neither arrived nor been refused.
-    #[expect(clippy::print_stdout, reason = "reports how much the test has covered")]
     pub(crate) fn try_values(&self, places: &[Place<'_>]) -> Result<()> {
         let mut counts = BTreeMap::<&str, Counts>::new();
         let mut problems = Vec::new();

@@ -594,8 +594,9 @@ impl Sink for Files {
         if let Some(Restore { root: Some(Entry { modified: Some(time), .. }), has_created_root }) =
             &self.restore
             && has_created_root.load(Relaxed)
+            && let Ok(time) = (*time).try_into()
         {
-            let _ = File::open(&self.dir).and_then(|dir| dir.set_modified((*time).into()));
+            let _ = File::open(&self.dir).and_then(|dir| dir.set_modified(time));
         }
 
         let synced = match File::open(&self.dir) {

@@ -67,32 +67,32 @@ impl CommitMarker {
         marker[8..].copy_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
 
         let slot = SLOTS[usize::from(sequence % 2 == 1)];
-        self.storage.write(slot, &marker)
+        Ok(self.storage.write(slot, &marker)?)
     }
 }
 
 impl StorageBackend for OffsetBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.storage.len()?.saturating_sub(OFFSET))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.storage.read(offset + OFFSET, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.storage.set_len(len + OFFSET)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.storage.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.storage.write(offset + OFFSET, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.storage.close()
     }
 

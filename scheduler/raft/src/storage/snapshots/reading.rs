@@ -1,7 +1,7 @@
 //! Reads snapshot chunks: compressed for peers, or decompressed and verified for the state machine.
 
 use prost::bytes::Bytes;
-use redb::ReadableDatabase;
+use redb::{ReadableDatabase, ReadableTable};
 
 use super::{CHUNKS, COMPLETE, Error, Manifest, SnapshotStore};
 use crate::machine::{CHUNK_BYTES_MAX, StateMachine};

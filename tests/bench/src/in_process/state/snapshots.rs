@@ -35,7 +35,7 @@ pub(super) struct Restored {
 pub(super) fn store(directory: &Path) -> Result<SnapshotStore> {
     let path = directory.join("snapshots.redb");
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-    Ok(SnapshotStore::open::<ClusterStateMachine>(FileBackend::new(file)?)?)
+    Ok(SnapshotStore::open::<ClusterStateMachine>(FileBackend::new(file))?)
 }
 
 /// Applies at least `commands` commands while another thread writes snapshots. Only commands applied during a

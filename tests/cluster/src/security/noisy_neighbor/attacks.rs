@@ -88,7 +88,7 @@ impl Attacker {
 
     /// Attacks until the future is dropped.
     pub(super) async fn repeat(self, attack: Attack, worker: u32) {
-        for round in 0_u64.. {
+        for round in 0..=u64::MAX {
             if Box::pin(self.attack(attack, &format!("w{worker}-{round}"))).await.is_err() {
                 tokio::time::sleep(PAUSE).await;
             }

@@ -49,7 +49,6 @@ fn patroni_on_etcd() {
     });
 }
 
-#[expect(clippy::print_stdout, reason = "the results")]
 async fn measure(database: &Database<'_>) -> Result<()> {
     let rounds = size(1, 5);
     for fault in [Fault::KillPrimary, Fault::KillPostmaster, Fault::PartitionPrimary, Fault::FreezePatroni] {

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use russh_sftp::extensions::FSYNC;
-use russh_sftp::protocol::{FileAttributes, Handle, OpenFlags, StatusCode};
+use russh_sftp::protocol::{FileAttributes, Handle, OpenFlags, SftpHandle, StatusCode};
 
 use super::error::{SftpError, invalid_response, unless};
 use super::session::{Attributes, Session};
@@ -40,7 +40,7 @@ pub(super) enum OpenMode {
 #[derive(Debug)]
 pub(super) struct FileHandle<'a> {
     session: &'a Session,
-    handle: String,
+    handle: SftpHandle,
     /// False once a close request has been sent, so that `drop` does not send another.
     is_open: bool,
 }

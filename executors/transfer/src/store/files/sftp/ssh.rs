@@ -226,15 +226,13 @@ impl Ssh {
             cipher::AES_128_CTR,
         ];
         let preferred = Preferred { key: keys, cipher: ciphers.to_vec().into(), ..Preferred::DEFAULT };
-        let config = client::Config {
-            preferred,
-            window_size: WINDOW,
-            maximum_packet_size: MAX_PACKET_SIZE,
-            keepalive_interval: Some(KEEPALIVE_INTERVAL),
-            keepalive_max: KEEPALIVE_MAX,
-            nodelay: true,
-            ..client::Config::default()
-        };
+        let mut config = client::Config::default();
+        config.preferred = preferred;
+        config.window_size = WINDOW;
+        config.maximum_packet_size = MAX_PACKET_SIZE;
+        config.keepalive_interval = Some(KEEPALIVE_INTERVAL);
+        config.keepalive_max = KEEPALIVE_MAX;
+        config.nodelay = true;
 
         client::connect(Arc::new(config), &self.address, HostKeyVerifier(self.host_keys.clone())).await
     }
