@@ -17,7 +17,7 @@ function moveFocus(step) {
 /** Handles the shortcuts, and renders the button that lists them. */
 export function Shortcuts({ sections }) {
   const [open, setOpen] = useState(false);
-  const previous = useRef();
+  const previous = useRef(undefined);
   const shortcuts = new Map([
     ...sections.map(({ key, title, name }) => [`g ${key}`, [title, () => navigate(`/${name}`)]]),
     ["j", ["Next row", () => moveFocus(1)]],
