@@ -22,18 +22,22 @@ runs:
     - shell: bash
       run: sudo apt-get update && sudo apt-get install --yes debian-archive-keyring
     - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
-    # The runner's own toolchains are older. Sandboxed tasks find their Python 3.15 through the link.
+    # The runner's own toolchains are older. Its Go downloads the version that a module asks for.
     - shell: bash
+      working-directory: ${{ runner.temp }}
       run: |
         sudo install --directory --owner "$USER" /opt/toolchains
         prefix=/opt/toolchains/env
         subdir=$([ "$RUNNER_ARCH" = X64 ] && echo linux-64 || echo linux-aarch64)
         micromamba create --yes --always-copy --prefix "$prefix" --override-channels --channel conda-forge \
-          python=3.15 go-nocgo=1.27 nodejs=26 openjdk=25 maven=3.10 "gxx_impl_$subdir=16"
+          python=3.15 nodejs=26 openjdk=25 "gxx_impl_$subdir=16"
+        mvn --batch-mode --quiet org.apache.maven.plugins:maven-dependency-plugin:3.6.1:unpack \
+          -Dartifact=org.apache.maven:apache-maven:3.10.3:tar.gz:bin -DoutputDirectory=/opt/toolchains
 
         # Only these programs go on PATH, so that the prefix's libraries and their tools do not hide the system's.
         mkdir /opt/toolchains/bin
-        ln --symbolic "$prefix"/bin/{python3,go,gofmt,node,npm,npx,java,javac,mvn} /opt/toolchains/bin
+        ln --symbolic "$prefix"/bin/{python3,node,npm,npx,java,javac} /opt/toolchains/apache-maven-*/bin/mvn /opt/toolchains/bin
+        # This is where tasks look for an interpreter.
         sudo ln --symbolic "$prefix/bin/python3.15" /usr/local/bin
         for name in cc gcc c++ g++; do
           printf '#!/bin/sh\nexec %s --sysroot=/ "$@"\n' "$prefix/bin/$(uname -m)-conda-linux-gnu-$name" > "/opt/toolchains/bin/$name"
