@@ -4,6 +4,8 @@
 """
 
 import importlib
+import subprocess
+import sys
 import threading
 from collections import Counter, OrderedDict, defaultdict
 from dataclasses import dataclass
@@ -206,3 +208,16 @@ def test_no_thread_of_arrow_calls_python(tmp_path: Path, monkeypatch: pytest.Mon
     passed(pd.DataFrame({"a": [1, 2]}), tmp_path)
 
     assert readers == {threading.get_ident()}
+
+
+@pytest.mark.parametrize("change", ["pass", "del _json.make_scanner", "_json.make_encoder = lambda: None"])
+def test_lines_do_not_depend_on_the_private_functions_of_json(change: str) -> None:
+    code = f"""
+import _json, json
+{change}
+from berth._values import from_line, to_line
+tree = {{"a": [1, 2.5, None, "\\xe9"]}}
+assert from_line(to_line(tree)) == tree
+print(to_line(tree))
+"""
+    assert subprocess.check_output([sys.executable, "-c", code]) == b'{"a":[1,2.5,null,"\\u00e9"]}\n'

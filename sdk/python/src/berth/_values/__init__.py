@@ -82,6 +82,7 @@ class Decoder:
 # `json` imports `re`, which takes as long as starting the interpreter, so call its C functions directly.
 class _ScannerSettings:
     strict = True
+    array_hook = None
     object_hook = None
     object_pairs_hook = None
     parse_int = int
@@ -90,8 +91,15 @@ class _ScannerSettings:
 
 
 _c: Any = _json
-_scan = _c.make_scanner(_ScannerSettings)
-_chunks = _c.make_encoder(None, None, _c.encode_basestring_ascii, None, ":", ",", False, False, True)
+try:
+    _scan = _c.make_scanner(_ScannerSettings)
+    _chunks = _c.make_encoder(None, None, _c.encode_basestring_ascii, None, ":", ",", False, False, True)
+except (AttributeError, TypeError):
+    # Those functions are private, and a stored job must keep working on a later Python that changes them.
+    import json
+
+    _scan = json.JSONDecoder().raw_decode
+    _chunks = json.JSONEncoder(separators=(",", ":")).iterencode
 
 
 def _is_bare(text: str) -> bool:
