@@ -47,6 +47,7 @@ def give(value):
 def shell(text):
     berth.add_task("shell", exec={"command": ["sh", "-c", 'echo "seen <$TEXT>"']}, env={"TEXT": text})
 """
+NEWEST_ONLY = '# /// script\n# requires-python = ">=3.15"\n# ///\n'
 FILES = {
     ".gitignore": "local_settings.py",
     "local_settings.py": f"PASSWORD = {SECRET!r}",
@@ -78,7 +79,8 @@ def read_cases() -> list[Case]:
         top, _, body = code.rpartition("--\n")
         body, _, bottom = body.partition("++\n")
         job = f"@berth.job({name!r})\ndef flow({parameters}):\n{textwrap.indent(body, '    ')}"
-        cases.append(Case(outcome, name, f"{PRELUDE}{top}{job}{bottom}"))
+        metadata = NEWEST_ONLY if name.startswith("py315_") else ""
+        cases.append(Case(outcome, name, f"{PRELUDE}{top}{job}{bottom}{metadata}"))
     return cases
 
 
@@ -199,8 +201,15 @@ def test_documented_limit_still_exists(case: Case, project: Project, client: ber
     assert project.run(project.export(case), client) != project.plain(case)
 
 
-@cases_that("works", "refused")
-@pytest.mark.parametrize("version", ["OLDEST", "NEWEST"])
+@pytest.mark.parametrize(
+    ("version", "case"),
+    [
+        pytest.param(version, case, id=f"{version}-{case.name}")
+        for version in ["OLDEST", "NEWEST"]
+        for case in CASES
+        if case.outcome in ("works", "refused") and (version == "NEWEST" or NEWEST_ONLY not in case.source)
+    ],
+)
 def test_other_python_records_the_same_spec(case: Case, project: Project, version: str) -> None:
     job = project.export(case, other_python(version))
     if case.outcome == "refused":

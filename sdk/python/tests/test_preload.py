@@ -84,6 +84,7 @@ def test_modules_of_the_project_are_rejected(tmp_path: Path) -> None:
     [
         ("", "'Text.'\nimport os, berth\nimport pandas as pd\nfrom numpy import e", ["numpy", "pandas"]),
         ("", "import os\nos.environ['OMP_NUM_THREADS'] = '1'\nimport numpy", []),
+        ("", "lazy import numpy\nimport pandas", ["pandas"]),
         ("", "import pyarrow.parquet, settings, numpy", ["pyarrow"]),
         ("", "from . import settings\nimport numpy", []),
         ("import settings", "import numpy", []),

@@ -107,6 +107,7 @@ FRAME = pd.DataFrame(
         *("", "de", "a b ", "true", "NaN", "1", "blob:00", "a\nb", "a\u2028b", "\ud800\0", None, True),
         [10**30, -0.0, float("nan"), float("-inf"), 1j, Decimal("1.10"), b"\xff", bytes(5000)],
         [{"$date": "x"}, {1: (2,), (3,): {4}}, OrderedDict(a=1), Counter("aab"), range(3), frozenset()],
+        [frozendict(a=(1,), b=frozendict({2: None}))],  # noqa: F821
         [date.max, time(1, tzinfo=UTC), timedelta(-1, 2, 3), datetime.min, UUID(int=1), Path("/a")],
         # This local time occurs twice, and `fold=1` selects the second.
         datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")),

@@ -49,6 +49,9 @@ def _imported_packages(files: list[Path]) -> Iterator[str]:
             return
 
         for statement in statements:
+            # A lazy import happens only after the code that follows it (PEP 810).
+            if getattr(statement, "is_lazy", False):
+                continue
             if isinstance(statement, ast.Import):
                 yield from (alias.name.partition(".")[0] for alias in statement.names)
             elif isinstance(statement, ast.ImportFrom) and statement.module and not statement.level:

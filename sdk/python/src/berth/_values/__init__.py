@@ -7,6 +7,7 @@ task's output or, if it is large or has binary attachments, as a file (see `arch
 from __future__ import annotations
 
 import _json
+import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -19,6 +20,8 @@ UNSTORED = "berth-unstored"
 FILE_PREFIX = "blob:"
 _JSON_WORDS = ("true", "false", "null", "NaN", "Infinity")
 _JSON_SCALARS = (str, int, float, bool, type(None))
+
+DICT_TYPES: tuple[Any, ...] = (dict, frozendict) if sys.version_info >= (3, 15) else (dict,)  # noqa: F821
 
 
 class CodecError(ValueError):

@@ -26,7 +26,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from .. import _context
-from . import CodecError, Decoder, Encoder, frames
+from . import DICT_TYPES, CodecError, Decoder, Encoder, frames
 
 _INLINE_BYTES_MAX = 4096
 
@@ -49,7 +49,7 @@ _TYPES: dict[type, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
     tuple: (list, tuple),
     set: (_members, set),
     frozenset: (_members, frozenset),
-    dict: (_pairs, dict),
+    **{kind: (_pairs, kind) for kind in DICT_TYPES},
     OrderedDict: (_pairs, OrderedDict),
     Counter: (dict, Counter),
     range: (lambda v: [v.start, v.stop, v.step], lambda p: range(*p)),
@@ -149,6 +149,8 @@ def join(tag: str, payload: Any, decoder: Decoder) -> Any:
         return decoder.archive.read(str(payload))
     if tag in _JOINS:
         return _JOINS[tag](payload)
+    if tag == "frozendict":
+        raise CodecError("a frozendict needs Python 3.15; use that version for this task too, or pass a dict")
     if tag in frames.JOINS:
         return frames.JOINS[tag](*payload)
     if tag == "pickle":
