@@ -294,7 +294,7 @@ impl Connection {
         let path = socket.to_str().ok_or_else(|| ConnectError::NotUtf8 { socket: socket.clone() })?;
         let client = Docker::connect_with_unix(path, WRITE_TIMEOUT.as_secs(), API_DEFAULT_VERSION)
             .map_err(|source| ConnectError::Client { socket: socket.clone(), source })?;
-        expect_answer(&socket, PROBE_TIMEOUT, client.ping()).await?;
+        expect_answer(&socket, PROBE_TIMEOUT, ping(&client)).await?;
 
         let handshake = match earlier {
             Some(earlier) if earlier.socket_created == socket_created => earlier,
@@ -304,6 +304,14 @@ impl Connection {
         };
         *self.handshake.lock().unwrap_or_else(PoisonError::into_inner) = Some(handshake.clone());
         Ok(handshake)
+    }
+}
+
+/// An engine that rejects the client's API version has answered too.
+async fn ping(client: &Docker) -> Result<(), ClientError> {
+    match client.ping().await {
+        Ok(_) | Err(ClientError::DockerResponseServerError { status_code: 400, .. }) => Ok(()),
+        Err(error) => Err(error),
     }
 }
 

@@ -189,7 +189,8 @@ fn sign(
 }
 
 fn set_header(request: &mut Request<&[u8]>, name: &'static str, value: &str) -> Result<(), Error> {
-    let value = HeaderValue::from_str(value).map_err(|_| cannot_sign("the secret contains a line break"))?;
+    let value = HeaderValue::from_bytes(value.as_bytes())
+        .map_err(|_| cannot_sign("the secret contains a line break"))?;
     request.headers_mut().insert(name, value);
     Ok(())
 }
@@ -224,7 +225,7 @@ mod tests {
 
     #[test]
     fn input_that_the_library_cannot_sign_is_an_error() {
-        let with_metadata = Request::put("https://h/box/a").header("x-ms-meta-city", "Zürich");
+        let with_metadata = Request::put("https://h/box/a").header("x-ms-meta-city", "Zürich".as_bytes());
         assert!(authorize(Store::Azure, "account=a\n\nQQ==", with_metadata).is_err());
         assert!(authorize(Store::Azure, "account=a\n\nno key", Request::get("https://h/")).is_err());
         assert!(authorize(Store::S3, "account=a\n\ns", Request::get("https://1.2.3.4.5/")).is_err());

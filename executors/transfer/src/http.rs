@@ -237,7 +237,8 @@ impl Service {
     fn authorized<'a>(&self, call: PreparedRequest<'a>) -> Result<Request<&'a [u8]>, Error> {
         let mut request = Request::builder().method(call.method).uri(call.url);
         for (name, value) in call.headers {
-            request = request.header(name, value);
+            // As bytes, a value can have more than ASCII.
+            request = request.header(name, value.as_bytes());
         }
 
         let invalid = |error| Error::invalid(format!("cannot build a request for {}: {error}", self.name));

@@ -104,7 +104,7 @@ impl Upstream {
 
         relayed::strip_untrusted_header(&mut headers, peer);
         // The leader attributes the request to this user rather than to this server.
-        headers.insert(ACTOR_HEADER, HeaderValue::from_str(&user_name(*user)).ok()?);
+        headers.insert(ACTOR_HEADER, HeaderValue::from_bytes(user_name(*user).as_bytes()).ok()?);
         Some(headers)
     }
 

@@ -279,7 +279,7 @@ fn parse_headers(value: Option<&Value>) -> Result<HeaderMap, String> {
         let invalid = || format!("invalid header `{name}`");
         let header_name = HeaderName::try_from(name).map_err(|_| invalid())?;
         let text = value.as_str().ok_or_else(invalid)?;
-        let mut value = HeaderValue::from_str(text).map_err(|_| invalid())?;
+        let mut value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| invalid())?;
         if [CONTENT_LENGTH, HOST, TRANSFER_ENCODING].contains(&header_name) {
             return Err(format!("the header `{name}` is set automatically; remove it"));
         }

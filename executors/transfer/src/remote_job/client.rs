@@ -111,7 +111,7 @@ pub(super) fn resolve_on_same_server(url: &str, link: &str) -> Option<String> {
 
 fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
     let (name, value) = line.split_once(':')?;
-    Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
+    Some((name.trim().parse().ok()?, HeaderValue::from_bytes(value.trim().as_bytes()).ok()?))
 }
 
 fn ensure_success(response: Response) -> Result<Response, Error> {

@@ -113,6 +113,9 @@ impl Builder<'_> {
                 self.add(target, span)
             }
             Event::Scalar(text, style, anchor, tag) => {
+                let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
+                let span =
+                    if is_block && !text.trim().is_empty() { self.first_line_after(span) } else { span };
                 let plain = style == ScalarStyle::Plain && !self.check_tag(tag.as_deref(), span);
                 let scalar = Scalar { text: text.into_owned(), plain };
                 let node = Arc::new(Node::new(span, Value::Scalar(scalar)));
@@ -239,6 +242,15 @@ impl Builder<'_> {
             return Span { line: lines, column, length: 1 };
         }
         Span { line, column: count(mark.col() + 1), length: 1 }
+    }
+
+    /// Returns the first line of text in the block scalar that `header`, such as `|`, starts.
+    fn first_line_after(&self, header: Span) -> Span {
+        let mut lines = (header.line + 1..).map_while(|line| Some((line, self.source.line(line)?)));
+        let Some((line, text)) = lines.find(|(_, text)| !text.trim().is_empty()) else { return header };
+
+        let indent = text.chars().take_while(|c| *c == ' ').count();
+        Span { line, column: count(indent + 1), length: count(text.trim_end().chars().count() - indent) }
     }
 
     /// Converts a parser span, clipping it to its first line.

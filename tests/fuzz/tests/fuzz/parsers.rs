@@ -84,7 +84,7 @@ fn aliases_and_tags_cannot_repeat_text_without_bound() {
     // Both texts are about 100 kB long, and would expand to 10 MB.
     let long = "k".repeat(100_000);
     for text in [
-        format!("{{ key: &a {long} }}\n{}", "--- { *a : 1 }\n".repeat(100)),
+        format!("- &a {long}\n{}", "- { *a : 1 }\n".repeat(100)),
         format!("%TAG ! {long}\n--- [{}]\n", "!a 1, ".repeat(100)),
     ] {
         assert!(report_about(&text).contains("bytes of text after expanding aliases"));
