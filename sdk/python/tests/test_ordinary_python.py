@@ -269,3 +269,23 @@ def test_no_package_is_suggested_for_a_local_module(project: Project) -> None:
     assert f"make {project.root}/dags the project" in project.export("import utils.defaults")
     write(project.root, {"dags/requirements.txt": ""})
     assert project.export("import utils.defaults")["jobs"] == []
+
+
+def test_standard_library_behind_a_symlink_is_not_part_of_the_project(project: Project) -> None:
+    prefix = project.directory / "linked"
+    prefix.symlink_to(sys.base_prefix)
+    (project.directory / "python").write_text(
+        f'#!/bin/sh\nPYTHONHOME="{prefix}" exec "{project.python}" "$@"\n'
+    )
+    (project.directory / "python").chmod(0o755)
+    project.python = str(project.directory / "python")
+    source = """
+    import berth
+
+    @berth.job
+    def flow():
+        from collections import Counter
+        berth.task("work")(lambda: print(Counter("aa")["a"]))()
+    """
+    process = project.run(source)
+    assert process.stdout == "2\n", process.stderr
