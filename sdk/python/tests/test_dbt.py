@@ -61,7 +61,8 @@ def venv(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("dbt") / "venv"
     uv = Path(sys.executable).with_name("uv")
     output(uv, "venv", "--python", sys.executable, path)
-    output(uv, "pip", "install", "--python", path, "--compile-bytecode", "-r", EXAMPLE / "pyproject.toml")
+    # uv reads `[tool.uv]` only from the working directory.
+    output(uv, "pip", "install", "--python", path, "--compile-bytecode", "-r", "pyproject.toml", cwd=EXAMPLE)
     return path
 
 

@@ -11,7 +11,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, write
+from cluster import ROOT, Cluster, write
 
 import berth
 from berth._selection import Selection
@@ -96,14 +96,9 @@ def test_dbt_works_after_a_local_build(cluster: Cluster, tmp_path: Path) -> None
     tasks: [{ name: build, python: { module: dbt.cli.main, args: [build, --no-send-anonymous-usage-stats] } }]
     """
     files = {"dbt_project.yml": "{ name: shop, profile: shop }", "profiles.yml": profile, "job.yaml": spec}
-    write(
-        tmp_path,
-        files | {"models/one.sql": "select 1 as id", "requirements.txt": "dbt-duckdb\ndbt-core~=1.10.0"},
-    )
-    local = (
-        "uv run --no-project --with-requirements requirements.txt dbt build --no-send-anonymous-usage-stats"
-    )
-    cluster.check(tmp_path, local)
+    project = (ROOT / "examples/dbt/pyproject.toml").read_text()
+    write(tmp_path, files | {"models/one.sql": "select 1 as id", "pyproject.toml": project})
+    cluster.check(tmp_path, "uv run dbt build --no-send-anonymous-usage-stats")
     cluster.check(tmp_path, "berth job run job.yaml --wait", "logs/dbt.log (changed)")
 
 
