@@ -181,7 +181,12 @@ fn build_initramfs(program: &Path, others: &[PathBuf], arguments: &[&str]) -> Re
         shared_libraries.extend(libraries(other));
     }
     for library in shared_libraries {
-        let destination = inside(&root, &library);
+        // Only the host's loader is configured to search other directories.
+        let is_standard = ["/lib", "/lib64", "/usr/lib"].iter().any(|dir| library.starts_with(dir));
+        let destination = match library.file_name() {
+            Some(name) if !is_standard => root.join("usr/lib").join(name),
+            Some(_) | None => inside(&root, &library),
+        };
         fs::create_dir_all(destination.parent().context("the library path has no parent directory")?)?;
         fs::copy(&library, destination)?;
     }

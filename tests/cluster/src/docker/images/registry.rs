@@ -30,7 +30,13 @@ umask 022
 PATH=$PATH:/usr/sbin:/sbin
 copy_program() {
     install -D "$1" ".$2"
-    for library in $(ldd "$1" | grep -o '/[^ ]*'); do install -D "$library" ".$library"; done
+    for library in $(ldd "$1" | grep -o '/[^ ]*'); do
+        # Only the host's loader is configured to search other directories.
+        case $library in
+            /lib* | /usr/lib*) install -D "$library" ".$library" ;;
+            *) install -D -t usr/lib "$library" ;;
+        esac
+    done
 }
 "#;
 
