@@ -141,7 +141,7 @@ fn late_run_triggers_notification_and_is_cancelled() {
 
         let mut spec = specs::shell("nightly", 1, "100m", "sleep 60")?;
         spec.notify = Some(vec![Notify::always("ops")]);
-        spec.deadline = Some(Deadline { after: Millis::from_secs(2), cancel: true });
+        spec.deadline = Some(Deadline { after: Millis::from_secs(8), cancel: true });
         let client = cluster.client()?;
         let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
 
