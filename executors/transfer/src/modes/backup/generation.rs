@@ -194,13 +194,14 @@ pub(super) fn no_match(generations: &[Generation], cause: &str, location: &str) 
     Error::new(Kind::NotFound, format!("cannot read a backup from {location}: {reason}"))
 }
 
-/// Returns the end of the period that a time denotes, from a year down to a second. The default offset is UTC.
+/// Returns the end of the period that a time denotes, from a year down to a millisecond. The default offset is UTC.
 ///
 /// The end is exclusive: `2026-01` gives `2026-02-01T00:00:00Z`.
 fn end_of(text: &str) -> Option<Timestamp> {
     const YEAR_START: &str = "0000-01-01T00:00:00";
     if let Ok(time) = text.parse::<Timestamp>() {
-        return time.checked_add(1.millisecond()).ok();
+        let has_fraction = text.contains(['.', ',']);
+        return time.checked_add(if has_fraction { 1.millisecond() } else { 1.second() }).ok();
     }
 
     // The length tells how much of `2026-01-31T18:00:00` is given.
@@ -229,7 +230,9 @@ mod tests {
             ("2026-02", "2026-03-01T00:00:00Z"),
             ("2026-01-31", "2026-02-01T00:00:00Z"),
             ("2026-01-31T18:00", "2026-01-31T18:01:00Z"),
-            ("2026-01-31T18:00:00+01:00", "2026-01-31T17:00:00.001Z"),
+            ("2026-01-31T18:00:00", "2026-01-31T18:00:01Z"),
+            ("2026-01-31T18:00:00+01:00", "2026-01-31T17:00:01Z"),
+            ("2026-01-31T18:00:00.000Z", "2026-01-31T18:00:00.001Z"),
         ] {
             assert_eq!(Selector::parse(text), Ok(Selector::Before(end.parse().unwrap())), "{text}");
         }

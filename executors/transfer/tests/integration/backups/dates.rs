@@ -71,6 +71,18 @@ fn time_selects_only_data_that_was_read_by_then() -> Result<()> {
 }
 
 #[test]
+fn time_in_whole_seconds_covers_that_second() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let noon: Timestamp = "2026-01-05T12:00:00Z".parse()?;
+    let backup = workspace.run(BACKUP)?;
+    set_times(&workspace, &backup, noon, noon + 500.milliseconds())?;
+
+    ensure!(restored(&workspace, "2026-01-05T12:00:00Z")? == "1\n");
+    let earlier = "from bk/\nto out/\nrestore 2026-01-05T12:00:00.250Z";
+    workspace.run(earlier)?.expect(exit::NOT_FOUND, "read after").map(drop)
+}
+
+#[test]
 fn source_that_names_the_date_has_it_whenever_it_is_read() -> Result<()> {
     let workspace = source("")?;
     for day in [6, 5] {
