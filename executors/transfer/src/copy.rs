@@ -289,6 +289,7 @@ impl<'a> Transfer<'a> {
                 // Make the copies durable even if the deletion fails, and only then return its error.
                 self.finish(found)?;
                 summary.deleted += deleted?;
+                self.rate_limiter.finish()?;
                 return Ok(summary);
             }
 

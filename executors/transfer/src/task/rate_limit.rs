@@ -35,6 +35,14 @@ impl RateLimiter {
         drop(next);
         shutdown::sleep(at.saturating_duration_since(now))
     }
+
+    /// Blocks until the last bytes have had their time. [`Self::acquire`] waits only for the bytes before its own.
+    ///
+    /// # Errors
+    /// Returns an error if shutdown was requested.
+    pub(crate) fn finish(&self) -> Result<(), Error> {
+        self.acquire(0)
+    }
 }
 
 #[cfg(test)]

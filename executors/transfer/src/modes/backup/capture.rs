@@ -214,6 +214,7 @@ impl<'a> Capture<'a> {
             let budget = options.memory / READ_AHEAD_DIVISOR;
             map_within_budget(readers, budget, size_of, jobs, |job| self.work(job), consume)
         })?;
+        self.rate_limiter.finish()?;
         Ok(tally)
     }
 

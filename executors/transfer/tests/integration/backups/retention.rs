@@ -153,6 +153,19 @@ fn objects_of_running_backup_stay_and_killed_backup_resumes() -> Result<()> {
 }
 
 #[test]
+fn rate_limit_holds_for_a_single_small_file() -> Result<()> {
+    for (spec, has_written) in [(BACKUP, "ls bk/objects/*/*"), ("from s/\nto out/\n", "ls out/a")] {
+        let workspace = source("seq -s - 60000 > a")?;
+        let mut limited = Background::start(&workspace, &format!("{spec}max_rate 1"))?;
+        wait_for("the file", || workspace.sh(has_written).ok())?;
+
+        workspace.run("from s/\nto unlimited/\ngenerations 1")?.expect(exit::OK, "")?;
+        ensure!(limited.0.try_wait()?.is_none(), "the limit was ignored: {spec}");
+    }
+    Ok(())
+}
+
+#[test]
 fn lease_of_another_host_protects_objects_until_it_expires() -> Result<()> {
     let workspace = source("echo 1 > a")?;
     let backup = || workspace.run("from s/\nto bk/\ngenerations 1")?.expect(exit::OK, "");
