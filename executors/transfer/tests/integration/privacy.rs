@@ -179,6 +179,29 @@ fn mode_is_narrowed_only_if_a_file_would_gain_readers() -> Result<()> {
 }
 
 #[test]
+fn directories_above_the_source_do_not_narrow_its_copy() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.sh("umask 022; mkdir -m 700 ann; mkdir ann/docs out; echo 1 > ann/docs/f")?;
+
+    workspace.run("from ann/docs/\nto out/\nexact true")?.expect(exit::OK, "")?;
+    ensure!(workspace.sh("stat -c %a out/f")? == "644\n");
+    Ok(())
+}
+
+#[test]
+fn opening_the_source_widens_only_the_copies_that_are_made_again() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.sh("umask 022; mkdir -m 700 in; mkdir out; echo 1 | tee in/deleted in/kept")?;
+    let copy = || workspace.run("from in/\nto out/")?.expect(exit::OK, "");
+
+    copy()?;
+    workspace.sh("chmod 755 in; rm out/deleted")?;
+    copy()?;
+    ensure!(workspace.sh("stat -c %a out/deleted out/kept")? == "644\n600\n");
+    Ok(())
+}
+
+#[test]
 fn unpacked_and_restored_files_stay_private_in_an_open_directory() -> Result<()> {
     let workspace = Workspace::new()?;
     workspace.sh("umask 022; mkdir -m 700 in; mkdir unpacked restored; echo 1 | tee in/plain in/shared
