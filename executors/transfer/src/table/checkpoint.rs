@@ -7,6 +7,7 @@
 //! - A watermark is the newest value that an incremental load has seen in a column such as `updated_at`.
 //! - An overwrite identifies the last merge that may have replaced the rows of an incremental load.
 //! - A masked column is one in which a merge has found no clear text.
+//! - A mask key identifies the key with which the last merge has masked a column.
 //! - A position says how far a stream, such as a Kafka topic, has been read.
 //! - A list of fields says which ones the documents of a schemaless source have had.
 //!
@@ -19,6 +20,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_connector::{CheckpointUpdate, Checkpoints};
+use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -87,11 +89,20 @@ pub(crate) struct Overwrite(pub(crate) String);
 impl Overwrite {
     /// A checkpoint has only this one.
     pub(crate) const ID: &str = "last";
+
+    /// Returns a value that no watermark has seen.
+    pub(crate) fn unique() -> Overwrite {
+        Overwrite(id(&(Timestamp::now().to_string(), std::process::id())))
+    }
 }
 
 /// The name of a column that has only masked values. Its ID is that of the name.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Masked(pub(crate) String);
+
+/// A digest that identifies the key of a column's hashes. Its ID is that of the column's name.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MaskKey(pub(crate) String);
 
 /// How far a stream has been loaded.
 #[derive(Debug, Serialize, Deserialize)]
@@ -166,6 +177,10 @@ impl Entry for Masked {
     const PREFIX: &str = "masked/";
 }
 
+impl Entry for MaskKey {
+    const PREFIX: &str = "mask_key/";
+}
+
 impl Entry for Position {
     const PREFIX: &str = "position/";
 }
@@ -175,7 +190,7 @@ impl Entry for Fields {
 }
 
 /// The kinds of entry that say what the destination's rows hold.
-pub(crate) const CLAIMS: [&str; 3] = [Watermark::PREFIX, Overwrite::PREFIX, Masked::PREFIX];
+pub(crate) const CLAIMS: [&str; 4] = [Watermark::PREFIX, Overwrite::PREFIX, Masked::PREFIX, MaskKey::PREFIX];
 
 /// The entries that a destination has stored, and the changes that the next commit makes to them.
 #[derive(Debug, Clone)]
@@ -233,8 +248,12 @@ impl Checkpoint {
 
     /// Returns the entries of one kind with their IDs.
     pub(crate) fn all<E: Entry>(&self) -> Result<Vec<(String, E)>, Error> {
-        let own = self.0.next.iter().filter_map(|(name, text)| Some((name.strip_prefix(E::PREFIX)?, text)));
-        own.map(|(id, text)| Ok((id.to_owned(), parse(id, text)?))).collect()
+        parse_all(&self.0.next)
+    }
+
+    /// Like [`Checkpoint::all`], without the changes that are not committed.
+    pub(crate) fn stored<E: Entry>(&self) -> Result<Vec<(String, E)>, Error> {
+        parse_all(&self.0.previous)
     }
 
     pub(crate) fn put<E: Entry>(&mut self, id: &str, entry: &E) {
@@ -321,6 +340,11 @@ pub(crate) fn id(key: &impl Serialize) -> String {
 
 fn name<E: Entry>(id: &str) -> String {
     format!("{}{id}", E::PREFIX)
+}
+
+fn parse_all<E: Entry>(entries: &Checkpoints) -> Result<Vec<(String, E)>, Error> {
+    let own = entries.iter().filter_map(|(name, text)| Some((name.strip_prefix(E::PREFIX)?, text)));
+    own.map(|(id, text)| Ok((id.to_owned(), parse(id, text)?))).collect()
 }
 
 fn parse<E: Entry>(id: &str, text: &str) -> Result<E, Error> {

@@ -3,24 +3,30 @@
 //!
 //! A merge leaves alone the rows that its source lacks, so it reads the column after it has written its own rows. A
 //! [`Masked`] entry of the checkpoint spares later merges that scan, until a load writes the column without a mask.
+//!
+//! No scan reveals clear text that looks like a hash, or the hashes of another key. If the checkpoint shows that an
+//! earlier load wrote either, the merge must have replaced all values.
 
 use berth_transfer_spec::cast::Excess;
 use tracing::debug;
 
 use super::load::Load;
 use super::transform::Mask;
-use super::{overlap, stream};
+use super::{incremental, overlap, stream};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::options::{RowsMode, Verify};
-use crate::table::checkpoint::{self, Checkpoint, Masked, Watermark};
+use crate::table::checkpoint::{self, Checkpoint, Entry as _, MaskKey, Masked, Watermark};
 use crate::table::column::{self, Column};
 use crate::table::rows::Reader;
 use crate::table::{Destination, Export, ReadBack, Table};
 
 /// Number of digits of a masked value.
 const HASH_DIGITS: u32 = 32;
+/// What a refusal says that the remaining rows have.
+const CLEAR_TEXT: &str = "clear text";
+const OTHER_HASHES: &str = "hashes of another `mask_key`";
 
 /// Returns the destination's names of the columns that the load masks.
 fn masked_columns(load: &Load<'_>) -> Vec<String> {
@@ -28,6 +34,13 @@ fn masked_columns(load: &Load<'_>) -> Vec<String> {
     let is_masked = |name: &str| transforms.mask.iter().any(|own| transforms.name_after(own) == Some(name));
     let masked = load.mapping.written_pairs().filter(|(from, _)| is_masked(&from.name));
     masked.map(|(_, to)| to.name.clone()).collect()
+}
+
+/// Returns the positions of the masked columns in a converted row.
+pub(super) fn masked_positions(load: &Load<'_>) -> Vec<usize> {
+    let masked = masked_columns(load);
+    let written = load.mapping.written_pairs().enumerate();
+    written.filter(|(_, (_, to))| masked.contains(&to.name)).map(|(position, _)| position).collect()
 }
 
 /// Returns the destination's names of the columns that the load writes without a mask.
@@ -40,11 +53,14 @@ pub(super) fn unmasked_columns(load: &Load<'_>) -> Vec<String> {
 /// Removes the entries of the columns that the load is about to write without a mask.
 pub(super) fn forget_unmasked(load: &Load<'_>, checkpoint: &mut Checkpoint) {
     for column in unmasked_columns(load) {
-        checkpoint.remove::<Masked>(&checkpoint::id(&column));
+        let id = checkpoint::id(&column);
+        checkpoint.remove::<Masked>(&id);
+        checkpoint.remove::<MaskKey>(&id);
     }
 }
 
-/// Fails with [`Kind::Rejected`] if a merge has left clear text in a column that it masks.
+/// Fails with [`Kind::Rejected`] if a merge has left clear text, or the hashes of another key, in a column that it
+/// masks.
 pub(super) fn ensure_none(
     load: &Load<'_>,
     destination: &mut dyn Destination,
@@ -78,9 +94,16 @@ pub(super) fn ensure_none(
         destination.expose(RowsMode::Merge)?;
         let count = count_unmasked(destination, &to.name, truncated_digits(spec, from, to))?;
         if count > 0
-            && count > rows_of_other_loads(spec, destination, checkpoint.as_deref(), &to.name, summary)?
+            && count
+                > rows_of_other_loads(
+                    spec,
+                    destination,
+                    checkpoint.as_deref(),
+                    Some(to.name.as_str()),
+                    summary,
+                )?
         {
-            return Err(refusal(spec, &to.name, count));
+            return Err(refusal(spec, &to.name, count, CLEAR_TEXT));
         }
 
         if let Some(checkpoint) = &mut checkpoint
@@ -89,11 +112,81 @@ pub(super) fn ensure_none(
             checkpoint.put(&id, &Masked(to.name.clone()));
         }
     }
+
+    // A stream's position records its mask and key.
+    match checkpoint {
+        Some(checkpoint) if spec.batch.is_none() => ensure_replaced(load, destination, checkpoint, summary),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if values remain that an earlier load wrote without the mask or with another key, and records the key.
+fn ensure_replaced(
+    load: &Load<'_>,
+    destination: &mut dyn Destination,
+    checkpoint: &mut Checkpoint,
+    summary: &Summary,
+) -> Result<(), Error> {
+    let spec = load.spec;
+    let Some(mask) = Mask::load(spec)? else { return Ok(()) };
+    let key = MaskKey(checkpoint::id(&mask.hash(MaskKey::PREFIX)));
+
+    let stored = checkpoint.stored::<Watermark>()?;
+    let own_rows = overlap::rows_id(spec);
+    let was_unmasked = |name: &String| {
+        let mut own = stored.iter().filter(|(_, earlier)| earlier.rows == own_rows);
+        own.any(|(_, earlier)| earlier.unmasked.as_ref().is_some_and(|names| names.contains(name)))
+    };
+    let own_id = if spec.options.newer_by.is_some() { Some(incremental::watermark_id(spec)?) } else { None };
+    let has_run = stored.iter().any(|(id, _)| own_id.as_ref() == Some(id));
+
+    let masked = masked_columns(load);
+    for (position, (_, to)) in load.mapping.written_pairs().enumerate() {
+        if !masked.contains(&to.name) {
+            continue;
+        }
+
+        let id = checkpoint::id(&to.name);
+        let earlier = match checkpoint.get::<MaskKey>(&id)? {
+            Some(recorded) => (recorded != key).then_some(OTHER_HASHES),
+            None => was_unmasked(&to.name).then_some(CLEAR_TEXT),
+        };
+        checkpoint.put(&id, &key);
+        let Some(earlier) = earlier else { continue };
+
+        // Incremental loads of separate rows may each keep their own key.
+        destination.expose(RowsMode::Merge)?;
+        let others = rows_of_other_loads(spec, destination, Some(&*checkpoint), None, summary)?;
+        if has_run && others > 0 {
+            continue;
+        }
+
+        let count = count_unwritten(destination, to, load.hashes.get(&position).copied(), summary)?;
+        if count > others {
+            return Err(refusal(spec, &to.name, count - others, earlier));
+        }
+    }
     Ok(())
 }
 
-fn refusal(spec: &TransferSpec, column: &str, count: u64) -> Error {
-    let cause = format!("{count} rows that this merge does not write have clear text there");
+/// Counts the rows that a merge has not written. Where it can, it leaves out those without a value in `column`, to
+/// which the merge has sent this many `hashes`.
+fn count_unwritten(
+    destination: &mut dyn Destination,
+    column: &Column,
+    hashes: Option<u64>,
+    summary: &Summary,
+) -> Result<u64, Error> {
+    let rows = destination.count()?.saturating_sub(summary.rows.unwrap_or_default());
+    let Some(hashes) = hashes.filter(|_| column.kind.is_text()) else { return Ok(rows) };
+    let Some(table) = destination.read_back().table().and_then(Table::as_sql) else { return Ok(rows) };
+
+    let values = table.count_mismatches(&column.name, "^$")?;
+    Ok(rows.min(values.saturating_sub(hashes.saturating_sub(summary.rejected_rows))))
+}
+
+fn refusal(spec: &TransferSpec, column: &str, count: u64, values: &str) -> Error {
+    let cause = format!("{count} rows that this merge does not write have {values} there");
     let remedy = match spec.batch {
         Some(_) => "delete those rows, or drop the destination to start over",
         None => "load it once with `rows.mode: replace`, or delete those rows",
@@ -108,12 +201,13 @@ fn truncated_digits(spec: &TransferSpec, from: &Column, to: &Column) -> Option<u
     (cast.excess == Some(Excess::Truncate) && length < HASH_DIGITS).then_some(length as usize)
 }
 
-/// Returns the number of rows in which incremental loads of other rows keep a column without a mask.
+/// Returns the number of rows that incremental loads of other rows keep. With `unmasked`, only the loads that write
+/// this column without a mask count.
 fn rows_of_other_loads(
     spec: &TransferSpec,
     destination: &mut dyn Destination,
     checkpoint: Option<&Checkpoint>,
-    column: &str,
+    unmasked: Option<&str>,
     summary: &Summary,
 ) -> Result<u64, Error> {
     let Some(checkpoint) = checkpoint else { return Ok(0) };
@@ -121,12 +215,15 @@ fn rows_of_other_loads(
     let own_rows = overlap::rows_id(spec);
     let mut rows = 0_u64;
     for (_, other) in checkpoint.all::<Watermark>()? {
-        let writes_clear_text = other.unmasked.is_none_or(|names| names.iter().any(|name| name == column));
+        let counts = other
+            .unmasked
+            .zip(unmasked)
+            .is_none_or(|(names, column)| names.iter().any(|name| name == column));
         // The same selection is this load before it had the mask, whichever keys the source had then. Only an
         // incremental load has ended the watermarks of other queries for the same keys.
         let is_separate =
             other.rows != own_rows && (other.source != spec.from || spec.options.newer_by.is_some());
-        if writes_clear_text && is_separate {
+        if counts && is_separate {
             rows = rows.saturating_add(other.source_rows);
         }
     }

@@ -46,7 +46,7 @@ fn ensure_source_key(spec: &TransferSpec, columns: &[Column], key: &[String]) ->
 /// # Errors
 /// Returns an error if the destination's primary key is not the source's.
 pub(super) fn collect(load: &mut Load<'_>, mut rejected: RejectedRows) -> Result<Deletions, Error> {
-    let Load { spec, source, mapping } = load;
+    let Load { spec, source, mapping, .. } = load;
     if spec.batch.is_none() || spec.options.rows != RowsMode::Merge {
         return Ok(Deletions::default());
     }

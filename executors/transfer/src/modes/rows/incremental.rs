@@ -269,7 +269,7 @@ fn parse_number(text: &str) -> Option<i128> {
 
 /// Identifies a load by everything that decides which rows and values it writes. When any of
 /// that changes, the load has no watermark and reads all rows again.
-fn watermark_id(spec: &TransferSpec) -> Result<String, Error> {
+pub(super) fn watermark_id(spec: &TransferSpec) -> Result<String, Error> {
     let Options { transforms, run_values, .. } = &spec.options;
     let id = load_id(spec)?;
     if transforms.add.is_empty() {

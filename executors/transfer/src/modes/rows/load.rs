@@ -13,6 +13,8 @@
 //! A `Draft` is an open source, before any change to the destination. Preparing it creates the missing table
 //! or columns, and gives a `Load`, which writes the rows.
 
+use std::collections::BTreeMap;
+
 use berth_transfer_spec::Store;
 use berth_transfer_spec::cast::Excess;
 use jiff::Timestamp;
@@ -30,7 +32,7 @@ use crate::modes::stream;
 use crate::spec::options::{RowsMode, Verify};
 use crate::spec::{TransferSpec, location};
 use crate::store::Source;
-use crate::table::checkpoint::{self, Checkpoint, Masked, Position, Receipt, Watermark};
+use crate::table::checkpoint::{self, Checkpoint, MaskKey, Masked, Position, Receipt, Watermark};
 use crate::table::column::{self, Column};
 use crate::table::rejected::RejectedRows;
 use crate::table::rows::{Row, Rows};
@@ -146,6 +148,7 @@ fn load_all(
         if spec.options.rows == RowsMode::Replace {
             checkpoint.clear::<Watermark>();
             checkpoint.clear::<Masked>();
+            checkpoint.clear::<MaskKey>();
             checkpoint.clear::<Position>();
         }
         stream::advance(spec, destination, checkpoint)?;
@@ -362,6 +365,8 @@ pub(super) struct Load<'a> {
     pub(super) spec: &'a TransferSpec,
     pub(super) source: RowSource<'a>,
     pub(super) mapping: Mapping,
+    /// Number of hashes written to each masked column, by its position in a converted row. Splits are not counted.
+    pub(super) hashes: BTreeMap<usize, u64>,
 }
 
 impl<'a> Load<'a> {
@@ -371,7 +376,8 @@ impl<'a> Load<'a> {
         destination: &dyn Destination,
         stored: &[Column],
     ) -> Result<Load<'a>, Error> {
-        Ok(Load { spec, mapping: Mapping::new(spec, destination, source.columns(), stored)?, source })
+        let mapping = Mapping::new(spec, destination, source.columns(), stored)?;
+        Ok(Load { spec, source, mapping, hashes: BTreeMap::new() })
     }
 
     /// Updates what the checkpoint says about the rows of other loads, before one without `newer_by` writes. If
@@ -433,7 +439,16 @@ impl<'a> Load<'a> {
         observe: &mut dyn FnMut(&Row),
     ) -> Result<Summary, Error> {
         let expected = self.source.expected_rows()?;
-        let summary = self.write_with(destination, self.import(), Extent::Whole, observe)?;
+        let mut hashes: BTreeMap<usize, u64> =
+            clear_text::masked_positions(self).into_iter().map(|position| (position, 0)).collect();
+        let summary = self.write_with(destination, self.import(), Extent::Whole, &mut |row| {
+            for (position, count) in &mut hashes {
+                *count += u64::from(row[*position].as_deref().is_some_and(|value| !value.is_empty()));
+            }
+            observe(row);
+        })?;
+        self.hashes = hashes;
+
         let written = summary.rows.unwrap_or_default();
         self.spec.refuse_empty(written)?;
         self.source.check_rows(expected, written + summary.rejected_rows)?;
@@ -566,7 +581,7 @@ impl<'a> Load<'a> {
         mut rejected: RejectedRows,
         consume: impl FnOnce(&mut Rows<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let Load { spec, source, mapping } = self;
+        let Load { spec, source, mapping, .. } = self;
         let origin = source.origin.clone();
         mapping.reset();
 

@@ -10,7 +10,6 @@
 use std::collections::BTreeSet;
 
 use berth_transfer_spec::Store;
-use jiff::Timestamp;
 
 use super::clear_text;
 use super::load::Load;
@@ -89,7 +88,7 @@ impl Announcement {
         }
 
         let earlier = checkpoint.get(Overwrite::ID)?;
-        checkpoint.put(Overwrite::ID, &new_overwrite());
+        checkpoint.put(Overwrite::ID, &Overwrite::unique());
         Ok(Some(Announcement { earlier, rows_before }))
     }
 
@@ -107,7 +106,7 @@ impl Announcement {
             None => false,
         };
 
-        let overwrite = if has_only_added { self.earlier } else { Some(new_overwrite()) };
+        let overwrite = if has_only_added { self.earlier } else { Some(Overwrite::unique()) };
         match overwrite {
             Some(overwrite) => checkpoint.put(Overwrite::ID, &overwrite),
             None => checkpoint.clear::<Overwrite>(),
@@ -122,10 +121,6 @@ pub(super) fn end_if_shrunk(checkpoint: &mut Checkpoint, rows: u64) -> Result<()
         checkpoint.clear::<Watermark>();
     }
     Ok(())
-}
-
-fn new_overwrite() -> Overwrite {
-    Overwrite(checkpoint::id(&(Timestamp::now().to_string(), std::process::id())))
 }
 
 /// The lowest hashes of the keys that a load has written: a bottom-k sketch (Cohen and Kaplan, 2007). Loads that have

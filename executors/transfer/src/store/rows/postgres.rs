@@ -32,6 +32,7 @@ mod collation;
 mod connect;
 mod import;
 mod merge;
+mod partitions;
 mod schema;
 mod session;
 mod split;
@@ -450,6 +451,7 @@ impl SqlTable for Postgres {
 
     fn commit_transaction(&mut self) -> Result<(), Error> {
         import::advance_sequences(self)?;
+        partitions::announce_load(self)?;
         self.execute("COMMIT")
     }
 

@@ -25,6 +25,9 @@ pub(super) const CASES: &[Case] = &[
     only_one_of_two_regions_is_masked,
     own_earlier_watermark_excuses_no_clear_text,
     truncated_hash_is_told_from_clear_text,
+    clear_text_that_looks_like_a_hash_is_refused,
+    new_mask_key_is_refused_while_old_hashes_remain,
+    partition_and_its_parent_notice_each_other,
     account_that_cannot_announce_a_load_is_refused,
 ];
 
@@ -370,6 +373,97 @@ fn truncated_hash_is_told_from_clear_text(servers: &Servers) -> Result<()> {
             people.destination("DELETE FROM $T")?;
             people.load(&options)?.expect_output("rows", 300)?;
             people.expect_clear(0)?;
+        }
+    }
+    Ok(())
+}
+
+fn clear_text_that_looks_like_a_hash_is_refused(servers: &Servers) -> Result<()> {
+    for (name, sql_type) in [("hex_tokens", "varchar(64)"), ("uuid_tokens", "uuid")] {
+        for people in create_people(servers, name)? {
+            // MariaDB's type does not accept every 128 bits.
+            if sql_type == "uuid" && people.scheme == "mysql" {
+                continue;
+            }
+
+            people
+                .source(&format!("ALTER TABLE $T ALTER mail TYPE {sql_type} USING md5(mail)::{sql_type}"))?;
+            people.load(INCREMENTAL)?;
+            people.source("DELETE FROM $T WHERE id <= 2")?;
+            for mode in [INCREMENTAL, "rows merge"] {
+                people.run(
+                    &format!("{mode}; {MASK}"),
+                    exit::REJECTED,
+                    "2 rows that this merge does not write",
+                )?;
+                people.ensure_has("TABLE $T")?;
+            }
+
+            people.destination("DELETE FROM $T WHERE id <= 2")?;
+            people.load(&format!("{INCREMENTAL}; {MASK}"))?.expect_output("rows", 298)?;
+        }
+    }
+    Ok(())
+}
+
+fn new_mask_key_is_refused_while_old_hashes_remain(servers: &Servers) -> Result<()> {
+    let masked = format!("{INCREMENTAL}; {MASK}");
+    for people in create_people(servers, "rekeyed")? {
+        servers.write("order/mask_key", "first")?;
+        people.load(&masked)?;
+        people.source("DELETE FROM $T WHERE id <= 2")?;
+        people.load(&masked)?;
+
+        servers.write("order/mask_key", "second")?;
+        people.run(
+            &masked,
+            exit::REJECTED,
+            "2 rows that this merge does not write have hashes of another",
+        )?;
+
+        // Rows without a value make no mixture.
+        people.destination("UPDATE $T SET mail = NULL WHERE id <= 2")?;
+        people.load(&masked)?.expect_output("rows", 298)?;
+    }
+
+    for people in create_people(servers, "doubled")? {
+        let merge = format!("rows merge; {MASK}");
+        people.source("ALTER TABLE $T DROP id; ALTER TABLE $T ADD PRIMARY KEY (mail)")?;
+        servers.write("order/mask_key", "first")?;
+        people.load(&merge)?;
+
+        servers.write("order/mask_key", "second")?;
+        people.run(&merge, exit::REJECTED, "`rows.mode: replace`")?;
+        ensure!(people.destination("SELECT count(*) FROM $T")? == "300");
+
+        people.load(&format!("rows replace; {MASK}"))?;
+        people.load(&merge)?;
+        ensure!(people.destination("SELECT count(*) FROM $T")? == "300");
+    }
+    servers.write("order/mask_key", "secret")
+}
+
+fn partition_and_its_parent_notice_each_other(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE tiered (id int PRIMARY KEY, mail text, at int); \
+         INSERT INTO tiered SELECT n, 'own', n FROM generate_series(1, 20) n",
+    )?;
+    servers.sql(
+        "b",
+        "CREATE TABLE tiered (id int PRIMARY KEY, mail text, at int) PARTITION BY RANGE (id); \
+         CREATE TABLE tier PARTITION OF tiered DEFAULT",
+    )?;
+
+    for (own, other) in [("tiered", "tier"), ("tier", "tiered")] {
+        let load = || servers.copy(&format!("pg://a/tiered -> pg://b/{own}"), INCREMENTAL, exit::OK, "");
+        load()?;
+        for mode in ["merge", "replace"] {
+            let options = format!("rows {mode}; query SELECT id, 'other' AS mail, at FROM tiered");
+            servers.copy(&format!("pg://a -> pg://b/{other}"), &options, exit::OK, "")?;
+            load()?;
+            servers.expect("b", "SELECT count(*) FROM tiered WHERE mail = 'own'", "20")?;
+            load()?.expect_output("rows", 1)?;
         }
     }
     Ok(())
