@@ -11,6 +11,9 @@ pub(super) const CASES: &[Case] = &[
     replace_keeps_the_rows_of_a_hidden_table,
     hidden_foreign_keys_still_apply,
     replace_keeps_the_references_to_every_unique_key,
+    replace_never_cascades_from_a_shared_value,
+    bad_row_never_costs_a_hidden_table_its_rows,
+    merge_names_the_privilege_that_it_lacks,
     child_tables_never_show_a_row_twice,
     created_columns_keep_their_collations,
     mysql_collation_is_kept_or_reported,
@@ -132,6 +135,84 @@ fn replace_keeps_the_references_to_every_unique_key(servers: &Servers) -> Result
         }
     }
     Ok(())
+}
+
+fn replace_never_cascades_from_a_shared_value(servers: &Servers) -> Result<()> {
+    servers.sql("shop", "CREATE DATABASE fleet; CREATE DATABASE garage")?;
+    grant(servers, "SELECT", "shop.*")?;
+    servers.write("both_cars.csv", "id,mail\n1,a\n1,b\n")?;
+    servers.write("one_car.csv", "id,mail\n1,a\n")?;
+
+    for (table, keys, action, same) in [
+        ("keyless", "KEY (id)", "CASCADE", exit::REJECTED),
+        ("nulling", "KEY (id)", "SET NULL", exit::REJECTED),
+        ("keyed", "PRIMARY KEY (mail), KEY (id)", "CASCADE", exit::OK),
+        ("paired", "PRIMARY KEY (id, mail)", "CASCADE", exit::OK),
+    ] {
+        let name = format!("fleet.{table}");
+        servers.sql(
+            "shop",
+            &format!(
+                "CREATE TABLE {name} (id int, mail varchar(50), {keys}); INSERT INTO {name} VALUES (1, 'x')"
+            ),
+        )?;
+        grant(servers, "SELECT, INSERT, DELETE", &name)?;
+        let route = |file: &str| format!("{file} -> mysql://narrow/{name}");
+        // Nothing references the table yet.
+        servers.copy(&route("both_cars.csv"), "", exit::OK, "2 rows")?;
+
+        servers.sql(
+            "shop",
+            &format!(
+                "CREATE TABLE garage.{table} (id int, FOREIGN KEY (id) REFERENCES {name} (id) ON DELETE {action}); \
+                 INSERT INTO garage.{table} VALUES (1)"
+            ),
+        )?;
+        servers.copy(&route("both_cars.csv"), "", same, "")?;
+        servers.copy(&route("one_car.csv"), "", exit::REJECTED, "cannot see has a cascading foreign key")?;
+        servers.expect("shop", &format!("SELECT id FROM garage.{table}"), "1")?;
+        servers.expect("shop", &format!("SELECT mail FROM {name} ORDER BY mail"), "a;b")?;
+    }
+    Ok(())
+}
+
+fn bad_row_never_costs_a_hidden_table_its_rows(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "shop",
+        "CREATE DATABASE school; CREATE DATABASE exams; \
+         CREATE TABLE school.pupils (id int PRIMARY KEY, age int CHECK (age > 0)); \
+         INSERT INTO school.pupils VALUES (1, 7), (2, 8); \
+         CREATE TABLE exams.marks (id int, FOREIGN KEY (id) REFERENCES school.pupils (id) ON DELETE CASCADE); \
+         INSERT INTO exams.marks VALUES (1), (2)",
+    )?;
+    grant(servers, "SELECT", "shop.*")?;
+    grant(servers, "SELECT, INSERT, DELETE", "school.pupils")?;
+
+    // The first row is skipped when it is read, and the second when the server rejects it.
+    let route = "pupils.csv -> mysql://narrow/school.pupils";
+    for bad in ["2,old", "2,-1"] {
+        servers.write("pupils.csv", &format!("id,age\n1,9\n{bad}\n"))?;
+        servers.copy(route, "bad_rows 3", exit::REJECTED, "a row that `bad_rows` skips")?;
+        servers.expect(
+            "shop",
+            "SELECT id, age FROM exams.marks JOIN school.pupils USING (id) ORDER BY id",
+            "1|7;2|8",
+        )?;
+    }
+
+    servers.sql("shop", "DROP TABLE exams.marks")?;
+    servers.copy(route, "bad_rows 3", exit::OK, "1 skipped")?;
+    servers.expect("shop", "SELECT * FROM school.pupils", "1|9")
+}
+
+fn merge_names_the_privilege_that_it_lacks(servers: &Servers) -> Result<()> {
+    servers.sql("shop", "CREATE DATABASE farm; CREATE TABLE farm.hens (id int PRIMARY KEY, name text)")?;
+    grant(servers, "SELECT", "shop.*")?;
+    grant(servers, "ALL", "farm.hens")?;
+    servers.write("hens.csv", "id,name\n1,Ada\n")?;
+
+    let route = "hens.csv -> mysql://narrow/farm.hens";
+    servers.copy(route, "rows merge", exit::ACCESS_DENIED, "grant CREATE TEMPORARY TABLES").map(drop)
 }
 
 fn child_tables_never_show_a_row_twice(servers: &Servers) -> Result<()> {

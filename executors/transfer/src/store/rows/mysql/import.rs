@@ -53,7 +53,7 @@ pub(super) fn import(table: &mut Mysql, rows: &mut Rows<'_>, options: &mut Impor
     with_writer(table, options, |writer, plan, options| {
         let mut spool = plan.map(|plan| plan.delete_returning(writer.table, rows)).transpose()?;
         if options.rows == RowsMode::Replace {
-            replace::delete_all(writer.table)?;
+            replace::delete_all(writer.table, plan, options.rejected.total() > 0)?;
         }
 
         match &mut spool {
@@ -68,7 +68,8 @@ pub(super) fn import_staged(table: &mut Mysql, names: &[String], options: &mut I
     with_writer(table, options, |writer, plan, options| {
         let mut spool = plan.map(|plan| plan.delete_staged(writer.table, names)).transpose()?.flatten();
         if options.rows == RowsMode::Replace {
-            replace::delete_all(writer.table)?;
+            // A load with `bad_rows` is not split.
+            replace::delete_all(writer.table, plan, false)?;
         }
 
         match &mut spool {
@@ -117,7 +118,16 @@ fn with_writer(
         batch: 0,
         written: 0,
     };
+    let skipped = options.rejected.count;
     let count = write(&mut writer, plan.as_ref(), options);
+
+    // The old row was deleted in the expectation that the rejected one would take its place.
+    if let Some(plan) = &plan
+        && count.is_ok()
+        && options.rejected.count > skipped
+    {
+        plan.ensure_may_skip(writer.table)?;
+    }
 
     // In a parallel load, another task may publish these rows without seeing this report.
     if count.is_ok() && !options.rounded.is_empty() {
@@ -266,7 +276,13 @@ impl Stage {
 
     /// The staging table of a merge has the table's key and collations, so it rejects a key that comes twice.
     fn for_merge(table: &mut Mysql, columns: &[Column], options: &Import) -> Result<Stage, Error> {
-        Stage::create_table(table, columns)?;
+        Stage::create_table(table, columns).map_err(|error| match error.kind {
+            Kind::AccessDenied => {
+                let remedy = "grant CREATE TEMPORARY TABLES on the database";
+                Error::new(error.kind, format!("cannot stage the rows of a merge: {error}; {remedy}"))
+            }
+            _ => error,
+        })?;
 
         let name = table.name();
         let names = list(columns, |name| name);

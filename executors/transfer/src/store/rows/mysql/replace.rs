@@ -6,6 +6,9 @@
 //!
 //! A foreign key can reference any unique index, so each of them is a key here. A row that comes back also keeps its
 //! `AUTO_INCREMENT` value, if the load does not write that column.
+//!
+//! That is not enough if a remaining row may have a referenced value that the source still has. MariaDB reveals whether
+//! a hidden cascade exists, though not from which index, and such a load is then refused.
 
 use std::fs::File;
 use std::io::{BufReader, Seek, Write};
@@ -29,6 +32,11 @@ const CASCADING_TABLE: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME)
                     LIMIT 1";
 const SERIAL_COLUMN: &str = "SELECT COLUMN_NAME FROM information_schema.COLUMNS \
                     WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND EXTRA LIKE '%auto_increment%'";
+const DELETE_TRIGGER: &str = "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS \
+                    WHERE EVENT_OBJECT_SCHEMA = ? AND EVENT_OBJECT_TABLE = ? AND EVENT_MANIPULATION = 'DELETE'";
+/// A query for the counters whose sum says how often this session has opened a table.
+const OPENED_TABLES: &str =
+    "SHOW SESSION STATUS WHERE Variable_name IN ('Table_open_cache_hits', 'Table_open_cache_misses')";
 /// The size of the rows whose keys one statement names.
 const BATCH_BYTES: usize = 1 << 20;
 const DUPLICATE_ENTRY: u16 = 1062;
@@ -44,6 +52,10 @@ pub(super) struct Plan {
     others: Vec<Key>,
     /// The `AUTO_INCREMENT` column, if the load does not write it.
     pub(super) serial: Option<Column>,
+    /// Whether a hidden table is known to have a cascading foreign key to this one.
+    is_cascading: bool,
+    /// If so, the written columns that it may reference although several rows can have the same value.
+    shared: Vec<Column>,
 }
 
 /// A unique index whose columns are all written.
@@ -70,6 +82,7 @@ pub(super) fn plan(table: &mut Mysql, written: &[Column]) -> Result<Option<Plan>
         return Ok(None);
     }
 
+    let is_cascading = has_hidden_cascade(table)?;
     let all = table.columns()?.unwrap_or_default();
     let indexes = table.indexes()?;
     let primary = column::primary_key(&all);
@@ -81,9 +94,7 @@ pub(super) fn plan(table: &mut Mysql, written: &[Column]) -> Result<Option<Plan>
     let is_written = |name: &str| written.iter().any(|column| column.name == name);
     let serial = find_in_catalog(table, SERIAL_COLUMN)?.filter(|name| !is_written(name));
     // If a default generates the primary key, none comes back, and its references must not be left dangling.
-    if !primary.iter().all(|name| is_written(name) || serial.as_deref() == Some(*name)) {
-        return Ok(None);
-    }
+    let keeps_primary = primary.iter().all(|name| is_written(name) || serial.as_deref() == Some(*name));
 
     let mut keys = Vec::new();
     for names in unique.iter().filter(|names| !names.is_empty() && names.iter().all(|name| is_written(name)))
@@ -93,24 +104,108 @@ pub(super) fn plan(table: &mut Mysql, written: &[Column]) -> Result<Option<Plan>
         rest.retain(|column| unique.iter().any(|other| other.contains(&column.name.as_str())));
         keys.push(Key { identity, unique: rest });
     }
-    if keys.is_empty() {
-        return Ok(None);
+    if keys.is_empty() || !keeps_primary {
+        let cause = "the load writes no primary key by which to recognize the rows that stay";
+        return if is_cascading { Err(hidden_cascade(table, cause)) } else { Ok(None) };
     }
+
+    // A foreign key can reference the first columns of any index.
+    let mut leading: Vec<&str> = primary.first().copied().filter(|_| primary.len() > 1).into_iter().collect();
+    for index in indexes.iter().filter(|index| !index.is_unique || index.columns.len() > 1) {
+        leading.extend(index.columns.first().map(|part| part.name.as_str()));
+    }
+    let shared: Vec<Column> = written
+        .iter()
+        .filter(|column| is_cascading && leading.contains(&column.name.as_str()))
+        .cloned()
+        .collect();
 
     // In a new row, NULL stands for the next value.
     let serial = all.iter().find(|column| serial.as_ref() == Some(&column.name));
     let serial = serial.map(|column| Column { is_required: false, key_position: None, ..column.clone() });
     let first = keys.remove(0);
-    Ok(Some(Plan { written: written.to_vec(), first, others: keys, serial }))
+    Ok(Some(Plan { written: written.to_vec(), first, others: keys, serial, is_cascading, shared }))
 }
 
-/// Deletes the rows that are left, and the progress of the loads that wrote them.
-pub(super) fn delete_all(table: &mut Mysql) -> Result<(), Error> {
+/// Returns `true` if a deletion is known to cascade into another table. Before MariaDB runs a statement, it opens every
+/// table that the statement may change, whatever the account can see, and counts that in the session's status.
+fn has_hidden_cascade(table: &mut Mysql) -> Result<bool, Error> {
+    // The tables that a trigger uses are opened too.
+    if !table.is_mariadb || find_in_catalog(table, DELETE_TRIGGER)?.is_some() {
+        return Ok(false);
+    }
+
+    let own = u64::from(cascades_into_itself(table)?);
+    let name = table.name();
+    let by_reading = count_opened(table, &format!("SELECT 1 FROM {name} WHERE FALSE"))?;
+    let by_deleting = count_opened(table, &format!("DELETE FROM {name} WHERE FALSE"))?;
+    Ok(by_deleting > by_reading + own)
+}
+
+/// Reads the table's definition, because the catalog hides even its own foreign keys from an account that has rights only
+/// on single tables.
+fn cascades_into_itself(table: &mut Mysql) -> Result<bool, Error> {
+    let query = format!("SHOW CREATE TABLE {}", table.name());
+    let found = table.conn.query_first::<(String, Vec<u8>), _>(query);
+    let (_, definition) = found.map_err(|error| table.failed(&error))?.unwrap_or_default();
+
+    // How names are quoted depends on the server's settings.
+    let unquoted = |text: &str| text.replace(['`', '"'], "");
+    let own = format!(" REFERENCES {} (", unquoted(&table.table));
+    let cascades = |line: &str| line.contains(" ON DELETE CASCADE") || line.contains(" ON DELETE SET NULL");
+    Ok(unquoted(&String::from_utf8_lossy(&definition))
+        .lines()
+        .any(|line| line.contains(&own) && cascades(line)))
+}
+
+/// Returns the number of tables that a statement opens. The lower of two counts leaves out the tables of statistics,
+/// which the server reads when a table is not in its cache.
+fn count_opened(table: &mut Mysql, statement: &str) -> Result<u64, Error> {
+    let total = |table: &mut Mysql| -> Result<u64, Error> {
+        let counters = table.conn.query::<(String, u64), _>(OPENED_TABLES);
+        Ok(counters.map_err(|error| table.failed(&error))?.into_iter().map(|(_, count)| count).sum())
+    };
+
+    let mut lowest = u64::MAX;
+    for _ in 0..2 {
+        let before = total(table)?;
+        table.execute(statement)?;
+        lowest = lowest.min(total(table)?.saturating_sub(before));
+    }
+    Ok(lowest)
+}
+
+fn hidden_cascade(table: &Mysql, cause: &str) -> Error {
+    let why = format!(
+        "cannot replace the rows of {}: a table that this account cannot see has a cascading foreign key to it, and \
+         {cause}; use `merge` or `append`, and delete the obsolete rows with SQL",
+        table.display_name
+    );
+    Error::new(Kind::Rejected, why)
+}
+
+/// Deletes the rows that are left, and the progress of the loads that wrote them. `has_skipped` says that the source may
+/// have keys that the `plan` has not seen.
+pub(super) fn delete_all(table: &mut Mysql, plan: Option<&Plan>, has_skipped: bool) -> Result<(), Error> {
+    if let Some(plan) = plan
+        && has_skipped
+        && table.has_rows()?
+    {
+        plan.ensure_may_skip(table)?;
+    }
     table.execute(&format!("DELETE FROM {}", table.name()))?;
     table.forget_progress()
 }
 
 impl Plan {
+    /// Call this if a bad row may have had the key of an old row that is deleted. Fails if another table would suffer.
+    pub(super) fn ensure_may_skip(&self, table: &Mysql) -> Result<(), Error> {
+        if self.is_cascading {
+            return Err(hidden_cascade(table, "it may reference a row that `bad_rows` skips"));
+        }
+        Ok(())
+    }
+
     /// Deletes the rows that have a key of `rows`, and returns `rows` again, each followed by the value of the `serial`
     /// column if there is one. The table can take them only once all old rows are gone, because a unique value may have
     /// moved to another key.
@@ -130,12 +225,44 @@ impl Plan {
             let mut next = || earlier.next().map_err(Error::from_read);
             spool = spool_batches(&mut next, &mut |batch| self.spare(table, key, batch, true))?;
         }
-        Ok(spool)
+
+        if self.shared.is_empty() || !table.has_rows()? {
+            return Ok(spool);
+        }
+        let mut next = || spool.next().map_err(Error::from_read);
+        spool_batches(&mut next, &mut |batch| self.ensure_unshared(table, batch))
+    }
+
+    /// Fails if one of the remaining rows has a value of a `shared` column that is in `batch`. Its deletion would
+    /// cascade, even though another row has that value.
+    fn ensure_unshared(&self, table: &mut Mysql, batch: &[Row]) -> Result<(), Error> {
+        let name = table.name();
+        for (index, column) in self.written.iter().enumerate() {
+            if self.shared.iter().all(|shared| shared.name != column.name) {
+                continue;
+            }
+            let keys: Vec<Row> =
+                batch.iter().filter(|row| row[index].is_some()).map(|row| vec![row[index].clone()]).collect();
+            if keys.is_empty() {
+                continue;
+            }
+
+            let columns = std::slice::from_ref(column);
+            let condition = key_condition(columns, &keys)?;
+            if table.in_zone_of(columns, |table| has_match(table, &name, &condition))? {
+                let cause = format!(
+                    "it may reference a value of `{}` that both a deleted and a new row have",
+                    column.name
+                );
+                return Err(hidden_cascade(table, &cause));
+            }
+        }
+        Ok(())
     }
 
     /// Like [`Plan::delete_returning`], for the rows of staging tables. Returns `None` if they can be copied from there.
     pub(super) fn delete_staged(&self, table: &mut Mysql, names: &[String]) -> Result<Option<Spool>, Error> {
-        let mut is_plain = self.serial.is_none();
+        let mut is_plain = self.serial.is_none() && self.shared.is_empty();
         for key in std::iter::once(&self.first).chain(&self.others) {
             for staging in names {
                 is_plain = is_plain && !key.has_changes(table, staging)?;
