@@ -19,7 +19,7 @@ pub(crate) struct Keys<'a>(redb::Table<'a, &'static str, &'static str>);
 
 impl KeyIndex {
     pub(crate) fn new() -> Result<KeyIndex> {
-        let backend = FileBackend::new(tempfile::tempfile().map_err(disk_failure)?).map_err(disk_failure)?;
+        let backend = FileBackend::new(tempfile::tempfile().map_err(disk_failure)?);
         let database = Database::builder()
             .set_cache_size(CACHE_BYTES)
             .create_with_backend(backend)
