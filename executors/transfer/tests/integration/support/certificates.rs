@@ -28,6 +28,7 @@ pub(crate) struct ServerFiles {
 impl PrivateCa {
     pub(crate) fn new() -> Result<PrivateCa> {
         let mut params = CertificateParams::default();
+        params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Ok(PrivateCa { issuer: CertifiedIssuer::self_signed(params, KeyPair::generate()?)? })
     }
@@ -40,6 +41,8 @@ impl PrivateCa {
     /// Issues a certificate for an IP address, a host or a user.
     pub(crate) fn issue(&self, name: &str) -> Result<Issued> {
         let mut params = CertificateParams::new([name.to_owned()])?;
+        // Python verifies strictly, as in RFC 5280.
+        params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate()?;
         params.distinguished_name.push(DnType::CommonName, name);
         let certificate = pem("CERTIFICATE", params.signed_by(&key, &self.issuer)?.der());
