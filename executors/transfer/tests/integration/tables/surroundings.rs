@@ -138,6 +138,11 @@ fn replace_keeps_the_references_to_every_unique_key(servers: &Servers) -> Result
 }
 
 fn replace_never_cascades_from_a_shared_value(servers: &Servers) -> Result<()> {
+    // Only MariaDB reveals a cascade into a table that the account cannot see.
+    if servers.is_mysql() {
+        return Ok(());
+    }
+
     servers.sql("shop", "CREATE DATABASE fleet; CREATE DATABASE garage")?;
     grant(servers, "SELECT", "shop.*")?;
     servers.write("both_cars.csv", "id,mail\n1,a\n1,b\n")?;
@@ -177,6 +182,11 @@ fn replace_never_cascades_from_a_shared_value(servers: &Servers) -> Result<()> {
 }
 
 fn bad_row_never_costs_a_hidden_table_its_rows(servers: &Servers) -> Result<()> {
+    // Only MariaDB reveals a cascade into a table that the account cannot see.
+    if servers.is_mysql() {
+        return Ok(());
+    }
+
     servers.sql(
         "shop",
         "CREATE DATABASE school; CREATE DATABASE exams; \
