@@ -37,7 +37,7 @@ pub(crate) fn check(table: &Table) -> Result<()> {
     if is_comparable { result } else { Ok(()) }
 }
 
-/// Returns the compiler's version and the architecture, such as `rustc 1.95.0 on x86_64`.
+/// Returns the compiler's version and the architecture, such as `rustc 1.100.1 on x86_64`.
 fn toolchain() -> Result<String> {
     let version = Command::new("rustc").arg("--version").output().context("cannot run rustc")?.stdout;
     let version = String::from_utf8(version)?;
