@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use berth_daemon::metrics::Registry;
 use berth_listener::Limiter;
+use berth_planner::health;
 use berth_raft::metrics::{Durations, Metrics};
 use berth_state::shares::SharedResource;
-use berth_state::{State, due};
+use berth_state::{State, timers};
 use berth_types::encoding::level;
 use berth_types::id::NotificationHandle;
 use berth_types::model::{NodeState, NotificationState};
@@ -147,7 +148,7 @@ impl Collector for SchedulerCollector {
         gauge(e, "supported_level", help, level::MAX_SUPPORTED.into())?;
 
         gauge(e, "registered_jobs", "Registered jobs", count(tables.jobs().len()))?;
-        let stalled = tables.jobs().iter().filter(|(job, _)| view.state.is_stalled(*job));
+        let stalled = tables.jobs().iter().filter(|(job, _)| health::is_stalled(&view.state, *job));
         gauge(
             e,
             "stalled_jobs",
@@ -164,7 +165,7 @@ impl Collector for SchedulerCollector {
         gauge(e, "time_ahead_seconds", help, self.log.clocks().lead(&view.state).0 / 1000)?;
 
         let now = self.log.clocks().cluster_time(&view.state);
-        let late = due::next_timer(&view.state).map_or(0, |at| now.0.saturating_sub(at.0) / 1000);
+        let late = timers::next_timer(&view.state).map_or(0, |at| now.0.saturating_sub(at.0) / 1000);
         let help = "Age of the oldest overdue timer, in seconds";
         gauge(e, "timer_lag_seconds", help, late)?;
 

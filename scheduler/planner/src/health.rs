@@ -1,225 +1,304 @@
-//! Checks the health of all jobs in turn, a slice at a time (`docs/design/notifications.md#stalls`).
+//! A job's health: whether each of its due dates can proceed without a person (`docs/design/notifications.md#stalls`).
 //!
-//! A pass over all jobs begins every few seconds. Tenants take turns within it, so one with many jobs or expensive
-//! checks delays only its own. A check that finds nothing new proposes nothing, so an idle cluster writes no entries.
+//! The leader calls [`check`] for every job in turn. It looks at the dates that are due and have not run, and follows
+//! what each waits for to the root (`trace.rs`). It also looks for what keeps the job from running at all
+//! (`stoppage.rs`, `schedule.rs`). Each root cause that only a person can remove is a [`Stall`]. The leader proposes the result if it
+//! has changed, and the API, the metrics and the notifications all show that record.
+//!
+//! This module only reads the state. The state machine's `notifications/stalls.rs` records its results.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod findings;
+mod schedule;
+mod stoppage;
+mod trace;
+mod warnings;
 
-use berth_state::{State, health};
+use std::collections::{BTreeSet, VecDeque};
+
+use berth_state::{State, notifications, runs, store};
 use berth_types::command::StallReport;
-use berth_types::encoding::stored::footprint;
-use berth_types::id::TenantHandle;
-use berth_types::job_spec::Calendar;
+use berth_types::encoding::hash;
+use berth_types::id::JobHandle;
+use berth_types::job_spec::{Calendar, Overlap, UpstreamResult};
+use berth_types::model::{Stall, StallKind, StalledDate, Step};
 use berth_types::time::{Millis, Timestamp};
 
-use crate::explain::lasting_obstacle;
+use self::trace::Trace;
+use crate::due::timetable::LimitedCalendar;
 
-/// The time between the beginnings of two passes.
-const PASS_INTERVAL: Millis = Millis::from_secs(5);
-/// The work of one slice, in records read. An idle job costs one.
-const SLICE_WORK: usize = 500;
-/// The work of one tenant's turn.
-const TURN_WORK: usize = 50;
-/// The checks rest for a millisecond after this much work, which bounds their share of the leader's time.
-const WORK_PER_MS: usize = 10;
-/// The size of the reports after which a slice ends, in bytes.
-const COMMAND_BYTES_MAX: u64 = 128 << 10;
+pub use self::warnings::warnings;
 
-/// The leader's position in its passes over the jobs.
+/// Maximum number of runs or dependencies that one search reads.
+const SEARCHED_MAX: usize = 100;
+/// Maximum number of stalls per job. The oldest make way for new ones.
+const STALLS_MAX: usize = 100;
+/// Number of stalls that a job may have even if its tenant has used up its share of memory.
+const STALLS_MIN: usize = 4;
+/// Maximum number of stalls that a job's health describes.
+const DESCRIBED_MAX: usize = 5;
+/// For this long after an edit, `apply` warns about the due days that it has removed, and another edit can restore them.
+const RECENT_EDIT: Millis = Millis::from_secs(60);
+
+/// Explains why no node or limit can admit a step's ready tasks, with the remedy. Only the planner can tell.
+pub type Obstacle = fn(&State, &Step, Timestamp) -> Option<String>;
+
+/// The result of checking one job.
 #[derive(Debug, Default)]
-pub struct HealthChecks {
-    /// The tenants that the pass has not finished, each with the name of its next job.
-    turns: VecDeque<(TenantHandle, String)>,
-    /// The tenants whose last turn took much work, each with the time until which it rests.
-    resting: BTreeMap<TenantHandle, Millis>,
-    next_pass: Millis,
-    next_slice: Millis,
+pub struct Checked {
+    /// `None` if there is nothing new to record.
+    pub report: Option<StallReport>,
+    /// The records read and the schedules evaluated.
+    pub work: usize,
 }
 
-impl HealthChecks {
-    /// Waits before the first pass, so that the nodes can report what has finished while there was no leader.
-    pub fn new(monotonic: Millis) -> HealthChecks {
-        HealthChecks { next_slice: monotonic + PASS_INTERVAL, ..HealthChecks::default() }
+/// Finds what keeps a job's due dates from proceeding at the time `now`.
+pub fn check(
+    state: &State,
+    calendar: &mut dyn Calendar,
+    obstacle: Obstacle,
+    job: JobHandle,
+    now: Timestamp,
+) -> Checked {
+    let evaluations = calendar.evaluations();
+    let rejected_schedule = schedule::rejected_schedule(state, calendar, job, now);
+    let schedule_work = usize::try_from(calendar.evaluations() - evaluations).unwrap_or(usize::MAX);
+
+    if rejected_schedule.is_none() && stoppage::is_plainly_idle(state, job) {
+        return Checked { report: None, work: 1 + schedule_work };
+    }
+    if !is_watched(state, job) {
+        return check_unwatched(state, job);
     }
 
-    /// Checks the next jobs if it is time, and returns what has changed. `now` is cluster time.
-    pub fn due(
-        &mut self,
-        state: &State,
-        calendar: &mut dyn Calendar,
-        now: Timestamp,
-        monotonic: Millis,
-    ) -> Vec<StallReport> {
-        if monotonic < self.next_slice {
-            return Vec::new();
-        }
-        if monotonic >= self.next_pass {
-            self.begin_pass(state);
-            self.next_pass = monotonic + PASS_INTERVAL;
-        }
+    let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
+    let mut stalls = stoppage::stuck_runs(&mut trace, obstacle);
+    let blocked = trace.blocked_dates();
+    stalls.extend(findings::stalls_of(&mut trace, blocked));
+    stoppage::add_stalls(&mut trace, &mut stalls);
+    stalls.extend(rejected_schedule);
 
-        let mut slice = Slice::default();
-        while slice.work < SLICE_WORK
-            && slice.bytes < COMMAND_BYTES_MAX
-            && let Some((tenant, from)) = self.next_turn(monotonic)
-        {
-            let before = slice.work;
-            let next = slice.take_turn(state, calendar, now, tenant, from);
-            let work = slice.work - before;
-            if work > SLICE_WORK {
-                self.resting.insert(tenant, monotonic + Millis((work / WORK_PER_MS) as u64));
+    for stall in &mut stalls {
+        identify(&mut trace, stall);
+    }
+    carry_over(&mut trace, &mut stalls);
+    let report = report_for(&mut trace, stalls);
+    Checked { report, work: trace.work() + schedule_work }
+}
+
+/// A job that is paused or stopped keeps its stalls until their dates have succeeded all the same.
+fn check_unwatched(state: &State, job: JobHandle) -> Checked {
+    let mut work = 1;
+    let (over, stalls): (Vec<Stall>, Vec<Stall>) =
+        state.job(job).stalls().iter().cloned().partition(|stall| {
+            work += stall.dates.len();
+            let has_succeeded = |stalled: &StalledDate| {
+                runs::outcome_for(state, job, stalled.date, stalled.key)
+                    .is_some_and(|outcome| outcome.succeeded)
+            };
+            !stall.dates.is_empty() && stall.dates.iter().all(has_succeeded)
+        });
+    if over.is_empty() {
+        return Checked { report: None, work };
+    }
+
+    let resolved = over.iter().map(|stall| stall.id).collect();
+    let replaces = notifications::stalls_fingerprint(state, job);
+    Checked { report: Some(StallReport { job, replaces, stalls, resolved, obsolete: Vec::new() }), work }
+}
+
+/// Gives a stall the identity of the recorded one with the same cause, or else a new one.
+fn identify(trace: &mut Trace<'_>, stall: &mut Stall) {
+    let Trace { state, job, now, .. } = *trace;
+    let is_same =
+        |old: &&Stall| notifications::is_same_cause(state, &old.cause, &stall.cause, &mut trace.reads);
+    let recorded = state.job(job).stalls().iter().filter(is_same);
+
+    match recorded.min_by_key(|old| (old.cause != stall.cause, old.is_remedied)) {
+        Some(old) => {
+            stall.id = old.id;
+            stall.channels.clone_from(&old.channels);
+            stall.is_dismissed = old.is_dismissed && stall.dates.is_empty();
+
+            // A stall whose middle has been remedied lives on as several with one ID. Whichever ends last must tell all
+            // channels that have heard of any.
+            let parts = state.job(job).stalls().iter().filter(|part| part.id == old.id);
+            for channel in parts.flat_map(|part| &part.channels) {
+                if !stall.channels.contains(channel) {
+                    stall.channels.push(channel.clone());
+                }
             }
-            self.turns.extend(next.map(|next| (tenant, next)));
         }
-
-        // A tenant rests for its own expensive checks, so the others wait for only a small part of that.
-        let excess = slice.work.saturating_sub(SLICE_WORK);
-        let rested = monotonic + Millis(((SLICE_WORK + excess / 20) / WORK_PER_MS) as u64);
-        self.next_slice = if self.turns.is_empty() { rested.max(self.next_pass) } else { rested };
-        slice.reports
+        None => stall.id = hash::checksum(&(stall.cause, (job, now))).below(1 << 48),
     }
 
-    /// Takes the turn of the next tenant that is not resting.
-    fn next_turn(&mut self, monotonic: Millis) -> Option<(TenantHandle, String)> {
-        self.resting.retain(|_, until| *until > monotonic);
-        let position = self.turns.iter().position(|(tenant, _)| !self.resting.contains_key(tenant))?;
-        self.turns.remove(position)
-    }
-
-    /// Starts over with the tenants that have finished the previous pass.
-    fn begin_pass(&mut self, state: &State) {
-        let unfinished: BTreeSet<TenantHandle> = self.turns.iter().map(|(tenant, _)| *tenant).collect();
-        let tenants = state.index().tenants().values().filter(|tenant| !unfinished.contains(tenant));
-        self.turns.extend(tenants.map(|tenant| (*tenant, String::new())));
+    if stall.cause.kind.is_about_times() && !stall.dates.is_empty() {
+        let name = full_name(state, job);
+        stall.description += &format!(", or give up with `berth job dismiss {name} --stall {:x}`", stall.id);
     }
 }
 
-#[derive(Default)]
-struct Slice {
-    reports: Vec<StallReport>,
-    work: usize,
-    bytes: u64,
+/// Adds the recorded stalls that were not found again, but are not over: their dates have yet to run.
+fn carry_over(trace: &mut Trace<'_>, stalls: &mut Vec<Stall>) {
+    let found: BTreeSet<u64> = stalls.iter().map(|stall| stall.id).collect();
+    for old in trace.state.job(trace.job).stalls().iter().filter(|old| !found.contains(&old.id)) {
+        let is_unsettled = old.dates.iter().any(|date| trace.is_unsettled(*date));
+
+        // The dates that `depends_on_past` waits for are known only through the runs behind them.
+        let is_about_past = old.cause.job == trace.job && old.cause.kind == StallKind::Failed;
+        if trace.may_have_missed_stalls() && (is_unsettled || is_about_past || old.dates.is_empty()) {
+            stalls.push(old.clone());
+        } else if is_unsettled {
+            stalls.push(Stall { is_remedied: true, ..old.clone() });
+        }
+    }
 }
 
-impl Slice {
-    /// Checks some of a tenant's jobs, and returns the name of the next one.
-    fn take_turn(
-        &mut self,
-        state: &State,
-        calendar: &mut dyn Calendar,
-        now: Timestamp,
-        tenant: TenantHandle,
-        from: String,
-    ) -> Option<String> {
-        self.work += 1;
-        let until = self.work + TURN_WORK;
+/// Returns the report that makes these the job's stalls, or `None` if it would change nothing.
+fn report_for(trace: &mut Trace<'_>, mut stalls: Vec<Stall>) -> Option<StallReport> {
+    let Trace { state, job, .. } = *trace;
+    let recorded = state.job(job).stalls();
 
-        let jobs = state.index().jobs().range((tenant, from)..);
-        for ((_, name), job) in jobs.take_while(|((owner, _), _)| *owner == tenant) {
-            if self.work >= until {
-                return Some(name.clone());
+    let is_over = |id: &u64| stalls.iter().all(|stall| stall.id != *id);
+    let resolved = recorded.iter().map(|old| old.id).filter(is_over).collect();
+
+    // A stall that makes way for newer ones is not resolved. It is found again once there is room.
+    let has_memory = store::has_memory(state, state.job(job).tenant);
+    let limit = if has_memory { STALLS_MAX } else { recorded.len().max(STALLS_MIN) };
+    stalls.sort_by_key(|stall| (stall.dates.first().map_or(Timestamp::MAX, |date| date.date), stall.cause));
+    stalls.drain(..stalls.len().saturating_sub(limit));
+
+    let mut has_news =
+        |stall| !notifications::channels_to_tell(state, job, stall, &mut trace.reads).is_empty();
+    if stalls == recorded && !stalls.iter().any(&mut has_news) && trace.obsolete.is_empty() {
+        return None;
+    }
+
+    let replaces = notifications::stalls_fingerprint(state, job);
+    Some(StallReport { job, replaces, stalls, resolved, obsolete: std::mem::take(&mut trace.obsolete) })
+}
+
+/// The reason a job does not run, although nobody has paused or stopped it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Health {
+    /// This job has a date that cannot proceed without a person.
+    Stalled(JobHandle),
+    /// Nothing triggers the job, because somebody has paused or stopped this direct or indirect upstream job.
+    Blocked(JobHandle),
+    /// The schedule that drives the job, which belongs to the given job, has no times left.
+    Ended(JobHandle),
+}
+
+/// Returns why a job does not run, or `None` if it is healthy, paused, stopped or a draft.
+pub fn job_health(state: &State, job: JobHandle) -> Option<Health> {
+    if !is_watched(state, job) {
+        return None;
+    }
+    if is_stalled(state, job) {
+        return Some(Health::Stalled(job));
+    }
+    if has_schedule_ended(state, job) {
+        return Some(Health::Ended(job));
+    }
+    find_idle_ancestor(state, job)
+}
+
+/// Returns true if the job's health is [`Health::Stalled`].
+pub fn is_stalled(state: &State, job: JobHandle) -> bool {
+    open_stalls(state, job).next().is_some()
+}
+
+impl Health {
+    /// Returns false if the job has stopped because a spec says so.
+    pub fn needs_attention(self) -> bool {
+        !matches!(self, Health::Ended(_))
+    }
+
+    /// Describes the causes and their remedies, starting with that of the oldest date.
+    pub fn describe(self, state: &State) -> String {
+        match self {
+            Health::Stalled(job) => {
+                let mut stalls = open_stalls(state, job).map(|stall| stall.description.as_str());
+                let text = Vec::from_iter(stalls.by_ref().take(DESCRIBED_MAX)).join(". Also, ");
+                match stalls.count() {
+                    0 => text,
+                    more => format!("{text}. Later dates have {more} more causes"),
+                }
             }
-
-            let checked = health::check(state, calendar, lasting_obstacle, *job, now);
-            self.work += checked.work;
-            self.bytes += checked.report.as_ref().map_or(0, footprint);
-            self.reports.extend(checked.report);
+            Health::Blocked(job) => {
+                let record = state.job(job);
+                let problem = if record.enabled { "paused" } else { "stopped" };
+                format!(
+                    "upstream job {} is {problem}; run `berth job resume {}`",
+                    record.name,
+                    full_name(state, job)
+                )
+            }
+            Health::Ended(job) => format!("the schedule of job {} has no times left", state.job(job).name),
         }
-        None
     }
 }
 
-/// Checks all jobs at once, which suits only a small state.
-pub fn check_all(state: &State, calendar: &mut dyn Calendar, now: Timestamp) -> Vec<StallReport> {
-    let jobs = state.index().jobs().values();
-    jobs.filter_map(|job| health::check(state, calendar, lasting_obstacle, *job, now).report).collect()
+/// Returns the name by which a command finds a job, whatever the user's default tenant is.
+fn full_name(state: &State, job: JobHandle) -> String {
+    let job = state.job(job);
+    format!("{}/{}", state.tenant(job.tenant).name, job.name)
 }
 
-#[cfg(test)]
-mod tests {
-    use berth_state::testing::{Cluster, every, submit};
-    use berth_types::command::{Command, TenantInTree, TenantSpec};
-    use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
-    use berth_types::job_spec::{Constraint, JobSpec, Overlap, TaskSpec};
+/// Returns true if a job is expected to run. Services have a health of their own.
+fn is_watched(state: &State, handle: JobHandle) -> bool {
+    let job = state.job(handle);
+    let spec = state.spec(job.spec);
+    job.enabled && job.pause.is_none() && !job.draft && spec.service.is_none() && !spec.is_template()
+}
 
-    use super::*;
+/// Returns the stalls of a job that need a person now.
+fn open_stalls(state: &State, job: JobHandle) -> impl Iterator<Item = &Stall> {
+    state.job(job).stalls().iter().filter(move |stall| stall.needs_person() && is_watched(state, job))
+}
 
-    const MONTH: Millis = Millis::from_secs(30 * 24 * 3600);
+fn cancels_own_runs(state: &State, job: JobHandle) -> bool {
+    let spec = state.spec(state.job(job).spec);
+    spec.schedule.as_ref().is_some_and(|schedule| schedule.overlap == Overlap::CancelOther)
+        || spec.deadline.is_some_and(|deadline| deadline.cancel)
+}
 
-    fn monthly(name: &str, task: TaskSpec) -> JobSpec {
-        JobSpec { schedule: every(MONTH, Overlap::Skip), ..test_job(name, vec![task]) }
-    }
+fn has_schedule_ended(state: &State, handle: JobHandle) -> bool {
+    let job = state.job(handle);
+    job.cursor.is_some_and(|cursor| cursor.next.is_none())
+        && state.spec(job.spec).events.is_none()
+        && state.index().active_runs_of(handle).next().is_none()
+}
 
-    fn limit_cpu(cluster: &mut Cluster, cpu: u64) {
-        let limit = [("cpu".to_owned(), cpu)].into();
-        cluster.execute(Command::apply_tenant(TenantSpec { limit, ..TenantInTree::new("default").spec }));
-    }
+/// Returns the direct upstream jobs without whose results a job cannot run.
+fn required_upstream(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
+    let job = state.job(job);
+    let after = state.spec(job.spec).after.iter();
+    let required = after.filter(|after| match after.on {
+        UpstreamResult::Succeeded => !after.allow_gaps,
+        // Any one of several upstream jobs starts the job.
+        UpstreamResult::Ended => after.jobs.len() == 1,
+        UpstreamResult::Failed => false,
+    });
+    required.flat_map(|after| &after.jobs).filter_map(move |name| state.job_named(job.tenant, name))
+}
 
-    /// Lets the first run of a job come due after `change`, and returns what a check says ten minutes later.
-    fn report_for(task: TaskSpec, change: fn(&mut Cluster)) -> Option<String> {
-        let mut cluster = Cluster::new();
-        cluster.node("n1");
-        cluster.execute(submit(monthly("invoice", task), None));
-        change(&mut cluster);
-        cluster.sleep(MONTH);
-        cluster.fire_all();
-        assert_eq!(check_all(&cluster.state, &mut SimpleCalendar, cluster.now), []);
+/// Finds the nearest upstream job that is paused or stopped, or whose schedule has ended.
+fn find_idle_ancestor(state: &State, job: JobHandle) -> Option<Health> {
+    let mut pending: VecDeque<JobHandle> = required_upstream(state, job).collect();
+    let mut visited = BTreeSet::new();
 
-        cluster.sleep(Millis::from_secs(600));
-        let report = check_all(&cluster.state, &mut SimpleCalendar, cluster.now).pop()?;
-        Some(report.stalls[0].description.clone())
-    }
-
-    #[test]
-    fn run_that_nothing_can_admit_is_reported_within_minutes() {
-        let large = |cpu| TaskSpec { resources: [("cpu".to_owned(), cpu)].into(), ..test_task("t", &[]) };
-        let constraints = vec![Constraint::parse("class == gpu").unwrap()];
-
-        let text = report_for(TaskSpec { constraints, ..large(1000) }, |_| {}).unwrap();
-        assert!(text.contains("class == gpu") && text.contains("berth run cancel"), "{text}");
-        assert!(report_for(large(64_000), |_| {}).unwrap().contains("never fits"));
-        assert!(
-            report_for(large(2000), |cluster| limit_cpu(cluster, 1000))
-                .unwrap()
-                .contains("berth tenant apply")
-        );
-
-        // This task is merely pending.
-        assert_eq!(report_for(large(1000), |_| {}), None);
-    }
-
-    #[test]
-    fn task_that_finds_no_room_for_a_week_is_reported() {
-        let mut cluster = Cluster::new();
-        cluster.node("n1");
-        cluster.run(test_job("crowded", vec![test_task("t", &[])]));
-        cluster.execute(submit(test_job("crowded", vec![test_task("t", &[])]), None));
-
-        for (days, reports) in [(6, 0), (8, 1)] {
-            let now = cluster.now + Millis::from_secs(days * 24 * 3600);
-            assert_eq!(check_all(&cluster.state, &mut SimpleCalendar, now).len(), reports);
+    for _ in 0..SEARCHED_MAX {
+        let upstream = pending.pop_front()?;
+        let record = state.job(upstream);
+        if !record.enabled || record.pause.is_some() {
+            return Some(Health::Blocked(upstream));
+        }
+        if has_schedule_ended(state, upstream) {
+            return Some(Health::Ended(upstream));
+        }
+        if pending.len() < SEARCHED_MAX && visited.insert(upstream) {
+            pending.extend(required_upstream(state, upstream));
         }
     }
-
-    #[test]
-    fn idle_jobs_cost_one_unit_each_and_delay_no_other_tenant() {
-        let mut cluster = Cluster::new();
-        cluster.execute(Command::replace_tenants(vec![TenantInTree::new("small")], false));
-        for number in 0..SLICE_WORK + 1 {
-            let spec = monthly(&format!("idle{number}"), test_task("t", &[]));
-            berth_state::forecast::simulate(&mut cluster.state, submit(spec, None), cluster.now);
-        }
-
-        // The cluster has no node.
-        let spec = JobSpec { tenant: "small".into(), ..test_job("stuck", vec![test_task("t", &[])]) };
-        cluster.execute(submit(spec.clone(), None));
-        cluster.run(spec);
-
-        let now = cluster.now + MONTH;
-        let mut checks = HealthChecks::default();
-        assert_eq!(checks.due(&cluster.state, &mut SimpleCalendar, now, Millis(0)).len(), 1);
-        assert_eq!(checks.turns.len(), 1);
-        assert_eq!(checks.due(&cluster.state, &mut SimpleCalendar, now, Millis(100)), []);
-        assert_eq!((checks.turns.len(), checks.next_slice), (0, PASS_INTERVAL));
-    }
+    None
 }

@@ -4,7 +4,9 @@
 //!   State ──> placement ──> Place and Reserve commands
 //!         ──> scaling   ──> Scale commands
 //!         ──> replicas  ──> DecideServices commands
-//!         ──> health    ──> RecordStalls commands
+//!         ──> due       ──> Fire, SetIntervals and StartControlTasks commands
+//!         ──> health    ──> RecordStalls commands, a slice of the jobs at a time (`health_checks`)
+//!         ──> resume    ──> Adopt commands, and their predicted outcome
 //!         ──> dry_run   ──> the predicted outcome of a submission
 //!         ──> explain   ──> why a task is pending
 //! ```
@@ -13,10 +15,16 @@
 //! again when it is applied. Like the state machine, it does no I/O, reads no clock and never iterates in hash order.
 
 pub mod dry_run;
+pub mod due;
 pub mod explain;
 pub mod health;
+pub mod health_checks;
 pub mod placement;
 pub mod replicas;
+pub mod resume;
 pub mod scaling;
 #[cfg(test)]
 mod test_services;
+pub mod testing;
+#[cfg(test)]
+mod tests;

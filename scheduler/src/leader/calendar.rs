@@ -14,7 +14,7 @@ use crate::shared_rate::{RateLimit, WorkShares};
 /// The limit on evaluations, each of which takes about a microsecond.
 const LIMIT: RateLimit = RateLimit { per_second: 50_000, burst: 500_000 };
 /// A tenant's remaining schedules wait for the next command after this many evaluations. It is enough to finish the
-/// interval of any run that [`berth_state::due::intervals`] begins.
+/// interval of any run that [`berth_planner::due::intervals`] begins.
 const PER_COMMAND_MAX: u64 = 300_000;
 
 #[derive(Debug)]

@@ -14,12 +14,13 @@
 //! still undone, and propose it twice.
 
 use berth_calendar::ScheduleCache;
+use berth_planner::due;
 use berth_planner::explain::AWAITING_RESUME;
-use berth_planner::health::HealthChecks;
+use berth_planner::health_checks::HealthChecks;
 use berth_planner::placement::Planner;
 use berth_planner::replicas::ReplicaScaler;
 use berth_raft::entry::EntryId;
-use berth_state::{State, control, due};
+use berth_state::{State, timers};
 use berth_types::command::event::StateEvent;
 use berth_types::command::{Command, Fire, TRANSITIONS_MAX};
 use berth_types::id::NodeHandle;
@@ -267,9 +268,11 @@ impl LeaderTasks {
     fn command(&mut self, task: LeaderTask, view: &View, now: Now) -> Option<Command> {
         match task {
             // After a restore, adds the attempts that the nodes have reported to the state.
-            LeaderTask::Adopt => {
-                berth_state::adoption(&view.state, berth_calendar::format_date, &mut self.calendar_of_checks)
-            }
+            LeaderTask::Adopt => berth_planner::resume::adoption(
+                &view.state,
+                berth_calendar::format_date,
+                &mut self.calendar_of_checks,
+            ),
             LeaderTask::RecordHealth => {
                 self.health.due(&view.state, now.monotonic).map(Command::RecordHealth)
             }
@@ -397,8 +400,8 @@ impl LeaderTasks {
 
     fn start_control_tasks(&mut self, state: &State, now: Millis) -> Option<Command> {
         let is_served = |tenant| !self.control_queues.is_over(state, tenant, now);
-        let control::Starts { starts, examined } = self.calendar.evaluate(state, now, |calendar| {
-            control::starts(state, berth_calendar::format_date, calendar, is_served)
+        let due::control::Starts { starts, examined } = self.calendar.evaluate(state, now, |calendar| {
+            due::control::starts(state, berth_calendar::format_date, calendar, is_served)
         });
 
         for (tenant, queues) in examined {
@@ -437,7 +440,7 @@ fn is_advance_due(state: &State, now: Now) -> bool {
     let time = now.cluster_time(state);
 
     let has_recorded_time = state.time() > Timestamp(0);
-    due::advance_needed(state, time) || (has_recorded_time && time.since(state.time()) > interval)
+    timers::advance_needed(state, time) || (has_recorded_time && time.since(state.time()) > interval)
 }
 
 /// Logs that a node has become unhealthy or has recovered.

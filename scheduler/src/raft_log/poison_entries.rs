@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use berth_state::{State, due};
+use berth_state::{State, timers};
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Emit, Envelope, IntervalSubject, Origin, Submit};
 use berth_types::encoding::canonical::VariantName as _;
@@ -77,7 +77,7 @@ fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
             // that have either. An entry's timestamp includes the total of all clock resets (`rewound`),
             // which the timers do not.
             let now = state.time().max(envelope.time - tables.header.clock.rewound);
-            let with_timers = due::timers_by_tenant(state, now).into_keys().flatten();
+            let with_timers = timers::timers_by_tenant(state, now).into_keys().flatten();
             with_timers.chain(state.tenants_with_work()).map(of_tenant).collect()
         }
         // The audit event names the subject of any other command that concerns a tenant.

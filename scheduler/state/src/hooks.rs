@@ -43,10 +43,9 @@ pub(crate) use crate::services::{
     service_pin, service_rival, sync_services_later, update_leader, use_kept_capacity, watch_service,
 };
 pub(crate) use crate::triggers::{
-    LimitedCalendar, awaited_times, begin_schedule, check_not_poller, end_schedule, has_fired, known_files,
-    matching_dates, owner_of_poller, poller_checkpoint, poller_of, rejoin_current_day, remap_join,
-    revoke_unused_successes, stop_backfills, sync_event_queue, track_backfill_run, trigger_task_dependents,
-    wake_downstream, wake_gap_readers,
+    begin_schedule, check_not_poller, end_schedule, has_fired, known_files, owner_of_poller,
+    poller_checkpoint, poller_of, rejoin_current_day, remap_join, revoke_unused_successes, stop_backfills,
+    sync_event_queue, track_backfill_run, trigger_task_dependents, wake_downstream, wake_gap_readers,
 };
 
 // Used by `triggers`.

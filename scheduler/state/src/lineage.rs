@@ -35,14 +35,13 @@ use berth_types::time::window::Grid;
 use crate::State;
 use crate::store::{Change, Shift};
 
-pub use self::blocker::Blocker;
+pub use self::blocker::{Blocker, blocked_inputs, is_about_to_be_built, window_blocker};
 pub use self::graph::{Graph, Vertex};
 pub use self::plan::RepairPlan;
 pub use self::tally::Tally;
+pub use self::windows::start::has_new_input;
 
-pub(crate) use self::blocker::{
-    blocked_inputs, blocker_of_run, is_about_to_be_built, uris_to_check, window_blocker,
-};
+pub(crate) use self::blocker::{blocker_of_run, uris_to_check};
 pub(crate) use self::edges::{inputs_of, windows_at};
 pub(crate) use self::invariants::data_waits_have_blockers;
 pub(crate) use self::plan::select_windows;
@@ -57,7 +56,7 @@ pub(crate) use self::windows::repair::{
 pub(crate) use self::windows::run::{
     begin_window, blocker_of_target, end_window, is_wait_satisfied, target_window_for,
 };
-pub(crate) use self::windows::start::{has_new_input, recheck_queued, start_queued, start_window};
+pub(crate) use self::windows::start::{recheck_queued, start_queued, start_window};
 pub(crate) use self::windows::{
     check_window, mark_readers, recheck_dataset, recheck_windows, superseding_repair, wake_readers,
 };
@@ -172,7 +171,7 @@ fn materializations(state: &State, window: Window) -> &[Materialization] {
     &rest[..rest.partition_point(|record| record.slot == window.slot())]
 }
 
-pub(crate) fn is_materialized(state: &State, window: Window) -> bool {
+pub fn is_materialized(state: &State, window: Window) -> bool {
     !materializations(state, window).is_empty()
 }
 
@@ -181,7 +180,7 @@ pub(crate) fn is_fresh(state: &State, window: Window) -> bool {
 }
 
 /// Returns the unfinished runs that materialize a time window.
-pub(crate) fn runs_for(state: &State, window: Window) -> impl Iterator<Item = RunHandle> {
+pub fn runs_for(state: &State, window: Window) -> impl Iterator<Item = RunHandle> {
     state
         .index
         .runs_of_window()

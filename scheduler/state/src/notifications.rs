@@ -39,10 +39,9 @@ use berth_types::time::{Millis, Timestamp};
 use crate::store::{Change, Check, Shift, ensure};
 use crate::{Index, State, runs};
 
-pub(crate) use self::stalls::{
-    DATES_MAX, channels_to_tell, dismiss_dates, is_same_cause, record_stalls, resolve_all_stalls,
-    stalls_fingerprint,
-};
+pub use self::stalls::{DATES_MAX, channels_to_tell, is_same_cause, stalls_fingerprint};
+
+pub(crate) use self::stalls::{dismiss_dates, record_stalls, resolve_all_stalls};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 
 /// Updates the job's failure streak with the result of a run, and sends the matching notification, if

@@ -1,6 +1,5 @@
 //! Restores, promotions, clock resets and poison entries. It may call every other subsystem.
 
-mod adoption;
 mod backup;
 mod clock;
 pub mod forecast;
@@ -11,8 +10,6 @@ mod share;
 mod tables;
 #[cfg(test)]
 pub(crate) mod tests;
-
-pub use self::adoption::adoption;
 
 pub(crate) use self::backup::{record_backup, start_backups};
 pub(crate) use self::clock::{advance_clock, reset_clock};

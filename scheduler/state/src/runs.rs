@@ -34,27 +34,36 @@ pub mod templates;
 pub(crate) mod tests;
 mod volumes;
 
+pub use self::admission::admit::ALL_DATES;
+pub use self::admission::explain::{Need, backfill_command, command_for, unmet_needs};
+pub use self::admission::past::{depends_on_past, unmet_past};
+pub use self::admission::upstream_by_timetable;
 pub use self::affinity::{Affinity, Location};
+pub use self::assignment::DateFormatter;
+pub use self::control::awaited::{TOO_MANY_TIMES, awaited_needs};
 pub use self::history::Details;
 pub use self::index::{NodeAllocation, QueueKey};
+pub use self::outcomes::join::unmet_input;
+pub use self::outcomes::{
+    DAY_MARGIN, DateStatus, Timezone, ancestors, closes_date, date_sources, dates_with_other_values,
+    descendants, has_had_result, has_timetable, inherited_open_dates, jobs_waiting_for, joins_by_timetable,
+    open_dates, outcome_for, requested_variant, required_tasks, run_that_fixes_timezone, status_of,
+    timezone_of, window_of,
+};
+pub use self::run::params::value_reads;
+pub use self::semaphores::lasting_shortage;
+pub use self::templates::check_runnable;
 pub use self::templates::instances::{Forecast, forecast_instances, instance_error};
 
 pub(crate) use self::admission::admit::{
-    ALL_DATES, admit, apply_overlap_policy, dispatch_queue, end_jitter, fill_free_slots, readmit, retime,
+    admit, apply_overlap_policy, dispatch_queue, end_jitter, fill_free_slots, readmit, retime,
     set_run_interval, start_run, wake_runs, wake_runs_from,
 };
-pub(crate) use self::admission::explain::{Need, backfill_command, command_for, unmet_needs};
-pub(crate) use self::admission::past::{depends_on_past, unmet_past};
-pub(crate) use self::admission::{
-    WAITING_MAX, busy_cost, has_too_many_waiting, is_busy, provides, upstream_by_timetable,
-};
+pub(crate) use self::admission::{WAITING_MAX, busy_cost, has_too_many_waiting, is_busy, provides};
 pub(crate) use self::affinity::volume_owners;
-pub(crate) use self::assignment::DateFormatter;
 pub(crate) use self::charges::{check_finished_runs, check_room_for_run_of, postpone_if_full};
 pub(crate) use self::control::approval::decide_approval;
-pub(crate) use self::control::awaited::{
-    awaited_needs, check_waiters, set_awaited_times, wake_window_waiters,
-};
+pub(crate) use self::control::awaited::{check_waiters, set_awaited_times, wake_window_waiters};
 pub(crate) use self::control::child::sync_child;
 pub(crate) use self::control::lifecycle::{start_control_tasks, time_out_control_task};
 pub(crate) use self::erasure::{
@@ -69,18 +78,13 @@ pub(crate) use self::job::control::{
     delete_job, end_pause, pause_job, purge_deleted_job, remove_job, resolve_job,
 };
 pub(crate) use self::job::{continue_stopping, disable_job, register_and_start, stop_job, submit};
-pub(crate) use self::outcomes::join::{
-    Joined, inherited_from, join_by_date, latest_join_key, unmet_input, values_of,
-};
+pub(crate) use self::outcomes::join::{Joined, inherited_from, join_by_date, latest_join_key, values_of};
 pub(crate) use self::outcomes::record::{
     close_date, open_date, open_date_with, record_skip, record_skipped_outcome,
 };
 pub(crate) use self::outcomes::{
-    DAY_MARGIN, DateStatus, Timezone, ancestors, are_tasks_done, closes_date, date_sources,
-    dates_with_other_values, deciding_step, descendants, has_had_result, has_task_succeeded, has_timetable,
-    inherited_open_dates, is_ad_hoc, is_dated_variant, is_variant, jobs_waiting_for, joins_by_timetable,
-    open_dates, outcome_for, params_key, requested_variant, required_tasks, run_of_interval,
-    run_that_fixes_timezone, status_of, timezone_of, window_of,
+    are_tasks_done, deciding_step, has_task_succeeded, is_ad_hoc, is_dated_variant, is_variant, params_key,
+    run_of_interval,
 };
 pub(crate) use self::records::{
     assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,
@@ -97,7 +101,7 @@ pub(crate) use self::retry::{continue_retry, retry_despite_other_runs, retry_dow
 pub(crate) use self::rewind::{rearm_run_timeouts, rewind_job, rewind_runs};
 pub(crate) use self::run::flow::{release_items, resolve_conditions};
 pub(crate) use self::run::kill::{kill_attempts_of, kill_run};
-pub(crate) use self::run::params::{inheritable, inherited_params, value_reads};
+pub(crate) use self::run::params::{inheritable, inherited_params};
 pub(crate) use self::run::step::{open_queued_step, open_step, open_steps, open_with_size};
 pub(crate) use self::run::stop::{cancel_runs, existing_runs, is_caused_by_backfill, stop_reason, sweep_run};
 pub(crate) use self::run::timeout::{check_queue_timeout, times_out_at};
@@ -107,7 +111,6 @@ pub(crate) use self::run::{
     request_run_with_id, run_id, spend_on_steps, sweep_step,
 };
 pub(crate) use self::semaphores::commands::{delete_semaphore, offer_permits, set_semaphore};
-pub(crate) use self::semaphores::lasting_shortage;
 pub(crate) use self::specs::{intern_spec, release_spec, retain_spec};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 pub(crate) use self::task::eviction::{abandon_attempts, end_steps_needing_files, stop_attempts_on};
@@ -117,7 +120,6 @@ pub(crate) use self::task::report::{apply_attempt_report, apply_report};
 pub(crate) use self::task::{
     create_task, end_backoff, end_task, lose_attempt, may_stop, ready_task, stop_attempt,
 };
-pub(crate) use self::templates::check_runnable;
 pub(crate) use self::templates::instances::{
     retry_instances, sync_template, sync_tenant, sync_tenant_later, tenant_to_retry,
 };

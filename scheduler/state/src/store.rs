@@ -18,7 +18,9 @@ mod violation;
 mod work;
 
 pub use self::quota_tree::{Account, Balance, Party, QuotaTree};
+pub use self::shares::has_memory;
 pub use self::violation::Violation;
+pub use self::work::next_work_item;
 
 pub(crate) use self::budget::Budget;
 pub(crate) use self::change::Change;
@@ -38,10 +40,10 @@ pub(crate) use self::shares::memory::{
 pub(crate) use self::shares::tally::{CHILD_FACTOR, Holder};
 pub(crate) use self::shares::{
     NODE_CAPACITY_MIN, SharedResource, TENANTS_MAX, VOLUMES_MAX, cache_capacity, check_overdraft,
-    check_room_for_nodes, check_share, has_memory, materialization_capacity, set_state_memory,
+    check_room_for_nodes, check_share, materialization_capacity, set_state_memory,
 };
 pub(crate) use self::table::handle_set::HandleSet;
 pub(crate) use self::table::{ColdTable, HotTable, next_free};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 pub(crate) use self::violation::{Check, ensure};
-pub(crate) use self::work::{dequeue_work, is_queue_full, next_work_item};
+pub(crate) use self::work::{dequeue_work, is_queue_full};

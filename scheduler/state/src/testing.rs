@@ -16,7 +16,7 @@ use berth_types::command::{
 };
 use berth_types::encoding::level;
 use berth_types::fixtures;
-use berth_types::fixtures::{SimpleCalendar, image_report, test_node};
+use berth_types::fixtures::{image_report, test_node};
 use berth_types::id::{
     AttemptHandle, EntryId, NodeHandle, RequestId, RunHandle, StepHandle, TaskHandle, TenantHandle,
 };
@@ -27,9 +27,8 @@ use berth_types::resources::{CPU, MEMORY, NamedResources};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::apply;
-use crate::runs::{assignment, conditions, control};
-use crate::triggers::due;
-use crate::{State, invariants};
+use crate::runs::{assignment, conditions};
+use crate::{State, invariants, timers};
 
 pub use crate::state::Fixture;
 
@@ -183,27 +182,12 @@ impl Cluster {
     /// Applies `Advance` commands until no timer is due.
     pub fn advance_all(&mut self) {
         for _ in 0..10_000 {
-            if !due::advance_needed(&self.state, self.now) {
+            if !timers::advance_needed(&self.state, self.now) {
                 return;
             }
             self.advance();
         }
         panic!("timers are still due after 10,000 rounds: {:?}", self.state.tables().timers().iter().next());
-    }
-
-    /// Runs or skips all due scheduled times and computes missing intervals, as the leader does.
-    pub fn fire_all(&mut self) {
-        loop {
-            let fires = due::fires(&self.state, &mut SimpleCalendar, self.now, usize::MAX);
-            let intervals = due::intervals(&self.state, &mut SimpleCalendar);
-            if !fires.is_empty() {
-                self.execute(Command::Fire(fires));
-            } else if !intervals.is_empty() {
-                self.execute(Command::SetIntervals(intervals));
-            } else {
-                return;
-            }
-        }
     }
 
     /// Evaluates the pending conditions, as the leader does.
@@ -217,20 +201,6 @@ impl Cluster {
         while !self.state.index.conditions().is_empty() {
             self.execute(Command::ResolveConditions(self.evaluate_conditions()));
         }
-    }
-
-    /// Starts all ready control tasks and processes the due timers, as the leader does.
-    pub fn start_control_tasks(&mut self) {
-        for _ in 0..10_000 {
-            self.advance_all();
-            let starts =
-                control::starts(&self.state, assignment::date_in_utc, &mut SimpleCalendar, |_| true).starts;
-            if starts.is_empty() {
-                return;
-            }
-            self.execute(Command::StartControlTasks(starts));
-        }
-        panic!("control tasks are still ready after 10,000 rounds");
     }
 
     /// Creates or resizes a semaphore of the default tenant.
@@ -359,6 +329,17 @@ impl Cluster {
     pub fn is_stoppable(&self, attempt: AttemptHandle) -> bool {
         use berth_types::model::AttemptState;
         matches!(self.state.attempt(attempt).state, AttemptState::Starting | AttemptState::Running)
+    }
+}
+
+#[cfg(test)]
+impl Cluster {
+    pub(crate) fn fire_all(&mut self) {
+        crate::planner::testing::Leader::fire_all(self);
+    }
+
+    pub(crate) fn start_control_tasks(&mut self) {
+        crate::planner::testing::Leader::start_control_tasks(self);
     }
 }
 

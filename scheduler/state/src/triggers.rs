@@ -4,12 +4,12 @@ pub mod backfill;
 mod batch;
 mod calendar;
 mod downstream;
-pub mod due;
 pub mod event_queue;
 mod schedule;
 mod tables;
 #[cfg(test)]
 mod tests;
+pub mod timers;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{FoundInterval, IntervalSubject};
@@ -17,22 +17,23 @@ use berth_types::command::{FoundInterval, IntervalSubject};
 use crate::runs;
 use crate::store::{Change, Shift};
 
+pub use self::downstream::{KEPT_DATES_MAX, pending_joins_of};
+pub use self::schedule::has_fired;
+
 pub(crate) use self::backfill::{backfill, stop_backfills, track_backfill_run};
 pub(crate) use self::batch::{add_batch, advance_batch, control_batch, erase_batch};
 pub(crate) use self::calendar::{delete_calendar, erase_calendar, reschedule, set_calendar};
 pub(crate) use self::downstream::{
-    DateJoin, KEPT_DATES_MAX, create_downstream_run, forget_join, pending_joins_of, rejoin_current_day,
-    remap_join, resume_join, revoke_unused_successes, skip_downstream_jobs, skip_downstream_jobs_later,
-    trigger_downstream, trigger_task_dependents, wake_downstream, wake_gap_readers,
+    DateJoin, create_downstream_run, forget_join, rejoin_current_day, remap_join, resume_join,
+    revoke_unused_successes, skip_downstream_jobs, skip_downstream_jobs_later, trigger_downstream,
+    trigger_task_dependents, wake_downstream, wake_gap_readers,
 };
-pub(crate) use self::due::period::{awaited_times, matching_dates, needs_of};
-pub(crate) use self::due::timetable::{LimitedCalendar, Timetable};
 pub(crate) use self::event_queue::commands::{
     check_not_poller, emit_trigger_event, enqueue_polled_events, recheck_event_queue, remove_event_queue,
     remove_poller, start_event_run, sync_event_queue,
 };
 pub(crate) use self::event_queue::{known_files, owner_of_poller, poller_checkpoint, poller_of};
-pub(crate) use self::schedule::{begin_schedule, end_schedule, fire_all, has_fired};
+pub(crate) use self::schedule::{begin_schedule, end_schedule, fire_all};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 
 /// Passes the upstream times that the leader has found to the runs, tasks and joins that wait for them.

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use berth_calendar::ScheduleCache;
+use berth_planner::due;
 use berth_planner::placement::Planner;
 use berth_state::apply::apply;
 use berth_state::testing::submit;
-use berth_state::{State, due, snapshot};
+use berth_state::{State, snapshot};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{

@@ -13,9 +13,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use berth_calendar::ScheduleCache;
+use berth_planner::due;
 use berth_raft::driver::{ChangeRequest, Status, fence_wait};
 use berth_state::forecast::simulate;
-use berth_state::{State, due, invariants};
+use berth_state::{State, invariants};
 use berth_types::command::Command;
 use berth_types::model::RunCause;
 use berth_types::time::{Millis, Timestamp};
@@ -170,7 +171,9 @@ impl Simulation {
         let resumed = Timestamp(EPOCH + resume_at);
         simulate(&mut state, Command::Resume { force: true, catch_up: false }, resumed);
         let mut calendar = ScheduleCache::default();
-        while let Some(command) = berth_state::adoption(&state, berth_calendar::format_date, &mut calendar) {
+        while let Some(command) =
+            berth_planner::resume::adoption(&state, berth_calendar::format_date, &mut calendar)
+        {
             simulate(&mut state, command, resumed);
         }
 

@@ -9,7 +9,7 @@ use anyhow::{Result, bail, ensure};
 use berth_planner::placement::Planner;
 use berth_state::forecast::simulate;
 use berth_state::testing::submit;
-use berth_state::{State, due};
+use berth_state::{State, timers};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
 use berth_types::command::{
@@ -104,7 +104,7 @@ impl Replay<'_> {
         }
 
         self.apply(Command::Advance)?;
-        while due::advance_needed(&self.state, self.now()) {
+        while timers::advance_needed(&self.state, self.now()) {
             self.apply(Command::Advance)?;
         }
         Ok(())

@@ -65,7 +65,6 @@ const LAYERS: &[Layers] = &[
             "triggers",
             "lineage",
             "services",
-            "health",
             "recovery",
             "apply",
             "invariants",

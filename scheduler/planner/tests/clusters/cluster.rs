@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_planner::placement::Planner;
 use berth_planner::scaling::IdleTracker;
 use berth_planner::{explain, scaling};
-use berth_state::{State, due, invariants, testing};
+use berth_state::{State, invariants, testing, timers};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
 use berth_types::command::{
@@ -421,7 +421,7 @@ impl Cluster {
 
         self.log.sleep(TICK);
         self.execute(Command::Advance);
-        while due::advance_needed(self.state(), self.log.now) {
+        while timers::advance_needed(self.state(), self.log.now) {
             self.execute(Command::Advance);
         }
     }

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_calendar::{ScheduleCache, format_date};
-use berth_planner::health::check_all;
+use berth_planner::due::timetable::Timetable;
+use berth_planner::health_checks::check_all;
 use berth_planner::placement::Planner;
+use berth_planner::{due, health};
 use berth_state::forecast::simulate;
 use berth_state::outcomes::DateStatus;
 use berth_state::testing::submit;
-use berth_state::timetable::Timetable;
-use berth_state::{State, control, due, health, invariants};
+use berth_state::{State, invariants, timers};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
 use berth_types::command::{
@@ -211,7 +212,7 @@ impl Cluster {
         if !fires.is_empty() {
             return Some(Command::Fire(fires));
         }
-        if due::advance_needed(&self.state, now) {
+        if timers::advance_needed(&self.state, now) {
             return Some(Command::Advance);
         }
 
@@ -219,7 +220,7 @@ impl Cluster {
         if !intervals.is_empty() {
             return Some(Command::SetIntervals(intervals));
         }
-        let starts = control::starts(&self.state, format_date, &mut self.calendar, |_| true).starts;
+        let starts = due::control::starts(&self.state, format_date, &mut self.calendar, |_| true).starts;
         if !starts.is_empty() {
             return Some(Command::StartControlTasks(starts));
         }
@@ -274,8 +275,8 @@ impl Cluster {
         }
         if is_check_due {
             self.check_health();
-            let stalled =
-                (0..self.checker.model.jobs.len()).filter(|job| self.state.is_stalled(self.handle(*job)));
+            let stalled = (0..self.checker.model.jobs.len())
+                .filter(|job| health::is_stalled(&self.state, self.handle(*job)));
             let stalled = stalled.collect();
             self.checker.check_dates(self.now, &stalled);
         }
@@ -373,7 +374,7 @@ impl Cluster {
     pub(crate) fn dismiss(&mut self, job: usize) {
         self.check_health();
         let handle = self.handle(job);
-        if !self.state.is_stalled(handle) {
+        if !health::is_stalled(&self.state, handle) {
             return;
         }
 
@@ -485,7 +486,7 @@ impl Cluster {
     pub(crate) fn follow_reports(&mut self) {
         self.check_health();
         for job in 0..self.checker.model.jobs.len() {
-            if let Some(health) = self.state.job_health(self.handle(job)) {
+            if let Some(health) = health::job_health(&self.state, self.handle(job)) {
                 let message = health.describe(&self.state);
                 self.checker.log.push(format!("{} follow j{job}: {message}", instant(self.now)));
                 self.follow(&message);

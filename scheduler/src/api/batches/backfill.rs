@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use berth_calendar::ScheduleCache;
+use berth_planner::due::timetable::{Error, Timetable};
 use berth_proto::v1::{BackfillMode, BackfillRequest, ErrorCode};
 use berth_state::State;
 use berth_state::apply::backfill::LOGICAL_DATES_MAX;
 use berth_state::outcomes::DateStatus;
-use berth_state::timetable::{Error, Timetable};
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RequestId};
 use berth_types::job_spec::UpstreamResult;
@@ -216,6 +216,7 @@ fn too_many_dates() -> Status {
 
 #[cfg(test)]
 mod tests {
+    use berth_planner::testing::Leader;
     use berth_state::testing::{Cluster, every, submit};
     use berth_types::fixtures::{test_job, test_task, timestamp};
     use berth_types::job_spec::{JobSpec, Overlap, Pattern, Recurrence, Schedule, UpstreamJobs};

@@ -11,10 +11,11 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use berth_calendar::{ScheduleCache, format_date};
+use berth_planner::due::timetable::{Error, RunDate, Timetable};
+use berth_planner::{due, health};
 use berth_proto::v1::{DismissDatesRequest, ErrorCode};
+use berth_state::State;
 use berth_state::forecast::simulate;
-use berth_state::timetable::{Error, RunDate, Timetable};
-use berth_state::{State, health};
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, Submit};
 use berth_types::id::JobHandle;
@@ -91,7 +92,10 @@ pub(super) fn resolve(
     }
 
     if !submit.no_downstream {
-        notes.extend(state.describe_downstream_failures(&mut ScheduleCache::default(), job, time));
+        let mut calendar = ScheduleCache::default();
+        let mut matching =
+            |job, upstream, date| due::matching_dates(&state, &mut calendar, job, upstream, date);
+        notes.extend(state.describe_downstream_failures(&mut matching, job, time));
     }
     Ok(notes)
 }
@@ -202,9 +206,13 @@ pub(super) fn notes_for_ad_hoc_run(state: &State, job: JobHandle) -> Vec<String>
     }
 
     let mut calendar = ScheduleCache::default();
-    let failures = state
-        .downstream_of(job)
-        .filter_map(|downstream| state.describe_upstream_failure(&mut calendar, downstream, job));
+    let failures = state.downstream_of(job).filter_map(|downstream| {
+        state.describe_upstream_failure(
+            &mut |job, upstream, date| due::matching_dates(state, &mut calendar, job, upstream, date),
+            downstream,
+            job,
+        )
+    });
     failures.map(|failure| format!("this run does not replace an earlier one: {failure}")).collect()
 }
 
@@ -216,8 +224,16 @@ pub(super) fn upstream_failures(state: &State, job: JobHandle) -> Vec<String> {
     let mut calendar = ScheduleCache::default();
     let mut lines = BTreeSet::new();
     for upstream in names.filter_map(|name| state.job_named(record.tenant, name)) {
-        lines.extend(state.describe_upstream_failure(&mut calendar, job, upstream));
-        lines.extend(state.describe_open_join(&mut calendar, job, upstream));
+        lines.extend(state.describe_upstream_failure(
+            &mut |job, upstream, date| due::matching_dates(state, &mut calendar, job, upstream, date),
+            job,
+            upstream,
+        ));
+        lines.extend(state.describe_open_join(
+            &mut |job, upstream, date| due::matching_dates(state, &mut calendar, job, upstream, date),
+            job,
+            upstream,
+        ));
     }
     Vec::from_iter(lines)
 }

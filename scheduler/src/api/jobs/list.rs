@@ -5,9 +5,9 @@
 
 use std::collections::BinaryHeap;
 
+use berth_planner::health::{self, Health};
 use berth_proto::v1;
 use berth_state::State;
-use berth_state::health::Health;
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{ParseSelectorError, Selector};
 use tonic::Status;
@@ -58,7 +58,7 @@ fn matches_filters(state: &State, handle: JobHandle, request: &v1::ListJobsReque
         return false;
     }
 
-    !request.unhealthy_only || state.job_health(handle).is_some_and(Health::needs_attention)
+    !request.unhealthy_only || health::job_health(state, handle).is_some_and(Health::needs_attention)
 }
 
 /// Returns the jobs and services in a scope by tenant and name, starting at a page token.

@@ -12,12 +12,12 @@ use std::io;
 use std::time::Duration;
 
 use berth_calendar::ScheduleCache;
+use berth_planner::resume::forecast::{self, DivergedJob, PendingRun, SkippedTimes};
 use berth_proto::time;
 use berth_proto::v1::recovery_server::Recovery;
 use berth_proto::v1::{self, ErrorCode};
 use berth_raft::driver::{ChangeRequest, FENCE_AFTER, TransferError};
 use berth_state::State;
-use berth_state::forecast::{self, DivergedJob, PendingRun, SkippedTimes};
 use berth_types::command::Command;
 use berth_types::model::{RecoveryState, RestorePhase, Token};
 use berth_types::time::{Millis, Timestamp};

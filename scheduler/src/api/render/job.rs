@@ -1,11 +1,11 @@
 //! Renders jobs, with their triggers and the outcomes of their schedules.
 
 use berth_calendar::CompiledSchedule;
+use berth_planner::health::{self, Health};
 use berth_proto::convert::ProtoEnum;
 use berth_proto::convert::job_spec;
 use berth_proto::{time, v1};
 use berth_state::State;
-use berth_state::health::Health;
 use berth_types::id::{JobHandle, RunId};
 use berth_types::job_spec::UpstreamJobs;
 use berth_types::model::{OutcomeKind, RunState};
@@ -63,7 +63,7 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
             runs: failing.runs.into(),
             first_run: failing.first.to_string(),
         }),
-        health: state.job_health(handle).map(|health| v1::JobHealthView {
+        health: health::job_health(state, handle).map(|health| v1::JobHealthView {
             status: health_status(health).into(),
             text: health.describe(state),
         }),

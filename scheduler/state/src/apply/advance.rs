@@ -8,13 +8,13 @@ use berth_types::time::Timestamp;
 
 use super::erasure;
 use crate::store::Change;
-use crate::triggers::due;
+use crate::timers;
 use crate::{cluster, notifications, runs, services, store, triggers};
 
 /// Processes due timers, except those that fire schedules. Tenants take turns, and the timers that exceed the
 /// budget stay due.
 pub(super) fn advance(cx: &mut Change<'_>) -> Reply {
-    let queues = due::timers_by_tenant(cx.state, cx.now).into_iter().collect();
+    let queues = timers::timers_by_tenant(cx.state, cx.now).into_iter().collect();
     // The work queues keep the entry's own budget, so that timers cannot starve them.
     cx.with_separate_budget(cx.state.limits.transitions, |cx| {
         cx.take_turns(queues, serve_timers);

@@ -70,7 +70,7 @@ impl State {
     }
 
     /// Like [`State::tenant_with_id`], but ignores deleted tenants.
-    pub(crate) fn live_tenant_with_id(&self, id: TenantId) -> Option<TenantHandle> {
+    pub fn live_tenant_with_id(&self, id: TenantId) -> Option<TenantHandle> {
         self.tenant_with_id(id).filter(|handle| !self.tenant(*handle).is_deleted())
     }
 

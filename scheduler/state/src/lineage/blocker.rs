@@ -114,13 +114,13 @@ pub(super) fn blocker(state: &State, window: Window, revision: u16) -> Option<Bl
 }
 
 /// Returns all inputs that keep a window from being built. Adds the number of its inputs to `reads`.
-pub(crate) fn blocked_inputs(state: &State, window: Window, revision: u16, reads: &mut usize) -> Vec<Window> {
+pub fn blocked_inputs(state: &State, window: Window, revision: u16, reads: &mut usize) -> Vec<Window> {
     let inputs = inputs_of(state, window, revision).inspect(|_| *reads += 1);
     inputs.filter(|(input, read)| blocker_at(state, *input, read).is_some()).map(|(input, _)| input).collect()
 }
 
 /// Returns true if a window is in its job's queue, or a repair will get to it.
-pub(crate) fn is_about_to_be_built(state: &State, window: Window) -> bool {
+pub fn is_about_to_be_built(state: &State, window: Window) -> bool {
     state.tables.queued_windows().get(&window).is_some()
         || rebuilds_of(state, window).any(|(_, rebuild)| rebuild.state == RebuildState::Ready)
 }
@@ -133,7 +133,7 @@ fn blocker_at(state: &State, input: Window, read: &DatasetInput) -> Option<Block
 }
 
 /// Returns the reason a window cannot be read yet. Dependencies through `inputs` and `after` both use this.
-pub(crate) fn window_blocker(state: &State, window: Window) -> Option<Blocker> {
+pub fn window_blocker(state: &State, window: Window) -> Option<Blocker> {
     if let Some(blocker) = busy(state, window) {
         return Some(blocker);
     }

@@ -24,16 +24,16 @@ use crate::{State, hooks, runs};
 /// Maximum number of other jobs, or of outcomes, that are read to recognize a cause.
 const SEARCHED_MAX: usize = 1_000;
 /// Maximum number of dates that a stall lists. Those that follow are listed once these have been dealt with.
-pub(crate) const DATES_MAX: usize = 250;
+pub const DATES_MAX: usize = 250;
 
 /// Identifies what a health check has started from: the job's stalls, and the last edit of its times.
-pub(crate) fn stalls_fingerprint(state: &State, job: JobHandle) -> u128 {
+pub fn stalls_fingerprint(state: &State, job: JobHandle) -> u128 {
     let record = state.job(job);
     hash::fingerprint(&(record.stalls.clone(), record.retimed))
 }
 
 /// Returns true if two causes are one. Times that a job lacks are one cause unless it has succeeded between them.
-pub(crate) fn is_same_cause(state: &State, one: &StallCause, other: &StallCause, reads: &mut usize) -> bool {
+pub fn is_same_cause(state: &State, one: &StallCause, other: &StallCause, reads: &mut usize) -> bool {
     if (one.job, one.kind, one.key) != (other.job, other.kind, other.key) {
         return false;
     }
@@ -49,12 +49,7 @@ pub(crate) fn is_same_cause(state: &State, one: &StallCause, other: &StallCause,
 }
 
 /// Returns the channels that subscribe to `late`, and that know of a stall's cause in no other way.
-pub(crate) fn channels_to_tell(
-    state: &State,
-    job: JobHandle,
-    stall: &Stall,
-    reads: &mut usize,
-) -> Vec<String> {
+pub fn channels_to_tell(state: &State, job: JobHandle, stall: &Stall, reads: &mut usize) -> Vec<String> {
     let subscribed = rules_of(state, job).iter().filter(|rule| rule.includes(NotificationTrigger::Late));
     let mut channels: Vec<String> = subscribed.map(|rule| rule.channel.clone()).collect();
     channels.retain(|channel| stall.needs_person() && !stall.channels.contains(channel));
@@ -142,7 +137,7 @@ fn triggers_sent_about(state: &State, job: JobHandle, stall: &Stall) -> Vec<Noti
 
 impl State {
     /// Returns true if a job has failed too often in a row for a coincidence.
-    pub(crate) fn keeps_failing(&self, job: JobHandle) -> bool {
+    pub fn keeps_failing(&self, job: JobHandle) -> bool {
         self.job(job).failing.as_ref().is_some_and(|failing| failing.runs >= 3)
     }
 }

@@ -32,9 +32,9 @@ use berth_types::time::Millis;
 use proptest::prelude::*;
 
 use self::original::OriginalCluster;
-use super::forecast;
-use super::forecast::{DivergedJob, SkippedTimes};
 use crate::apply::tests::random;
+use crate::resume::forecast;
+use crate::resume::forecast::{DivergedJob, SkippedTimes};
 use crate::runs::assignment;
 use crate::testing::lake::{DAYS, Lake, data_job};
 use crate::testing::{every, parse_job, submit};

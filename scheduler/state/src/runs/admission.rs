@@ -171,7 +171,7 @@ fn required_upstream<'a>(state: &'a State, run: &Run) -> Option<&'a UpstreamJobs
 }
 
 /// Returns the upstream jobs of a run whose times the leader has to find in the timetables.
-pub(crate) fn upstream_by_timetable<'a>(state: &'a State, run: &Run) -> Option<&'a UpstreamJobs> {
+pub fn upstream_by_timetable<'a>(state: &'a State, run: &Run) -> Option<&'a UpstreamJobs> {
     let after = state.spec(run.spec).after.as_ref().filter(|after| after.on == UpstreamResult::Succeeded)?;
     let is_joined = stands_for_upstream_date(run) && !run.ad_hoc;
     let needs_timetable = after.join == JoinPolicy::Window

@@ -154,7 +154,7 @@ pub(super) fn try_launch(state: &State, handle: AttemptHandle) -> Trial {
 }
 
 /// Renders the templates for the next attempt of a control task. Also returns the work, as in [`Trial::work`].
-pub(super) fn control_input(
+pub fn control_input(
     state: &State,
     step: &Step,
     index: u32,
@@ -177,7 +177,7 @@ pub(super) fn control_input(
 }
 
 impl Error {
-    pub(crate) fn end_reason(&self) -> EndReason {
+    pub fn end_reason(&self) -> EndReason {
         // The message can quote a key of any length, and each task of an array stores a copy.
         EndReason::StartFailed(self.to_string().into()).truncate_text(REASON_TEXT_MAX)
     }

@@ -30,7 +30,7 @@ const MESSAGE_BYTES_MAX: usize = 256;
 
 /// A condition whose inputs are complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Pending {
+pub struct Pending {
     tenant: TenantHandle,
     step: StepHandle,
     /// The array index, or `None` if the condition is evaluated once for the whole step.
@@ -68,14 +68,14 @@ pub fn evaluate(
 }
 
 /// Returns the pending conditions of one run.
-pub(crate) fn pending_in(state: &State, run: RunHandle) -> impl Iterator<Item = &Pending> {
+pub fn pending_in(state: &State, run: RunHandle) -> impl Iterator<Item = &Pending> {
     state.tables.runs().get(run).into_iter().flat_map(move |record| {
         let first = Pending { tenant: state.job(record.job).tenant, step: record.first_step, index: None };
         state.index.conditions().range(first..).take_while(move |pending| state.step(pending.step).run == run)
     })
 }
 
-pub(crate) fn evaluate_each<'a>(
+pub fn evaluate_each<'a>(
     state: &'a State,
     pending: impl Iterator<Item = &'a Pending>,
     format_date: DateFormatter,

@@ -268,7 +268,7 @@ impl Index {
         self.queued_runs().get_next(&(job, false, Timestamp(0), RunHandle(0))).is_some_and(|key| key.0 == job)
     }
 
-    pub(crate) fn count_waiting(&self, job: JobHandle) -> usize {
+    pub fn count_waiting(&self, job: JobHandle) -> usize {
         self.waiting_counts().get(&job).copied().unwrap_or(0)
     }
 
@@ -277,7 +277,7 @@ impl Index {
     }
 
     /// Returns the job's waiting runs with these logical dates, oldest first.
-    pub(crate) fn waiting_runs_of(
+    pub fn waiting_runs_of(
         &self,
         job: JobHandle,
         dates: RangeInclusive<Timestamp>,

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
 use berth_types::job_spec::{
-    Calendar, Control, EVENTS_PARAM, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult, Values,
+    Control, EVENTS_PARAM, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult, Values,
 };
 use berth_types::model::{
     Job, OpenDate, Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState, StalledDate,
@@ -43,7 +43,7 @@ const VARIANTS_MAX: usize = 8;
 /// Number of an upstream job's latest dates that are searched for a failure.
 const RECENT_DATES_MAX: usize = 100;
 /// Two times of one calendar day are closer than this, whatever their time zones.
-pub(crate) const DAY_MARGIN: Millis = Millis::from_secs(52 * 3600);
+pub const DAY_MARGIN: Millis = Millis::from_secs(52 * 3600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DateStatus {
@@ -57,12 +57,15 @@ pub enum DateStatus {
 
 /// Where a new run gets its time zone, unless its job's own schedule or data names one.
 #[derive(Debug, Clone)]
-pub(crate) enum Timezone {
+pub enum Timezone {
     /// From the first of its job's [`State::scheduled_sources`].
     OfSource,
     /// From another run. `None` is UTC.
     Inherited(Option<Arc<String>>),
 }
+
+/// Returns the date of a job that a time of an upstream job belongs to, and one time for each of its upstream jobs.
+pub type MatchingDates<'a> = dyn FnMut(JobHandle, JobHandle, Timestamp) -> (Timestamp, Vec<Timestamp>) + 'a;
 
 impl State {
     pub fn date_status(&self, job: JobHandle, date: Timestamp) -> DateStatus {
@@ -72,7 +75,7 @@ impl State {
     /// Names the latest date for which `job` has not run because `upstream` has failed, and the command that releases it.
     pub fn describe_upstream_failure(
         &self,
-        calendar: &mut dyn Calendar,
+        matching_dates: &mut MatchingDates<'_>,
         job: JobHandle,
         upstream: JobHandle,
     ) -> Option<String> {
@@ -88,7 +91,7 @@ impl State {
                 let values = inherited_from(self, job, values_of(self, upstream, outcome));
                 let key = ParamsKey::of(self.spec(self.job(job).spec), Some(&values));
 
-                let (own_date, _) = hooks::matching_dates(self, calendar, job, upstream, date);
+                let (own_date, _) = matching_dates(job, upstream, date);
 
                 // A skip is recorded only for a date as a whole, so a run with other values hides it.
                 let lacks_run = after.joins_by_date()
@@ -113,7 +116,7 @@ impl State {
     /// Names the failed runs of downstream jobs that a new success of `job` for `date` does not repeat.
     pub fn describe_downstream_failures(
         &self,
-        calendar: &mut dyn Calendar,
+        matching_dates: &mut MatchingDates<'_>,
         job: JobHandle,
         date: Timestamp,
     ) -> Vec<String> {
@@ -121,9 +124,7 @@ impl State {
             let record = self.job(downstream);
             let own_date = match self.spec(record.spec).after.as_ref()?.join {
                 JoinPolicy::Window => run_of_interval(self, downstream, date)?.0,
-                JoinPolicy::SameRun | JoinPolicy::Latest => {
-                    hooks::matching_dates(self, calendar, downstream, job, date).0
-                }
+                JoinPolicy::SameRun | JoinPolicy::Latest => matching_dates(downstream, job, date).0,
             };
             let DateStatus::Failed(run) = self.date_status(downstream, own_date) else { return None };
 
@@ -233,7 +234,7 @@ pub(crate) fn run_of_interval(state: &State, job: JobHandle, date: Timestamp) ->
 }
 
 /// Returns the dates for which a job is due and has no run, oldest first.
-pub(crate) fn open_dates(
+pub fn open_dates(
     state: &State,
     job: JobHandle,
 ) -> impl DoubleEndedIterator<Item = (StalledDate, &OpenDate)> {
@@ -243,7 +244,7 @@ pub(crate) fn open_dates(
 }
 
 /// Returns the open dates of the chain of single upstream jobs before `job`, for which it is due too.
-pub(crate) fn inherited_open_dates<'a>(
+pub fn inherited_open_dates<'a>(
     state: &'a State,
     job: JobHandle,
     reads: &mut usize,
@@ -268,12 +269,12 @@ pub(crate) fn inherited_open_dates<'a>(
 }
 
 /// Returns true if nothing more is owed for a date with this outcome: it has had a run, or was skipped on purpose.
-pub(crate) fn closes_date(outcome: &Outcome) -> bool {
+pub fn closes_date(outcome: &Outcome) -> bool {
     !matches!(outcome.kind, OutcomeKind::Skipped(SkipReason::Upstream | SkipReason::Full))
 }
 
 /// Returns the jobs that have a `wait_for_run` task for `job`. Adds the number of tasks visited to `reads`.
-pub(crate) fn jobs_waiting_for(state: &State, job: JobHandle, reads: &mut usize) -> Vec<JobHandle> {
+pub fn jobs_waiting_for(state: &State, job: JobHandle, reads: &mut usize) -> Vec<JobHandle> {
     let record = state.job(job);
     let key = |caller| (record.tenant, record.name.clone(), JobHandle(caller));
     let callers = state.index.callers().range(key(0)..=key(u64::MAX)).map(|(.., caller)| *caller);
@@ -292,12 +293,7 @@ pub(crate) fn jobs_waiting_for(state: &State, job: JobHandle, reads: &mut usize)
 ///
 /// That is not so if a job without a timetable is among the upstream jobs, because its dates are matched as they are.
 /// Nor is it for a single upstream job, whose dates are the job's own, except up to the time of an edit.
-pub(crate) fn joins_by_timetable(
-    state: &State,
-    job: JobHandle,
-    after: &UpstreamJobs,
-    date: Timestamp,
-) -> bool {
+pub fn joins_by_timetable(state: &State, job: JobHandle, after: &UpstreamJobs, date: Timestamp) -> bool {
     let retimed = state.job(job).retimed;
     let is_edited = retimed > Timestamp(0) && date < retimed + DAY_MARGIN;
     let has_choice = after.jobs.len() > 1 || (is_edited && after.join == JoinPolicy::SameRun);
@@ -305,7 +301,7 @@ pub(crate) fn joins_by_timetable(
 }
 
 /// Returns true if all of a job's automatic runs go back to schedules.
-pub(crate) fn has_timetable(state: &State, job: JobHandle) -> bool {
+pub fn has_timetable(state: &State, job: JobHandle) -> bool {
     ancestors(state, job).map(|job| state.spec(state.job(job).spec)).all(|spec| {
         spec.schedule.is_some()
             || spec.after.as_ref().is_some_and(|after| after.on == UpstreamResult::Succeeded)
@@ -321,7 +317,7 @@ pub(crate) fn run_command(job: &str, date: Timestamp, values: Option<&Values>) -
     words.join(" ")
 }
 
-pub(crate) fn status_of(state: &State, outcome: Option<&Outcome>) -> DateStatus {
+pub fn status_of(state: &State, outcome: Option<&Outcome>) -> DateStatus {
     let Some(outcome) = outcome else { return DateStatus::Missing };
     let OutcomeKind::Run(id) = outcome.kind else { return DateStatus::Missing };
     if outcome.succeeded {
@@ -338,12 +334,7 @@ pub(crate) fn status_of(state: &State, outcome: Option<&Outcome>) -> DateStatus 
 }
 
 /// Returns the outcome of a date for one set of parameters.
-pub(crate) fn outcome_for(
-    state: &State,
-    job: JobHandle,
-    date: Timestamp,
-    key: ParamsKey,
-) -> Option<&Outcome> {
+pub fn outcome_for(state: &State, job: JobHandle, date: Timestamp, key: ParamsKey) -> Option<&Outcome> {
     let main = state.tables.outcomes().get(&(job, date)).filter(|main| main.params_key == key);
     main.or_else(|| state.tables.other_outcomes().get(&((job, date), key)))
 }
@@ -421,7 +412,7 @@ pub(super) fn is_readable(state: &State, job: JobHandle, date: Timestamp) -> boo
 }
 
 /// Returns a job's direct and indirect downstream jobs, up to a limit.
-pub(crate) fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
+pub fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
     let mut found = BTreeSet::new();
     let mut pending = vec![job];
     while found.len() < VISITED_JOBS_MAX
@@ -477,7 +468,7 @@ pub(crate) fn deciding_step(state: &State, run: &Run, task: &str) -> Option<u16>
 }
 
 /// Returns the tasks of `job` that a downstream job depends on. Empty if it depends on whole runs.
-pub(crate) fn required_tasks(state: &State, job: JobHandle, downstream: JobHandle) -> &[String] {
+pub fn required_tasks(state: &State, job: JobHandle, downstream: JobHandle) -> &[String] {
     let after = state.spec(state.job(downstream).spec).after.as_ref();
     after.map_or(&[], |after| after.tasks_of(&state.job(job).name))
 }
@@ -504,14 +495,14 @@ fn succeeded_tasks(state: &State, run: &Run, succeeded: bool) -> Option<Arc<Vec<
 }
 
 /// Returns the time window that a job materializes for a logical date, or `None` if it declares no data.
-pub(crate) fn window_of(state: &State, job: JobHandle, date: Timestamp) -> Option<Window> {
+pub fn window_of(state: &State, job: JobHandle, date: Timestamp) -> Option<Window> {
     state.spec(state.job(job).spec).data.as_ref()?;
     let dataset = state.dataset_of(job)?;
     Some(Window { dataset, number: state.grid(dataset).before(date) })
 }
 
 /// Returns a job's [`State::scheduled_sources`] if it runs for exactly the times that they share, and otherwise none.
-pub(crate) fn date_sources(state: &State, job: JobHandle) -> Vec<JobHandle> {
+pub fn date_sources(state: &State, job: JobHandle) -> Vec<JobHandle> {
     let keeps_dates = ancestors(state, job)
         .map(|job| state.spec(state.job(job).spec))
         .all(|spec| spec.schedule.is_some() || spec.after.as_ref().is_some_and(UpstreamJobs::joins_by_date));
@@ -519,7 +510,7 @@ pub(crate) fn date_sources(state: &State, job: JobHandle) -> Vec<JobHandle> {
 }
 
 /// Visits a job and its upstream jobs depth first, without going beyond those that have a schedule.
-pub(crate) fn ancestors(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> {
+pub fn ancestors(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> {
     let mut visited = BTreeSet::new();
     let mut stack = vec![job];
     let ancestors = std::iter::from_fn(move || {
@@ -540,7 +531,7 @@ pub(crate) fn ancestors(state: &State, job: JobHandle) -> impl Iterator<Item = J
 
 /// Returns the time zone of a job's run for a date, or `None` for UTC. Adds the number of dependencies that it
 /// followed to `reads`.
-pub(crate) fn timezone_of(
+pub fn timezone_of(
     state: &State,
     job: JobHandle,
     date: Timestamp,
@@ -577,11 +568,7 @@ pub(crate) fn timezone_of(
 ///
 /// The date keeps the zone of that run, so that it stays on its day. Without a run of its own, the job uses that of its
 /// first upstream job.
-pub(crate) fn run_that_fixes_timezone(
-    state: &State,
-    mut job: JobHandle,
-    date: Timestamp,
-) -> Option<&Outcome> {
+pub fn run_that_fixes_timezone(state: &State, mut job: JobHandle, date: Timestamp) -> Option<&Outcome> {
     for _ in 0..CHAIN_MAX {
         let record = state.job(job);
         let spec = state.spec(record.spec);
@@ -603,7 +590,7 @@ pub(crate) fn run_that_fixes_timezone(
 
 /// Returns an outcome of a date, besides the main one, that goes back to a user's request for that date. A child run
 /// merely has the date of its parent.
-pub(crate) fn requested_variant(state: &State, job: JobHandle, date: Timestamp) -> Option<&Outcome> {
+pub fn requested_variant(state: &State, job: JobHandle, date: Timestamp) -> Option<&Outcome> {
     let keys = ((job, date), ParamsKey::DEFAULTS)..=((job, date), ParamsKey::MAX);
     let variants = state.tables.other_outcomes().range(keys).map(|(_, outcome)| outcome);
     variants.take(VARIANTS_MAX).find(|outcome| !outcome.ad_hoc && is_requested(state, outcome))
@@ -620,7 +607,7 @@ fn is_requested(state: &State, outcome: &Outcome) -> bool {
 }
 
 /// Returns true if a run for this date has ended, even if it is being repeated.
-pub(crate) fn has_had_result(state: &State, job: JobHandle, date: Timestamp) -> bool {
+pub fn has_had_result(state: &State, job: JobHandle, date: Timestamp) -> bool {
     match state.date_status(job, date) {
         DateStatus::Missing => false,
         DateStatus::Unfinished(id) => {
@@ -631,7 +618,7 @@ pub(crate) fn has_had_result(state: &State, job: JobHandle, date: Timestamp) -> 
 }
 
 /// Returns the dates in a range that have outcomes besides the main one.
-pub(crate) fn dates_with_other_values(
+pub fn dates_with_other_values(
     state: &State,
     job: JobHandle,
     range: RangeInclusive<Timestamp>,

@@ -174,12 +174,12 @@ impl State {
     }
 
     /// Returns a job's tenant, or `None` if the job no longer exists.
-    pub(crate) fn owner_of_job(&self, job: JobHandle) -> Option<TenantHandle> {
+    pub fn owner_of_job(&self, job: JobHandle) -> Option<TenantHandle> {
         self.tables.jobs().get(job).map(|job| job.tenant)
     }
 
     /// Returns a run's tenant, or `None` if the run no longer exists.
-    pub(crate) fn owner_of_run(&self, run: RunHandle) -> Option<TenantHandle> {
+    pub fn owner_of_run(&self, run: RunHandle) -> Option<TenantHandle> {
         self.owner_of_job(self.tables.runs().get(run)?.job)
     }
 

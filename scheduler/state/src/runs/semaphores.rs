@@ -254,7 +254,7 @@ pub(super) fn shortages<'a>(
 
 /// Describes a semaphore that could not grant these permits even if nothing held any. One without any permits only
 /// pauses its users.
-pub(crate) fn lasting_shortage(
+pub fn lasting_shortage(
     state: &State,
     tenant: TenantHandle,
     permits: &Permits,

@@ -95,7 +95,7 @@ tables! {
         index pub(crate) running_runs: OrdSet<(JobHandle, Timestamp, RunHandle)> =
             |&handle, run| is_in_progress(run).then_some((run.job, run.logical_date, handle));
         /// Waiting runs whose interval the leader has yet to compute.
-        index pub(crate) runs_without_interval: OrdSet<RunHandle> =
+        index pub runs_without_interval: OrdSet<RunHandle> =
             |&handle, run| (run.state == RunState::Waiting(RunWait::Interval)).then_some(handle);
         /// Active runs with a node-local run directory, by node.
         index pub runs_on_node: OrdSet<(NodeHandle, RunHandle)> =
@@ -192,7 +192,7 @@ tables! {
         index pub awaited_dates: OrdSet<(JobHandle, Timestamp, TaskHandle)> =
             |&task, attempt| awaited_date(attempt).map(|(job, date)| (job, date, task));
         /// The live `wait_for_run` tasks whose times the leader has to find again.
-        index pub(crate) outdated_waits: OrdSet<TaskHandle> =
+        index pub outdated_waits: OrdSet<TaskHandle> =
             |&task, attempt| is_outdated_wait(attempt).then_some(task);
         /// The live `job` task that waits for each child run.
         index pub(crate) parent_tasks: OrdMap<RunId, TaskHandle> =
@@ -234,7 +234,7 @@ tables! {
         pub queue: OrdSet<QueueKey>,
         /// Like `queue`, for the steps whose control tasks the leader has yet to start. They are grouped by
         /// the name of the job that they run, which is empty for approvals and delays.
-        pub(crate) control_queue: OrdSet<(TenantHandle, String, QueueKey)>,
+        pub control_queue: OrdSet<(TenantHandle, String, QueueKey)>,
         pub(crate) semaphores: SemaphoreIndex,
         /// Live attempts and their resources, by node. A node's attempts often change together, so grouping them
         /// reduces copy-on-write overhead.

@@ -155,7 +155,7 @@ pub(super) fn check_not_instance(
 }
 
 /// Rejects new runs of a deleted tenant, of a template, of a service, and of an instance that its template has stopped.
-pub(crate) fn check_runnable(state: &State, handle: JobHandle) -> Result<(), Rejection> {
+pub fn check_runnable(state: &State, handle: JobHandle) -> Result<(), Rejection> {
     let job = state.job(handle);
     let tenant = state.tenant(job.tenant);
     if tenant.is_deleted() {

@@ -32,7 +32,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::{InstanceStatus, Phase, ServiceStatus};
 use crate::testing::{Cluster, submit};
-use crate::triggers::due;
+use crate::timers;
 
 /// The service is the first job of its cluster.
 const WEB: JobHandle = JobHandle(0);
@@ -196,7 +196,7 @@ impl World {
             let restarts = self.attempts().into_iter().filter_map(|attempt| self.restart_time(attempt));
             let next = restarts
                 .filter(|at| *at > self.cluster.now)
-                .chain(due::next_timer(&self.cluster.state))
+                .chain(timers::next_timer(&self.cluster.state))
                 .min();
             self.cluster.now = next.map_or(until, |next| next.min(until));
         }

@@ -203,7 +203,7 @@ fn over_share(state: &State, tenant: TenantHandle, resource: SharedResource, sha
 }
 
 /// Returns true if a tenant has not used up its share of memory. Use it before adding something small.
-pub(crate) fn has_memory(state: &State, tenant: TenantHandle) -> bool {
+pub fn has_memory(state: &State, tenant: TenantHandle) -> bool {
     state.share(tenant, SharedResource::Memory).room > 0
 }
 

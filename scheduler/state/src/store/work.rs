@@ -43,7 +43,7 @@ pub(crate) fn dequeue_work(cx: &mut Change<'_>, tenant: TenantHandle, item: &Wor
     tables::work_items::remove(cx.state, &(tenant, item.clone()));
 }
 
-pub(crate) fn next_work_item(state: &State, tenant: TenantHandle) -> Option<WorkItem> {
+pub fn next_work_item(state: &State, tenant: TenantHandle) -> Option<WorkItem> {
     let (owner, item) = first_work_item_from(state, tenant)?;
     (*owner == tenant).then(|| item.clone())
 }

@@ -43,7 +43,7 @@ const PENDING_JOINS_MIN: usize = 64;
 /// Maximum number of dates that are searched for a newer success, or for the previous date.
 const NEARBY_DATES_MAX: usize = 16;
 /// Maximum number of dates that stay due when a job gets other upstream jobs.
-pub(crate) const KEPT_DATES_MAX: usize = 100;
+pub const KEPT_DATES_MAX: usize = 100;
 /// Maximum number of former upstream jobs, direct or indirect, that are searched for those dates.
 const FORMER_JOBS_MAX: usize = 32;
 
@@ -459,7 +459,7 @@ fn ask_leader(cx: &mut Change<'_>, after: &UpstreamJobs, join: PendingJoin, ad_h
     true
 }
 
-pub(crate) fn pending_joins_of(state: &State, job: JobHandle) -> impl Iterator<Item = PendingJoin> + '_ {
+pub fn pending_joins_of(state: &State, job: JobHandle) -> impl Iterator<Item = PendingJoin> + '_ {
     let first = PendingJoin { job, upstream: JobHandle(0), time: Timestamp(0), input: JoinInput::Skipped };
     state
         .tables

@@ -259,7 +259,7 @@ fn jitter_delay(
 }
 
 /// Returns true if a job's schedule has created a run for this time.
-pub(crate) fn has_fired(state: &State, job: JobHandle, logical_date: Timestamp) -> bool {
+pub fn has_fired(state: &State, job: JobHandle, logical_date: Timestamp) -> bool {
     let id = run_id(state, job, RunCause::Schedule { generation: 0 }, logical_date);
     let outcome = state.tables.outcomes().get(&(job, logical_date));
     state.has_run(id) || outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Run(id))

@@ -24,7 +24,7 @@ tables! {
     },
     /// Backfills and repairs, by ID.
     27: batches: ColdTable<u64, Batch> {
-        index pub(crate) batches_by_tenant: OrdSet<(TenantHandle, u64)> = |&id, batch| Some((batch.tenant, id));
+        index pub batches_by_tenant: OrdSet<(TenantHandle, u64)> = |&id, batch| Some((batch.tenant, id));
     },
     56: event_queues: ColdTable<(TenantHandle, JobHandle), EventQueue>,
     57: trigger_events: ColdTable<(JobHandle, u64), TriggerEvent> {

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use berth_planner::placement::Planner;
-use berth_state::due;
 use berth_state::testing::submit;
+use berth_state::timers;
 use berth_types::command::event::StateEvent;
 use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, NodeReport, RetentionUpdate, TenantInTree,
@@ -184,7 +184,7 @@ impl Cluster {
     }
 
     fn fire_timers(&mut self) {
-        while due::advance_needed(self.driver.state(), self.driver.now()) {
+        while timers::advance_needed(self.driver.state(), self.driver.now()) {
             self.apply([Command::Advance]);
         }
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use berth_calendar::ScheduleCache;
-use berth_state::due;
+use berth_planner::due;
 use berth_types::command::{Command, Submit, TRANSITIONS_MAX};
 use berth_types::fixtures;
 use berth_types::job_spec::{Calendar, JobSpec, Overlap, Pattern, Recurrence, Schedule, ScheduleOwner};

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use berth_calendar::ScheduleCache;
-use berth_state::due;
+use berth_planner::due;
 use berth_state::metering::{UsageReport, day_of, start_of_day};
 use berth_state::testing::submit;
 use berth_types::command::{AttemptUpdate, Command, TRANSITIONS_MAX, TenantInTree};

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use berth_calendar::{ScheduleCache, format_date};
 use berth_fuzz::{Fuzzer, cases};
+use berth_planner::due;
 use berth_planner::explain;
 use berth_planner::placement::Planner;
 use berth_proto::convert::facts::CAPACITY_MAX;
 use berth_proto::convert::report;
 use berth_state::testing::Cluster;
-use berth_state::{assignment, control, due, snapshot};
+use berth_state::{assignment, snapshot};
 use berth_types::assignment::Intent;
 use berth_types::command::reply::Reply;
 use berth_types::command::{
@@ -169,7 +170,8 @@ impl World {
     /// preemptions.
     fn place(&mut self) {
         let starts =
-            control::starts(&self.cluster.state, format_date, &mut ScheduleCache::default(), |_| true).starts;
+            due::control::starts(&self.cluster.state, format_date, &mut ScheduleCache::default(), |_| true)
+                .starts;
         let starts = starts.into_iter().take(8).collect();
         self.cluster.execute(Command::StartControlTasks(starts));
         let mut planner = Planner::new(&self.cluster.state);

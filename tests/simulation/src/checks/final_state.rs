@@ -5,7 +5,8 @@
 //! lost, and that no work ran twice. `history` is the simulation's own record of what any server has applied.
 
 use berth_calendar::ScheduleCache;
-use berth_state::{State, due, invariants, snapshot};
+use berth_planner::due;
+use berth_state::{State, invariants, snapshot};
 use berth_types::model::RunState;
 use berth_types::time::Timestamp;
 

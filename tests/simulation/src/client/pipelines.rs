@@ -10,6 +10,7 @@ mod setup;
 
 use std::collections::VecDeque;
 
+use berth_planner::health;
 use berth_state::State;
 use berth_types::blob::Blob;
 use berth_types::command::{
@@ -193,7 +194,8 @@ impl Pipelines {
             }
         }
 
-        if tables.jobs().iter().any(|(handle, job)| job.name == STRANDED && state.is_stalled(handle)) {
+        if tables.jobs().iter().any(|(handle, job)| job.name == STRANDED && health::is_stalled(state, handle))
+        {
             let (from, until) = (Timestamp(0), Timestamp::LATEST);
             commands.push(Command::DismissDates {
                 tenant: tenant(),

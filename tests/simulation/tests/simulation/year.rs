@@ -7,9 +7,10 @@
 use std::sync::Arc;
 
 use berth_calendar::ScheduleCache;
+use berth_planner::due;
 use berth_simulation::size;
 use berth_state::apply::apply;
-use berth_state::{State, due};
+use berth_state::{State, timers};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
 use berth_types::command::{
@@ -90,7 +91,7 @@ impl Cluster {
             let fires = due::fires(&self.state, &mut self.plans, self.now, usize::MAX);
             if !fires.is_empty() {
                 self.execute(Command::Fire(fires));
-            } else if due::advance_needed(&self.state, self.now) {
+            } else if timers::advance_needed(&self.state, self.now) {
                 self.execute(Command::Advance);
             } else if !self.run_tasks(node) {
                 return;
@@ -160,7 +161,7 @@ fn decides_each_hour_of_a_year_once_per_job() {
         cluster.work(node);
 
         // Jump to the next daily change or timer, whichever comes first.
-        let next = due::next_timer(&cluster.state).unwrap_or(Timestamp::MAX);
+        let next = timers::next_timer(&cluster.state).unwrap_or(Timestamp::MAX);
         match next_change {
             Some((at, day)) if at <= next => {
                 cluster.now = at;

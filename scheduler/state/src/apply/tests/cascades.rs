@@ -27,7 +27,7 @@ use crate::apply::apply;
 use crate::invariants;
 use crate::store::table::ACCESSES;
 use crate::testing::{Cluster, every, submit};
-use crate::triggers::due;
+use crate::{due, timers};
 
 /// The budget per entry, which is small so that the tests can be.
 const TRANSITIONS: usize = 128;
@@ -85,7 +85,7 @@ impl Metered {
     }
 
     fn is_busy(&self) -> bool {
-        due::advance_needed(&self.cluster.state, self.cluster.now)
+        timers::advance_needed(&self.cluster.state, self.cluster.now)
     }
 
     /// Continues all cascades until they end, as the leader does. Returns the number of entries that it took.

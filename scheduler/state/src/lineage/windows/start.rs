@@ -160,7 +160,7 @@ fn needs_run(cx: &Change<'_>, window: Window) -> bool {
 
 /// Returns true if a required input of a window was first produced after the job was linked to it. Only then does a
 /// missing window get a run, so repairing older data triggers none.
-pub(crate) fn has_new_input(state: &State, window: Window) -> bool {
+pub fn has_new_input(state: &State, window: Window) -> bool {
     let dataset = state.dataset(window.dataset);
     let is_new =
         |first: &Materialization| first.run != Materialization::ACCEPTED && first.ended > dataset.since;

@@ -16,9 +16,9 @@ use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::apply;
+use crate::due;
 use crate::store::Limits;
 use crate::testing::{Cluster, every, submit};
-use crate::triggers::due;
 
 const MINUTE: Millis = Millis(60_000);
 const HOUR: Millis = Millis(3_600_000);

@@ -15,7 +15,7 @@ use berth_types::model::{AttemptState, Usage};
 use berth_types::reason::{EndReason, FailureSource};
 
 use crate::State;
-use crate::recovery::adoption;
+use crate::resume::adoption;
 use crate::runs::assignment;
 use crate::testing::Cluster;
 

@@ -49,7 +49,7 @@ use crate::runs::tables;
 use crate::store::{Change, Memory};
 use crate::{hooks, store};
 
-pub(crate) const ALL_DATES: RangeInclusive<Timestamp> = Timestamp(0)..=Timestamp::MAX;
+pub const ALL_DATES: RangeInclusive<Timestamp> = Timestamp(0)..=Timestamp::MAX;
 /// How far ahead a run's check for a gap may be. Nothing disarms that timer, so it must not outlast its run for long.
 const RECHECK_MAX: Millis = Millis::from_secs(3600);
 /// Those checks are due at multiples of this, which bounds a run's timers however often an edit moves its gap.

@@ -149,7 +149,7 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
 }
 
 /// Returns the upstream times that a waiting run still needs.
-pub(crate) fn unmet_needs(state: &State, run: &Run) -> Vec<Need> {
+pub fn unmet_needs(state: &State, run: &Run) -> Vec<Need> {
     let Some(after) = required_upstream(state, run) else { return Vec::new() };
 
     let mut needs = Vec::new();
@@ -170,18 +170,18 @@ pub(crate) fn unmet_needs(state: &State, run: &Run) -> Vec<Need> {
 
 /// A time for which a job has to succeed, but has not.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Need {
-    pub(crate) job: JobHandle,
-    pub(crate) time: Timestamp,
+pub struct Need {
+    pub job: JobHandle,
+    pub time: Timestamp,
     /// `Succeeded` means that the result is stale, or lacks a required task.
-    pub(crate) status: DateStatus,
+    pub status: DateStatus,
     /// The values with which the job has to run, or `None` for its defaults.
-    pub(crate) values: Option<Values>,
+    pub values: Option<Values>,
 }
 
 impl Need {
     /// Collects needs up to a few with values, which can be large. Each of those takes a command of its own anyway.
-    pub(crate) fn collect(needs: impl Iterator<Item = Need>) -> Vec<Need> {
+    pub fn collect(needs: impl Iterator<Item = Need>) -> Vec<Need> {
         let mut collected = Vec::new();
         let mut with_values = 0;
         for need in needs {
@@ -202,7 +202,7 @@ impl Need {
     }
 
     /// Describes a time of a job as a whole.
-    pub(crate) fn of_date(state: &State, job: JobHandle, time: Timestamp) -> Need {
+    pub fn of_date(state: &State, job: JobHandle, time: Timestamp) -> Need {
         let outcome = state.tables.outcomes().get(&(job, time));
         let given = outcome.and_then(|outcome| values_of(state, job, outcome));
         Need::with_values(state, job, time, status_of(state, outcome), given)
@@ -222,7 +222,7 @@ impl Need {
 }
 
 /// Returns the command that runs the job `name` for these needs, or for the first if no command covers all.
-pub(crate) fn command_for(name: &str, needs: &[Need]) -> Option<String> {
+pub fn command_for(name: &str, needs: &[Need]) -> Option<String> {
     let (first, last) = (needs.first()?, needs.last()?);
 
     // A backfill can only run the defaults, and leaves successes alone.
@@ -233,6 +233,6 @@ pub(crate) fn command_for(name: &str, needs: &[Need]) -> Option<String> {
 }
 
 /// Returns the command that runs the job `name` for those of its times in a range that have failed or have no run.
-pub(crate) fn backfill_command(name: &str, from: Timestamp, until: Timestamp) -> String {
+pub fn backfill_command(name: &str, from: Timestamp, until: Timestamp) -> String {
     format!("berth job backfill {name} --from {} --until {} --mode failed", from.rfc3339(), until.rfc3339())
 }

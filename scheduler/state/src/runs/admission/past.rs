@@ -39,7 +39,7 @@ fn sequence_of(state: &State, run: &Run) -> Option<ParamsKey> {
     (has_own_sequence(run) && !is_variant(state, run)).then(|| params_key(state, run))
 }
 
-pub(crate) fn depends_on_past(state: &State, job: JobHandle) -> bool {
+pub fn depends_on_past(state: &State, job: JobHandle) -> bool {
     state.spec(state.job(job).spec).depends_on_past
 }
 
@@ -191,7 +191,7 @@ fn was_meant_to_run(state: &State, job: JobHandle, outcome: OutcomeKind) -> bool
 
 /// Returns `date` and the dates directly before it that have not succeeded either, oldest first. They have to run in
 /// that order. `run` is the one that waits for them, if any.
-pub(crate) fn unmet_past(state: &State, job: JobHandle, run: Option<&Run>, date: Timestamp) -> Vec<Need> {
+pub fn unmet_past(state: &State, job: JobHandle, run: Option<&Run>, date: Timestamp) -> Vec<Need> {
     let sequence = run.and_then(|run| sequence_of(state, run));
     let need = |time, outcome: Option<&Outcome>| {
         let values = outcome.filter(|outcome| outcome.params_key != ParamsKey::DEFAULTS);

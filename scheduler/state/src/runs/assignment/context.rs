@@ -169,7 +169,7 @@ impl<'a> LaunchContext<'a> {
                 within("message", message.len(), Approval::MESSAGE_BYTES_MAX)?;
                 Ok(ControlInput::Message(message))
             }
-            // `control::starts` turns the text into a date.
+            // The leader turns the text into a date.
             Control::Await(awaited) => {
                 let date =
                     awaited.date.as_ref().map(|date| self.render(date, Syntax::Verbatim)).transpose()?;

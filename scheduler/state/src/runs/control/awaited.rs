@@ -1,7 +1,7 @@
 //! `wait_for_run`: which logical dates a task waits for, when it ends, and why it still waits (`docs/design/schedules.md`).
 //!
 //! The task gives a day or a time, by default its own run's date, and that need not be on the other job's schedule. The
-//! leader therefore calls `resolve` when it starts the task, and again after an edit of that schedule. For a job that
+//! leader therefore finds the times when it starts the task, and again after an edit of that schedule. For a job that
 //! runs every six hours, "March 5" becomes the four times of that day, and "March 5, 07:00" becomes 06:00.
 //!
 //! The task succeeds once the other job has for all of these times, with the parameters that both jobs declare. It is
@@ -10,105 +10,22 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use berth_types::command::ControlInput;
 use berth_types::id::{JobHandle, TaskHandle};
-use berth_types::job_spec::template::Variable;
-use berth_types::job_spec::{AwaitedRun, Calendar, Control};
-use berth_types::model::{
-    AwaitedTimes, ControlAttempt, ControlSubject, Interval, Run, Step, Window, WorkItem,
-};
-use berth_types::reason::{EndReason, REASON_TEXT_MAX};
-use berth_types::time::{DayOrTime, Millis, Timestamp};
+use berth_types::model::{AwaitedTimes, ControlAttempt, ControlSubject, Interval, Run, Window, WorkItem};
+use berth_types::reason::EndReason;
+use berth_types::time::{Millis, Timestamp};
 
 use super::lifecycle::{end_control_task, store_control_attempt};
 use super::run_of_task;
-use crate::hooks::LimitedCalendar;
 use crate::runs::admission::explain::{Need, command_for};
 use crate::runs::admission::is_judged_as_whole;
 use crate::runs::outcomes::join::input_of;
-use crate::runs::outcomes::{DateStatus, date_sources, is_readable, run_command, window_of};
-use crate::runs::templates::check_runnable;
+use crate::runs::outcomes::{DateStatus, is_readable, run_command, window_of};
 use crate::store::Change;
 use crate::{State, hooks};
 
-const TOO_MANY_TIMES: &str = "its scheduled times are too many or take too long to find; name a time instead of a day, or simplify `except`";
-
-/// Replaces the date that a `wait_for_run` task gives with logical dates of its job, and leaves other inputs as they are.
-/// Returns `None` if the job's schedule cannot be evaluated now.
-pub(super) fn resolve(
-    state: &State,
-    step: &Step,
-    input: ControlInput,
-    calendar: &mut dyn Calendar,
-) -> Option<ControlInput> {
-    let Some(Control::Await(awaited)) = state.task_spec(step).control() else { return Some(input) };
-    let fail = |cause: &str| {
-        let reason = EndReason::StartFailed(format!("cannot wait for job `{}`: {cause}", awaited.job).into());
-        Some(ControlInput::Failed(reason.truncate_text(REASON_TEXT_MAX)))
-    };
-
-    let given = match &input {
-        ControlInput::Date(date) => DayOrTime::Time(*date),
-        ControlInput::Message(text) => match DayOrTime::parse(text) {
-            Some(given) => given,
-            None => return fail(&format!("`{text:.40}` is not {}", DayOrTime::EXPECTED)),
-        },
-        ControlInput::Times(_) | ControlInput::Params(_) | ControlInput::Delay | ControlInput::Failed(_) => {
-            return Some(input);
-        }
-    };
-
-    let Some(job) = state.job_named(state.tenant_of_step(step), &awaited.job) else {
-        return fail("it does not exist; register it with `berth job apply`");
-    };
-    if let Err(rejection) = check_runnable(state, job) {
-        return fail(&rejection.to_string());
-    }
-
-    // The date of an ad hoc run is just the instant of its request, for which a job without scheduled times would
-    // never have a run.
-    let run = state.run(step.run);
-    let has_no_date = run.ad_hoc && matches!(given, DayOrTime::Time(_)) && follows_own_date(awaited);
-    if has_no_date && date_sources(state, job).is_empty() {
-        return fail("it has no scheduled times, and this run has no date; set `date`, or use `--as-of`");
-    }
-
-    let mut calendar = LimitedCalendar::for_run(calendar);
-    let times = hooks::awaited_times(state, &mut calendar, job, given)?;
-    if calendar.is_exhausted() || times.len() > Interval::TIMES_MAX {
-        return fail(TOO_MANY_TIMES);
-    }
-    if times.is_empty() {
-        let (DayOrTime::Day(until) | DayOrTime::Time(until)) = given;
-        return fail(&format!("no scheduled time was found before {}", until.rfc3339()));
-    }
-    if job == run.job && times.contains(&run.logical_date) {
-        return fail("a run cannot wait for its own date");
-    }
-
-    // A job's history is bounded. If a date's result may have been dropped, the task could wait forever.
-    let record = state.job(job);
-    let is_evicted = |time: &&Timestamp| {
-        Some(**time) <= record.evicted_until && state.date_status(job, **time) == DateStatus::Missing
-    };
-    if let Some(time) = times.iter().find(is_evicted) {
-        return fail(&format!(
-            "{} is no longer in its history; check it, and mark this task",
-            time.rfc3339()
-        ));
-    }
-
-    Some(ControlInput::Times(AwaitedTimes { given, times, retimed: record.retimed }))
-}
-
-/// Returns true if the awaited time is the waiting run's logical date, or an offset from it.
-fn follows_own_date(awaited: &AwaitedRun) -> bool {
-    let keeps_time = |variable: &Variable| {
-        matches!(variable, Variable::RunLogicalDate)
-            || matches!(variable, Variable::Date(date) if date.is_offset())
-    };
-    awaited.date.as_ref().is_none_or(|date| date.variables().any(keeps_time))
-}
+/// Why a task cannot wait for a day.
+pub const TOO_MANY_TIMES: &str = "its scheduled times are too many or take too long to find; name a time instead of a day, or simplify `except`";
 
 /// Returns what a task waits for at first, or `None` if there are no times.
 pub(super) fn subject_for(job: JobHandle, awaited: AwaitedTimes) -> Option<ControlSubject> {
@@ -225,7 +142,7 @@ pub(crate) fn wake_window_waiters(cx: &mut Change<'_>, window: Window) {
 }
 
 /// Returns the times that a live `wait_for_run` task still needs.
-pub(crate) fn awaited_needs(state: &State, task: TaskHandle) -> Vec<Need> {
+pub fn awaited_needs(state: &State, task: TaskHandle) -> Vec<Need> {
     let subject = state.live_control_attempt(task).map(|attempt| &attempt.subject);
     let Some(&ControlSubject::Date { job, ref awaited, is_outdated: false, .. }) = subject else {
         return Vec::new();

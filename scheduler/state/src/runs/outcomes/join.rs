@@ -21,18 +21,19 @@
 //! entry.
 
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{Calendar, EVENTS_PARAM, JobSpec, UpstreamJobs, Values};
+use berth_types::job_spec::{EVENTS_PARAM, JobSpec, UpstreamJobs, Values};
 use berth_types::model::{Outcome, OutcomeKind, OutcomeRef, ParamsKey, Run, RunCause};
 use berth_types::time::Timestamp;
 
+use super::MatchingDates;
 use super::{
     RECENT_DATES_MAX, has_succeeded, is_dated_variant, is_done, outcome_for, params_key, run_command,
     status_of,
 };
+use crate::State;
 use crate::runs::admission::explain::Need;
 use crate::runs::admission::provides;
 use crate::runs::run::params::{inheritable, value_reads};
-use crate::{State, hooks};
 
 /// Maximum number of reads for the matches of one run. Upstream jobs with different parameters multiply them.
 const JOIN_READS_MAX: usize = 100_000;
@@ -231,7 +232,7 @@ impl State {
     /// Names a recent date and values for which `upstream` has succeeded, while another upstream job of `job` has not run.
     pub fn describe_open_join(
         &self,
-        calendar: &mut dyn Calendar,
+        matching_dates: &mut MatchingDates<'_>,
         job: JobHandle,
         upstream: JobHandle,
     ) -> Option<String> {
@@ -255,7 +256,7 @@ impl State {
             }
 
             let values = inherited_from(self, job, member.given);
-            let (own_date, dates) = hooks::matching_dates(self, calendar, job, upstream, date);
+            let (own_date, dates) = matching_dates(job, upstream, date);
             if outcome_for(self, job, own_date, ParamsKey::of(spec, Some(&values))).is_some() {
                 continue;
             }
@@ -339,7 +340,7 @@ pub(in crate::runs) fn input_of<'a>(
 }
 
 /// Returns a time of an upstream job as a need, unless it has succeeded for the run of `job` that would get `values`.
-pub(crate) fn unmet_input(
+pub fn unmet_input(
     state: &State,
     job: JobHandle,
     values: Option<&Values>,

@@ -73,7 +73,7 @@ pub(crate) fn inheritable<'a>(
 }
 
 /// Returns the cost in reads of copying, comparing or hashing these values.
-pub(crate) fn value_reads(values: Option<&Values>) -> usize {
+pub fn value_reads(values: Option<&Values>) -> usize {
     values.map_or(0, bytes_of) / BYTES_PER_READ
 }
 

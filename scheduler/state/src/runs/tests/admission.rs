@@ -33,9 +33,9 @@ use berth_types::model::{BatchState, RootCause, RunCause, RunState};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
+use crate::due;
 use crate::runs::outcomes::DateStatus;
 use crate::testing::{Cluster, every, submit};
-use crate::triggers::due;
 
 const MINUTE: u64 = 60_000;
 /// The tests begin at this minute since the Unix epoch. Logical dates are given in minutes too.

@@ -26,9 +26,9 @@ use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::cluster::Quota;
+use crate::due;
 use crate::recovery::tests::original::OriginalCluster;
 use crate::runs::assignment::date_in_utc;
-use crate::runs::control;
 use crate::testing::{Cluster, every, parse_job, submit};
 
 const OK: EndReason = EndReason::Succeeded;
@@ -495,15 +495,16 @@ fn child_tenants_do_not_multiply_the_share_of_control_tasks() {
     let is_lone =
         |start: &&ControlStart| state.tenant_of_step(state.step(state.step_of(start.task).unwrap())) == lone;
     let starts =
-        control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |_| true).starts;
+        due::control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |_| true).starts;
 
     // `lone` and the whole tree of `top` should each get about half of the starts.
     assert!(starts.iter().filter(is_lone).count() >= starts.len() * 2 / 5);
 
     // Without `lone`, the tenants examined are `top` and its children.
-    let without = control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |tenant| {
-        tenant != lone
-    });
+    let without =
+        due::control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |tenant| {
+            tenant != lone
+        });
     assert!(!without.starts.iter().any(|start| is_lone(&start)));
     assert_eq!(without.examined.len(), 1 + CHILD_TENANTS);
 }
@@ -514,7 +515,7 @@ fn neither_failover_nor_restore_duplicates_a_child() {
     original.cluster.execute(submit(child(), None));
     let run = original.cluster.run(parent(call("a", "child")));
     original.save();
-    let starts = control::starts(
+    let starts = due::control::starts(
         &original.cluster.state,
         date_in_utc,
         &mut berth_types::fixtures::SimpleCalendar,

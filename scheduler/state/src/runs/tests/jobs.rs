@@ -22,7 +22,7 @@ use berth_types::time::Millis;
 
 use crate::apply;
 use crate::testing::{Cluster, submit};
-use crate::triggers::due;
+use crate::timers;
 
 #[test]
 fn chain_runs_steps_in_order() {
@@ -438,7 +438,7 @@ fn stop_spans_several_entries_and_spares_later_runs() {
     let later = cluster.run(spec());
     cluster.restore();
     for _ in 0..100 {
-        if !due::advance_needed(&cluster.state, cluster.now) {
+        if !timers::advance_needed(&cluster.state, cluster.now) {
             break;
         }
         cluster.apply_as("leader", None, Command::Advance);

@@ -15,8 +15,8 @@ use berth_types::model::RunState;
 use berth_types::time::Timestamp;
 use berth_types::time::business::BusinessCalendar;
 
+use crate::due;
 use crate::testing::{Cluster, parse_job, submit};
-use crate::triggers::due;
 
 struct Office {
     cluster: Cluster,

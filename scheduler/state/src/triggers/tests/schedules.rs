@@ -16,8 +16,8 @@ use berth_types::model::{Outcome, OutcomeKind, Timer};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
+use crate::due;
 use crate::testing::{Cluster, every, submit};
-use crate::triggers::due;
 
 const MINUTE: Millis = Millis(60_000);
 

@@ -11,8 +11,8 @@ use berth_types::command::TenantInTree;
 use berth_types::job_spec::{Calendar, CatchUp, Missed, Recurrence, ScheduleOwner};
 
 use super::*;
+use crate::due;
 use crate::store::Change;
-use crate::triggers::due;
 
 fn good(spec: JobSpec) -> JobSpec {
     JobSpec { tenant: "good".into(), ..spec }

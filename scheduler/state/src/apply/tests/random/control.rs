@@ -10,8 +10,8 @@ use berth_types::job_spec::{ApprovalTimeout, AwaitedRun, Control, JobSpec, Progr
 use berth_types::time::Millis;
 use proptest::prelude::*;
 
+use crate::due;
 use crate::runs::assignment::date_in_utc;
-use crate::runs::control;
 use crate::runs::tests::control::{approval, call};
 use crate::testing::{Cluster, submit};
 
@@ -73,7 +73,8 @@ pub(super) fn command(cluster: &Cluster, step: &Step) -> Option<Command> {
             description: None,
         },
         Step::Start => Command::StartControlTasks(
-            control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |_| true).starts,
+            due::control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |_| true)
+                .starts,
         ),
         Step::Decide { task, approved } => {
             let mut live =

@@ -19,8 +19,8 @@ use berth_types::time::RequestedDate;
 
 use super::facts::{TASK, parsed};
 use super::*;
+use crate::due::timetable::{Error, RunDate, Timetable};
 use crate::store::table::ACCESSES;
-use crate::triggers::due::timetable::{Error, RunDate, Timetable};
 
 const NEW_YORK: &str = "America/New_York";
 

@@ -66,8 +66,37 @@ fn remedies_name_the_values_that_are_lacking() {
     jobs.succeed_for("a", "y");
     jobs.succeed_for("a", "x");
     jobs.succeed_for("b", "x");
-    assert!(jobs.cluster.state.describe_open_join(&mut SimpleCalendar, c, a).unwrap().contains(COMMAND));
-    assert_eq!(jobs.cluster.state.describe_open_join(&mut SimpleCalendar, c, b), None);
+    assert!(
+        jobs.cluster
+            .state
+            .describe_open_join(
+                &mut |job, upstream, date| due::matching_dates(
+                    &jobs.cluster.state,
+                    &mut SimpleCalendar,
+                    job,
+                    upstream,
+                    date
+                ),
+                c,
+                a
+            )
+            .unwrap()
+            .contains(COMMAND)
+    );
+    assert_eq!(
+        jobs.cluster.state.describe_open_join(
+            &mut |job, upstream, date| due::matching_dates(
+                &jobs.cluster.state,
+                &mut SimpleCalendar,
+                job,
+                upstream,
+                date
+            ),
+            c,
+            b
+        ),
+        None
+    );
     assert_eq!(jobs.cluster.state.command_for_failed_values(b, Timestamp(MINUTE)), None);
 
     jobs.start_for("c", "y", 1);
@@ -115,7 +144,9 @@ fn failed_date_is_named_until_its_own_run_is_retried() {
             Jobs::new([scheduled("orders", 1, Overlap::Skip), scheduled("users", 1, Overlap::Skip), spec]);
         let failure = |jobs: &Jobs, upstream: &str| {
             jobs.cluster.state.describe_upstream_failure(
-                &mut SimpleCalendar,
+                &mut |job, upstream, date| {
+                    due::matching_dates(&jobs.cluster.state, &mut SimpleCalendar, job, upstream, date)
+                },
                 jobs.handle("report"),
                 jobs.handle(upstream),
             )
@@ -176,7 +207,13 @@ fn success_for_one_customer_does_not_hide_the_failure_for_another() {
         let text = jobs
             .cluster
             .state
-            .describe_upstream_failure(&mut SimpleCalendar, jobs.handle("c"), jobs.handle("a"))
+            .describe_upstream_failure(
+                &mut |job, upstream, date| {
+                    due::matching_dates(&jobs.cluster.state, &mut SimpleCalendar, job, upstream, date)
+                },
+                jobs.handle("c"),
+                jobs.handle("a"),
+            )
             .unwrap();
         assert!(text.ends_with("-p customer='x'`"), "{text}");
 

@@ -18,9 +18,9 @@ use berth_types::time::window::Size;
 use proptest::prelude::*;
 
 use super::*;
+use crate::due;
 use crate::runs::tests::control::call;
 use crate::testing::parse_job;
-use crate::triggers::due;
 
 /// `both` runs after `part` and a task of `other`, `report` after four runs of `part`, and `ledger` after its own
 /// previous run. `files` declares data, and `ledger` follows the business calendar `bank`.

@@ -7,6 +7,7 @@
 //! An interval depends only on the schedules and their history, so it is the same whatever requested the run. It
 //! overflows, and lists no times, if they are too many or too expensive to compute.
 
+use berth_state::{State, runs, store};
 use berth_types::command::{FoundInterval, IntervalSubject};
 use berth_types::id::{RunHandle, TaskHandle, TenantHandle};
 use berth_types::job_spec::{Calendar, JoinPolicy};
@@ -14,7 +15,6 @@ use berth_types::model::{ControlSubject, Interval, PendingJoin};
 
 use super::timetable::{EVALUATIONS_MAX, LimitedCalendar, Timetable};
 use super::{period, shortest_first};
-use crate::{State, runs, store};
 
 /// Maximum number of intervals per command.
 const INTERVALS_MAX: usize = 256;

@@ -7,6 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_state::runs::admission::{Admission, Hold};
+use berth_state::runs::{ALL_DATES, DAY_MARGIN, DateStatus, Need};
+use berth_state::{State, lineage, runs, store, triggers};
 use berth_types::id::{JobHandle, RunHandle, TaskHandle};
 use berth_types::job_spec::{Calendar, Control, JoinPolicy, UpstreamResult, Values};
 use berth_types::model::{
@@ -17,10 +20,8 @@ use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
 use super::{RECENT_EDIT, SEARCHED_MAX, cancels_own_runs};
-use crate::runs::admission::{Admission, Hold};
-use crate::runs::{ALL_DATES, DAY_MARGIN, DateStatus, Need};
-use crate::triggers::{LimitedCalendar, Timetable};
-use crate::{State, lineage, runs, store, triggers};
+use crate::due::period;
+use crate::due::timetable::{LimitedCalendar, Timetable};
 
 /// Maximum number of records that the check of one job reads.
 const READS_MAX: usize = 200_000;
@@ -169,7 +170,7 @@ impl<'a> Trace<'a> {
     /// again, months after it was done.
     fn may_close(&mut self, open: StalledDate) -> bool {
         let Trace { state, job, now, .. } = *self;
-        let is_own = state.tables.open_dates().get(&((job, open.date), open.key)).is_some();
+        let is_own = state.tables().open_dates().get(&((job, open.date), open.key)).is_some();
         let is_certain = self.timetable().is_supported(&mut self.calendar) && !self.is_cut_short();
         if !is_own || !is_certain || now <= state.job(job).retimed + RECENT_EDIT {
             return false;
@@ -177,7 +178,7 @@ impl<'a> Trace<'a> {
 
         // Until the day's run has succeeded, the open date tells which period of a downstream job needs it.
         let nearby = (job, open.date - DAY_MARGIN)..=(job, open.date + DAY_MARGIN);
-        let mut outcomes = state.tables.outcomes().range(nearby).inspect(|_| self.reads += 1);
+        let mut outcomes = state.tables().outcomes().range(nearby).inspect(|_| self.reads += 1);
         outcomes.all(|(_, outcome)| {
             outcome.succeeded || outcome.ad_hoc || matches!(outcome.kind, OutcomeKind::Skipped(_))
         })
@@ -195,7 +196,7 @@ impl<'a> Trace<'a> {
         let stalls = state.job(job).stalls().iter().filter(|stall| stall.cause.kind.is_about_times());
         for stalled in BTreeSet::from_iter(stalls.flat_map(|stall| &stall.dates)).into_iter().rev() {
             let Some(run) = stalled.run else { continue };
-            let is_outcome = state.tables.outcomes().get(&(job, stalled.date)).is_some_and(|outcome| {
+            let is_outcome = state.tables().outcomes().get(&(job, stalled.date)).is_some_and(|outcome| {
                 outcome.kind == OutcomeKind::Run(run) && !outcome.ad_hoc && !outcome.succeeded
             });
             let is_cancelled = match state.run_result(run) {
@@ -223,7 +224,7 @@ impl<'a> Trace<'a> {
         let mut blocked = Vec::new();
 
         let mut first_behind_past = None;
-        let unfinished = state.index.active_runs().range((job, RunHandle(0))..=(job, RunHandle(u64::MAX)));
+        let unfinished = state.index().active_runs().range((job, RunHandle(0))..=(job, RunHandle(u64::MAX)));
         for &(_, handle) in unfinished.rev() {
             if !self.has_share_left(start) {
                 break;
@@ -385,7 +386,7 @@ impl<'a> Trace<'a> {
         {
             self.reads += 1;
             let end = grid.range(window.number).end;
-            let has_outcome = || state.tables.outcomes().get(&(job, end)).is_some_and(runs::closes_date);
+            let has_outcome = || state.tables().outcomes().get(&(job, end)).is_some_and(runs::closes_date);
             if lineage::is_materialized(state, window) || has_outcome() {
                 continue;
             }
@@ -483,7 +484,7 @@ impl<'a> Trace<'a> {
 
         // The runs that wait for each other form a chain, whose first link has the cause.
         if self.awaited_past(run).is_some() {
-            let mut waiting = state.index.waiting_runs_of(run.job, ALL_DATES).take(SEARCHED_MAX);
+            let mut waiting = state.index().waiting_runs_of(run.job, ALL_DATES).take(SEARCHED_MAX);
             let first = waiting.find_map(|other| Some((other, self.awaited_past(state.run(other))?)));
             if let Some((other, date)) = first {
                 let mut needs = runs::unmet_past(state, run.job, Some(state.run(other)), date);
@@ -521,7 +522,7 @@ impl<'a> Trace<'a> {
                 trace.reads += usize::from(run.steps);
                 let waits = state.task_steps(run).filter(|step| step.live > 0 && waits_for_runs(state, step));
                 let mut gaps = Vec::new();
-                for task in waits.flat_map(|step| state.index.open_tasks_of(step)).take(SEARCHED_MAX) {
+                for task in waits.flat_map(|step| state.index().open_tasks_of(step)).take(SEARCHED_MAX) {
                     gaps.extend(trace.gaps_of_task(task));
                 }
                 gaps
@@ -534,7 +535,7 @@ impl<'a> Trace<'a> {
                 if trace.path.len() > 1
                     && matches!(state.admission(run), Admission::Wait(Hold::Concurrency(_)))
                 {
-                    let running = Vec::from_iter(state.index.running_runs_of(run.job).take(DEPTH_MAX + 1));
+                    let running = Vec::from_iter(state.index().running_runs_of(run.job).take(DEPTH_MAX + 1));
                     trace.close_cycle(&running);
                 }
                 Vec::new()
@@ -656,7 +657,7 @@ impl<'a> Trace<'a> {
     /// Returns a run that waits to repeat a time. It becomes the time's outcome only when it starts.
     fn waiting_replacement(&self, need: &Need) -> Option<RunHandle> {
         let mut waiting =
-            self.state.index.waiting_runs_of(need.job, need.time..=need.time).take(SEARCHED_MAX);
+            self.state.index().waiting_runs_of(need.job, need.time..=need.time).take(SEARCHED_MAX);
         waiting.find(|run| self.state.run(*run).params.as_deref() == need.values.as_ref())
     }
 
@@ -713,7 +714,7 @@ impl<'a> Trace<'a> {
 
         let mut times = vec![vec![date]; after.jobs.len()];
         if after.join == JoinPolicy::Window || runs::joins_by_timetable(state, job, after, date) {
-            times = triggers::needs_of(state, &mut self.calendar, job, after, date)?.times;
+            times = period::needs_of(state, &mut self.calendar, job, after, date)?.times;
         }
 
         let mut needs = Vec::new();
@@ -773,7 +774,7 @@ impl<'a> Trace<'a> {
         let Some(producer) = dataset.job else { return gap(self.job, dates.start, DateStatus::Missing) };
 
         // A run writes the last window that has ended by its logical date.
-        let mut outcomes = state.tables.outcomes().range((producer, dates.start)..(producer, dates.end));
+        let mut outcomes = state.tables().outcomes().range((producer, dates.start)..(producer, dates.end));
         let last_run = outcomes.rfind(|(_, outcome)| matches!(outcome.kind, OutcomeKind::Run(_)));
         let time = last_run.map_or(dates.start, |((_, time), _)| *time);
         let status = state.date_status(producer, time);
@@ -816,8 +817,8 @@ impl<'a> Trace<'a> {
         let reads = &mut self.reads;
 
         self.backfilled.entry(job).or_insert_with(|| {
-            let ids = state.index.batches_by_tenant().range((tenant, 0)..=(tenant, u64::MAX));
-            let batches = ids.filter_map(|(_, id)| state.tables.batches().get(id)).inspect(|batch| {
+            let ids = state.index().batches_by_tenant().range((tenant, 0)..=(tenant, u64::MAX));
+            let batches = ids.filter_map(|(_, id)| state.tables().batches().get(id)).inspect(|batch| {
                 *reads += 1 + batch
                     .backfill()
                     .filter(|backfill| backfill.job == job)
@@ -835,7 +836,7 @@ impl<'a> Trace<'a> {
 
     /// Returns true if somebody has given up on a time of a job.
     pub(super) fn is_dismissed(&self, job: JobHandle, time: Timestamp) -> bool {
-        let outcome = self.state.tables.outcomes().get(&(job, time));
+        let outcome = self.state.tables().outcomes().get(&(job, time));
         outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Skipped(SkipReason::Dismissed))
     }
 }

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use berth_state::runs::{ALL_DATES, DAY_MARGIN, DateFormatter, DateStatus, Need, Timezone};
+use berth_state::triggers::KEPT_DATES_MAX;
+use berth_state::{State, notifications, runs};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::template::Variable;
 use berth_types::job_spec::{AwaitedRun, Calendar, Control, JoinPolicy};
@@ -11,9 +14,8 @@ use berth_types::time::{DayOrTime, Millis, Timestamp};
 
 use super::trace::{Gap, Trace};
 use super::{RECENT_EDIT, SEARCHED_MAX, findings, full_name, is_watched, required_upstream};
-use crate::runs::{ALL_DATES, DAY_MARGIN, DateFormatter, DateStatus, Need, Timezone};
-use crate::triggers::{KEPT_DATES_MAX, LimitedCalendar, Timetable};
-use crate::{State, notifications, runs, triggers};
+use crate::due::period;
+use crate::due::timetable::{LimitedCalendar, Timetable};
 
 /// Maximum number of following jobs, and of dates and of tasks per job, that are traced.
 const EXAMINED_MAX: usize = 20;
@@ -74,7 +76,7 @@ fn stranded_dates(trace: &mut Trace<'_>, format_date: DateFormatter) -> Vec<Stri
     let Trace { state, job, now, .. } = *trace;
     let timetable = Timetable::of(state, job);
 
-    let waiting = state.index.waiting_runs_of(job, ALL_DATES).take(EXAMINED_MAX).map(|run| state.run(run));
+    let waiting = state.index().waiting_runs_of(job, ALL_DATES).take(EXAMINED_MAX).map(|run| state.run(run));
     let mut dates = BTreeSet::from_iter(waiting.filter(|run| !run.ad_hoc).map(|run| run.logical_date));
     let next_time = timetable.times(&mut trace.calendar, now + Millis(1)..=now + YEAR, 1).pop();
     dates.extend(next_time);
@@ -275,7 +277,7 @@ fn all_needs(
     let mut needs = trace.needs_of_date(job, date).unwrap_or_default();
     for (other, awaited) in awaited_runs(state, job) {
         let Some(given) = awaited_date(state, job, awaited, date, format_date) else { continue };
-        let times = triggers::awaited_times(state, &mut trace.calendar, other, given).unwrap_or_default();
+        let times = period::awaited_times(state, &mut trace.calendar, other, given).unwrap_or_default();
         let unmet = times.into_iter().map(|time| Need::of_date(state, other, time));
         needs.extend(unmet.filter(|need| need.status != DateStatus::Succeeded));
     }

@@ -4,6 +4,10 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_state::notifications::DATES_MAX;
+use berth_state::runs::DateStatus;
+use berth_state::runs::admission::{Admission, Hold};
+use berth_state::{State, runs, store};
 use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{JoinPolicy, ProgramSpec, UpstreamResult};
@@ -19,11 +23,7 @@ use super::trace::Trace;
 use super::{
     Obstacle, SEARCHED_MAX, cancels_own_runs, full_name, has_schedule_ended, open_stalls, required_upstream,
 };
-use crate::notifications::DATES_MAX;
-use crate::runs::DateStatus;
-use crate::runs::admission::{Admission, Hold};
-use crate::triggers::Timetable;
-use crate::{State, runs, store};
+use crate::due::timetable::Timetable;
 
 /// This many skips or cancellations in a row are no longer a coincidence.
 const REPEATS_MIN: usize = 3;
@@ -43,7 +43,7 @@ const BURST: Millis = Millis::from_secs(3600);
 const SKIPS_MAX: usize = 4_000;
 
 fn history(state: &State, job: JobHandle) -> impl Iterator<Item = (Timestamp, &Outcome)> {
-    let outcomes = state.tables.outcomes().range((job, Timestamp(0))..=(job, Timestamp::MAX));
+    let outcomes = state.tables().outcomes().range((job, Timestamp(0))..=(job, Timestamp::MAX));
     outcomes.rev().map(|((_, date), outcome)| (*date, outcome))
 }
 
@@ -55,7 +55,7 @@ pub(super) fn is_plainly_idle(state: &State, job: JobHandle) -> bool {
     record.stalls.is_none()
         && spec.after.is_none()
         && spec.data.is_none()
-        && state.index.active_runs_of(job).next().is_none()
+        && state.index().active_runs_of(job).next().is_none()
         && runs::open_dates(state, job).next().is_none()
         && history(state, job).next().is_none_or(|(_, outcome)| outcome.succeeded)
 }
@@ -156,7 +156,7 @@ pub(super) fn stuck_runs(trace: &mut Trace<'_>, obstacle: Obstacle) -> Vec<Stall
     let durations = Durations::default();
 
     let start = trace.work();
-    let unfinished = state.index.active_runs().range((job, RunHandle(0))..=(job, RunHandle(u64::MAX)));
+    let unfinished = state.index().active_runs().range((job, RunHandle(0))..=(job, RunHandle(u64::MAX)));
     for &(_, handle) in unfinished.rev() {
         if !trace.has_share_left(start) {
             break;
@@ -197,7 +197,7 @@ impl Backlog {
         let skips = recent.filter(|(_, outcome)| outcome.kind == OutcomeKind::Skipped(SkipReason::Overlap));
 
         let later =
-            state.index.active_runs().range((job, RunHandle(handle.0 + 1))..=(job, RunHandle(u64::MAX)));
+            state.index().active_runs().range((job, RunHandle(handle.0 + 1))..=(job, RunHandle(u64::MAX)));
         let later = later.rev().take(SEARCHED_MAX).map(|(_, run)| state.run(*run));
         let scheduled = later.filter(|run| run.created > since && run.cause.root() == RootCause::Schedule);
 
@@ -283,7 +283,7 @@ fn obstacle_of_step(trace: &mut Trace<'_>, obstacle: Obstacle, step: &Step) -> O
     {
         return Some(shortage.to_string());
     }
-    trace.reads += state.tables.nodes().len();
+    trace.reads += state.tables().nodes().len();
     if let Some(problem) = obstacle(state, step, now) {
         return Some(problem);
     }
@@ -302,9 +302,11 @@ fn waits_for_deleted_job(state: &State, step: &Step) -> bool {
         return false;
     }
 
-    let task = state.index.open_tasks_of(step).next();
+    let task = state.index().open_tasks_of(step).next();
     match task.and_then(|task| state.live_control_attempt(task)).map(|attempt| &attempt.subject) {
-        Some(ControlSubject::Date { job, .. }) => state.tables.jobs().get(*job).is_none_or(|job| job.deleted),
+        Some(ControlSubject::Date { job, .. }) => {
+            state.tables().jobs().get(*job).is_none_or(|job| job.deleted)
+        }
         Some(_) | None => false,
     }
 }
@@ -347,12 +349,16 @@ impl Durations {
         let Trace { state, job, .. } = *trace;
         *self.limit.get_or_init(|| {
             let runs =
-                state.index.runs_of(job).rev().map(|run| state.run(run)).filter_map(|run| match &run.state {
-                    RunState::Ended { reason, at } => Some((reason, run.cause, at.since(requested_at(run)))),
-                    RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => None,
+                state.index().runs_of(job).rev().map(|run| state.run(run)).filter_map(|run| {
+                    match &run.state {
+                        RunState::Ended { reason, at } => {
+                            Some((reason, run.cause, at.since(requested_at(run))))
+                        }
+                        RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => None,
+                    }
                 });
             let summaries =
-                state.index.summaries_of(job).rev().filter_map(|id| state.tables.summaries().get(&id));
+                state.index().summaries_of(job).rev().filter_map(|id| state.tables().summaries().get(&id));
             let summaries = summaries.map(|run| (&run.reason, run.cause, run.ended.since(run.created)));
 
             trace.reads += SEARCHED_MAX;
@@ -373,7 +379,7 @@ fn executing_since(state: &State, step: &Step) -> Option<Timestamp> {
         return step.times.placed();
     }
 
-    let tasks = state.index.open_tasks_of(step).take(SEARCHED_MAX).map(|task| state.task(task));
+    let tasks = state.index().open_tasks_of(step).take(SEARCHED_MAX).map(|task| state.task(task));
     let attempts =
         tasks.filter(|task| task.state == TaskState::Live).filter_map(|task| task.latest_attempt());
     attempts.map(|attempt| state.attempt(attempt).placed).min()
@@ -422,7 +428,7 @@ fn hung(trace: &mut Trace<'_>, durations: &Durations, handle: RunHandle) -> Opti
     let is_hung = match durations.limit(trace) {
         Some(limit) => elapsed > limit,
         // Runs that execute side by side may simply be long.
-        None if state.index.running_runs_of(job).nth(1).is_some() => elapsed > FIRST_DURATION,
+        None if state.index().running_runs_of(job).nth(1).is_some() => elapsed > FIRST_DURATION,
         None => backlog.is_long() || (is_long && has_queue) || elapsed > FIRST_DURATION,
     };
 
@@ -540,7 +546,7 @@ fn idle_upstream(trace: &mut Trace<'_>, upstream: JobHandle) -> Vec<Stall> {
     }
 
     // A job with a schedule misses nothing until one of its runs waits.
-    if spec.schedule.is_some() && state.index.count_waiting(job) == 0 {
+    if spec.schedule.is_some() && state.index().count_waiting(job) == 0 {
         return Vec::new();
     }
 

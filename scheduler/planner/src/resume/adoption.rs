@@ -1,13 +1,13 @@
 //! The commands with which a restored cluster adopts the attempts that its nodes have reported.
 
 use berth_expression::COST_MAX;
+use berth_state::State;
+use berth_state::runs::{DateFormatter, conditions};
 use berth_types::command::{Command, IntervalSubject};
 use berth_types::job_spec::Calendar;
 use berth_types::model::Restore;
 
-use crate::State;
-use crate::runs::{DateFormatter, conditions};
-use crate::triggers::due;
+use crate::due;
 
 /// Maximum number of commands for one run's conditions. The rest are evaluated once the cluster has resumed, so that a
 /// run cannot hold up the restore.
@@ -35,7 +35,7 @@ pub fn adoption(state: &State, format_date: DateFormatter, calendar: &mut dyn Ca
         return Some(Command::ResolveConditions(results));
     }
 
-    if restore.is_frozen() && !state.tables.pending_joins().is_empty() {
+    if restore.is_frozen() && !state.tables().pending_joins().is_empty() {
         let mut joins = due::intervals(state, calendar);
         joins.retain(|found| matches!(found.subject, IntervalSubject::Join { .. }));
         if !joins.is_empty() {

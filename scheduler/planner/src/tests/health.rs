@@ -6,6 +6,7 @@
 
 mod dates;
 
+use berth_state::testing::{Cluster, every, submit, tenant_limits};
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Emit, PauseRequest};
 use berth_types::fixtures::{SimpleCalendar, test_job, test_node, test_task};
@@ -18,8 +19,9 @@ use berth_types::model::StallKind;
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
-use super::{Health, check};
-use crate::testing::{Cluster, every, parse_job, submit, tenant_limits};
+use crate::health::{Health, check, job_health};
+use crate::testing::Leader;
+use crate::tests::parse_job;
 
 const MINUTE: u64 = 60_000;
 const NOTHING: [&str; 0] = [];
@@ -112,7 +114,7 @@ impl Jobs {
     }
 
     fn status(&self, name: &str) -> &'static str {
-        match self.cluster.state.job_health(self.handle(name)) {
+        match job_health(&self.cluster.state, self.handle(name)) {
             None => "healthy",
             Some(Health::Stalled(_)) => "stalled",
             Some(Health::Blocked(_)) => "blocked",
@@ -162,7 +164,7 @@ fn first_run_is_reported_at_its_third_skip_until_it_is_cancelled() {
 
     jobs.minutes(1);
     let state = &jobs.cluster.state;
-    let text = state.job_health(jobs.handle("a")).unwrap().describe(state);
+    let text = job_health(state, jobs.handle("a")).unwrap().describe(state);
     assert!(text.contains(&format!("berth run cancel {}", state.run(jobs.running("a")[0]).id)), "{text}");
 
     // Neither a new schedule nor a pause removes the run that is in the way.
@@ -442,7 +444,7 @@ fn stored_schedule_that_this_release_rejects_is_reported_until_it_is_corrected()
         check_jobs(&mut jobs.cluster, &mut berth_calendar::ScheduleCache::default());
     }
     let state = &jobs.cluster.state;
-    let text = state.job_health(jobs.handle("a")).unwrap().describe(state);
+    let text = job_health(state, jobs.handle("a")).unwrap().describe(state);
     assert!(text.contains("Europe/Atlantis") && text.contains("berth job show default/a --spec"), "{text}");
     assert_eq!(jobs.sent(), ["a late"]);
 

@@ -5,6 +5,9 @@
 use std::collections::BTreeSet;
 
 use berth_calendar::{ScheduleCache, format_date};
+use berth_state::runs::{DateStatus, open_dates};
+use berth_state::testing::{Cluster, submit};
+use berth_state::timers;
 use berth_types::command::reply::Reply;
 use berth_types::command::{BackfillRequest, Command, PauseRequest, ResolvedData, RetryRun, Submit};
 use berth_types::fixtures::{test_node, timestamp};
@@ -15,10 +18,10 @@ use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 use super::{NOTHING, check_jobs};
-use crate::health::{check, warnings};
-use crate::runs::{DateStatus, control, open_dates};
-use crate::testing::{Cluster, parse_job, submit};
-use crate::triggers::{LimitedCalendar, Timetable, due};
+use crate::due;
+use crate::due::timetable::{LimitedCalendar, Timetable};
+use crate::health::{check, job_health, warnings};
+use crate::tests::parse_job;
 
 const WORK: &str = "tasks: [{ name: t, fake: {} }]";
 const CUSTOMER: &str = "params: { customer: { default: all } }";
@@ -93,7 +96,7 @@ impl Site {
             let state = &self.cluster.state;
             let fires = due::fires(state, &mut self.calendar, self.cluster.now, usize::MAX);
             let intervals = due::intervals(state, &mut self.calendar);
-            let starts = control::starts(state, format_date, &mut self.calendar, |_| true).starts;
+            let starts = due::control::starts(state, format_date, &mut self.calendar, |_| true).starts;
 
             if !fires.is_empty() {
                 self.cluster.execute(Command::Fire(fires));
@@ -120,7 +123,7 @@ impl Site {
     fn until(&mut self, time: &str) {
         let end = timestamp(time);
         while self.cluster.now < end {
-            self.cluster.now = due::next_timer(&self.cluster.state).map_or(end, |next| next.min(end));
+            self.cluster.now = timers::next_timer(&self.cluster.state).map_or(end, |next| next.min(end));
             self.settle();
         }
     }
@@ -199,7 +202,7 @@ impl Site {
 
     fn health(&self, job: &str) -> String {
         let state = &self.cluster.state;
-        state.job_health(self.job(job)).map_or_else(String::new, |health| health.describe(state))
+        job_health(state, self.job(job)).map_or_else(String::new, |health| health.describe(state))
     }
 
     /// Returns the job and the trigger of each notification about a stall.
@@ -1423,8 +1426,13 @@ fn failed_run_stays_failed_when_its_input_is_replaced() {
     let run = state.run(state.run_with_id(id).unwrap());
     assert!(matches!(run.state, RunState::Ended { .. }) && !run.is_stale());
 
-    let notes =
-        state.describe_downstream_failures(&mut ScheduleCache::default(), site.job("load"), run.logical_date);
+    let notes = state.describe_downstream_failures(
+        &mut |job, upstream, date| {
+            due::matching_dates(state, &mut ScheduleCache::default(), job, upstream, date)
+        },
+        site.job("load"),
+        run.logical_date,
+    );
     assert_contains(&notes.concat(), &format!("berth run retry {id}"));
 
     // The retry keeps nothing that was made from the former input.

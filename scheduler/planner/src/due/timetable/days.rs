@@ -9,6 +9,8 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use berth_state::State;
+use berth_state::runs::{self, DAY_MARGIN};
 use berth_types::job_spec::{Calendar, Pattern};
 use berth_types::model::OutcomeKind;
 use berth_types::time::{DayOrTime, Millis, Timestamp};
@@ -16,8 +18,6 @@ use berth_types::time::{DayOrTime, Millis, Timestamp};
 use super::{
     DAY_MS, Era, LimitedCalendar, OFFSET_AHEAD_MAX_MS, OFFSET_BEHIND_MAX_MS, Source, Timetable, day_in,
 };
-use crate::State;
-use crate::runs::{self, DAY_MARGIN};
 
 /// The number of a schedule's first times that show whether it is daily, and on which days it runs.
 const SAMPLED_TIMES: usize = 8;

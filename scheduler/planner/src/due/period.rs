@@ -9,13 +9,13 @@
 
 use std::ops::RangeInclusive;
 
+use berth_state::{State, runs};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, JoinPolicy, UpstreamJobs};
 use berth_types::model::Interval;
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
 use super::timetable::{LimitedCalendar, Timetable};
-use crate::{State, runs};
 
 const DAY: Millis = Millis::from_secs(24 * 3600);
 /// The longest time between two runs of a job that runs every day, with a change of daylight saving time.
@@ -277,7 +277,7 @@ pub(super) fn date_for(
 
 /// Like [`date_for`], for any job without a schedule, with one time for each upstream job. Dates that no timetable
 /// matches stay as they are.
-pub(crate) fn matching_dates(
+pub fn matching_dates(
     state: &State,
     calendar: &mut dyn Calendar,
     job: JobHandle,

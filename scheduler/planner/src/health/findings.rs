@@ -4,6 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_state::notifications::DATES_MAX;
+use berth_state::runs::{DateStatus, Need};
+use berth_state::{State, notifications, runs};
 use berth_types::id::JobHandle;
 use berth_types::model::{OutcomeKind, ParamsKey, Stall, StallCause, StallKind, StalledDate};
 use berth_types::name::pluralize;
@@ -12,10 +15,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::trace::{Gap, Trace};
 use super::{STALLS_MAX, full_name};
-use crate::notifications::DATES_MAX;
-use crate::runs::{DateStatus, Need};
-use crate::triggers::Timetable;
-use crate::{State, notifications, runs};
+use crate::due::timetable::Timetable;
 
 /// Maximum number of commands in a remedy, for times that no single command covers.
 const COMMANDS_MAX: usize = 5;
@@ -201,7 +201,7 @@ impl Finding {
 fn commands_for(state: &State, name: &str, mut needs: &[Need], is_enclosed: bool) -> Vec<String> {
     // A backfill would skip a time with an empty period again, which a run that a user starts does not.
     let has_empty_period = needs.iter().any(|need| {
-        let outcome = state.tables.outcomes().get(&(need.job, need.time));
+        let outcome = state.tables().outcomes().get(&(need.job, need.time));
         outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Skipped(SkipReason::Upstream))
             && state.spec(state.job(need.job).spec).schedule.is_some()
     });

@@ -1,4 +1,4 @@
-//! Finds due work: scheduled times that need a decision, and other timers. The leader calls these functions
+//! Finds due work: scheduled times that need a decision, upstream times, and ready control tasks. The leader calls these functions
 //! with its own clock and calendar, and proposes the results. No other member computes scheduled times, so
 //! members may have different time zone data.
 //!
@@ -10,6 +10,8 @@
 //! times. Both limits are divided between tenants, so that one tenant's backlog cannot delay the others.
 //! Whatever does not fit stays due for the next command.
 
+mod awaited;
+pub mod control;
 mod decisions;
 mod intervals;
 pub(crate) mod period;
@@ -17,22 +19,24 @@ pub(crate) mod period;
 mod tests;
 pub mod timetable;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::iter::successors;
 
+use berth_state::State;
+use berth_state::runs::DateStatus;
+use berth_state::timers::{SCANNED_MAX, timers_due};
+use berth_state::triggers::has_fired;
 use berth_types::command::{Fire, FireDecision, TRANSITIONS_MAX};
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{Calendar, MISFIRE_GRACE, Recurrence, ScheduleOwner};
-use berth_types::model::{Job, PostponedWork, Superseded, Timer};
+use berth_types::model::{Job, Superseded, Timer};
 use berth_types::reason::SkipReason;
 use berth_types::time::Timestamp;
 
 use self::decisions::Evaluator;
-use super::has_fired;
-use crate::State;
-use crate::runs::DateStatus;
 
 pub use self::intervals::intervals;
+pub use self::period::matching_dates;
 
 /// Maximum number of run-or-skip decisions per schedule in one command. The next command continues with the
 /// rest.
@@ -46,8 +50,6 @@ const TENANT_EVALUATIONS_MIN: usize = 1_000;
 /// A calendar call cannot be interrupted, and may far exceed a tenant's share. Each tenant is charged at most
 /// `EVALUATIONS_MAX`, so a single expensive schedule cannot cost the other tenants their turns.
 const OVERDRAFTS_MAX: usize = 4;
-/// Maximum number of due timers or runs that are divided among their tenants for one command.
-const SCANNED_MAX: usize = 16 * TRANSITIONS_MAX;
 
 /// Decides whether to run or skip each scheduled time that is due at `now`. Makes at most `max` decisions,
 /// and no more than fit in one command; the remaining times stay due. Also computes the first scheduled time
@@ -130,7 +132,7 @@ fn shortest_first<T: Copy>(
     let mut trees: BTreeMap<TenantHandle, BTreeMap<TenantHandle, Vec<T>>> = BTreeMap::new();
     for item in items.take(SCANNED_MAX) {
         let Some(tenant) = owner_of(item) else { continue };
-        let tree = trees.entry(state.index.quotas.top(tenant)).or_default();
+        let tree = trees.entry(state.index().quotas.top(tenant)).or_default();
         tree.entry(tenant).or_default().push(item);
     }
 
@@ -150,85 +152,8 @@ fn shortest_first<T: Copy>(
     turns
 }
 
-/// Returns the due timers other than schedule timers, by tenant and oldest first. Those that belong to the cluster
-/// have no tenant.
-pub fn timers_by_tenant(
-    state: &State,
-    now: Timestamp,
-) -> BTreeMap<Option<TenantHandle>, VecDeque<(Timestamp, Timer)>> {
-    let due = state.tables().timers().iter().map(|(key, ())| *key).take_while(|(at, _)| *at <= now);
-    let mut groups: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
-    for (at, timer) in due.filter(|(_, timer)| !matches!(timer, Timer::Fire(_))).take(SCANNED_MAX) {
-        groups.entry(owner_of(state, timer)).or_default().push_back((at, timer));
-    }
-    groups
-}
-
-fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
-    let tables = state.tables();
-    let owner_of_step = |step| state.owner_of_run(tables.steps().get(step)?.run);
-    match timer {
-        Timer::Fire(job)
-        | Timer::StopJob(job)
-        | Timer::Service(job)
-        | Timer::Resume(job)
-        | Timer::Postponed(PostponedWork::Dispatch(job))
-        | Timer::EventQueue(job)
-        | Timer::Missing { job, .. } => state.owner_of_job(job),
-        Timer::Cancel(run)
-        | Timer::Kill(run)
-        | Timer::CompactRun(run)
-        | Timer::Start(run)
-        | Timer::Postponed(PostponedWork::Admit(run))
-        | Timer::Timeout(run)
-        | Timer::QueueTimeout(run)
-        | Timer::ServiceStall { run, .. }
-        | Timer::Deadline(run) => state.owner_of_run(run),
-        Timer::RetryStep(step)
-        | Timer::StopGang(step)
-        | Timer::GangTimeout { step, .. }
-        | Timer::CompactArray { step, .. } => owner_of_step(step),
-        Timer::Retry(task) | Timer::ControlTimeout(task) => owner_of_step(tables.tasks().get(task)?.step),
-        Timer::Health(attempt) => {
-            let task = tables.attempts().get(attempt)?.task;
-            owner_of_step(tables.tasks().get(task)?.step)
-        }
-        Timer::ExpireRun(id) => state.owner_of_job(tables.summaries().get(&id)?.job),
-        Timer::RetryInstances(tenant) | Timer::StopTenant { tenant, .. } | Timer::EraseTenant(tenant) => {
-            Some(tenant)
-        }
-        Timer::Postponed(PostponedWork::Batch(id)) => Some(tables.batches().get(&id)?.tenant),
-        Timer::Postponed(PostponedWork::StartQueued(dataset)) => Some(state.dataset(dataset).tenant),
-        Timer::Evacuate(_)
-        | Timer::DrainDeadline(_)
-        | Timer::PerNodeServices(_)
-        | Timer::ExpireRequest(_)
-        | Timer::ExpireDetails
-        | Timer::WorkItems => None,
-    }
-}
-
-/// Returns the time of the earliest timer of any kind, including schedule timers.
-pub fn next_timer(state: &State) -> Option<Timestamp> {
-    state.tables().timers().iter().next().map(|((at, _), ())| *at)
-}
-
-/// Returns true if any timer other than a schedule timer is due, meaning that
-/// [`berth_types::command::Command::Advance`] has work to do.
-pub fn advance_needed(state: &State, now: Timestamp) -> bool {
-    timers_due(state, now).any(|timer| !matches!(timer, Timer::Fire(_)))
-}
-
 fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + '_ {
     timers_due(state, now).filter_map(|timer| if let Timer::Fire(job) = timer { Some(job) } else { None })
-}
-
-fn timers_due(state: &State, now: Timestamp) -> impl Iterator<Item = Timer> + '_ {
-    let timers = state.tables().timers();
-    // The leader asks after every message, and usually nothing is due.
-    let is_any_due = timers.first_key().is_some_and(|(at, _)| *at <= now);
-    let all = is_any_due.then(|| timers.iter());
-    all.into_iter().flatten().take_while(move |((at, _), ())| *at <= now).map(|((_, timer), ())| *timer)
 }
 
 /// Makes up to `max` decisions for a job's current schedule. Returns `None` if there is nothing to propose.

@@ -19,13 +19,12 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use berth_state::runs::Timezone;
+use berth_state::{State, runs};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, Recurrence, ScheduleOwner};
 use berth_types::model::{Outcome, OutcomeKind, RootCause};
 use berth_types::time::{DayOrTime, Millis, RequestedDate, Timestamp};
-
-use crate::runs::Timezone;
-use crate::{State, runs};
 
 /// Maximum number of calendar evaluations for one run. A command takes no further runs of a tenant once they have
 /// used this many, so that a schedule with expensive exceptions cannot stall the leader.
@@ -703,13 +702,13 @@ fn previous_time(
 
 #[cfg(test)]
 mod tests {
+    use berth_state::testing::Cluster;
     use berth_types::command::{Command, Submit};
     use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
     use berth_types::id::RequestId;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::Cluster;
 
     #[test]
     fn history_that_stands_in_for_a_schedule_counts_toward_the_limit() {

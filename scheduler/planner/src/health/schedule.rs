@@ -1,5 +1,6 @@
 //! Finds a stored schedule that this release rejects, such as one whose time zone the leader does not know.
 
+use berth_state::State;
 use berth_types::id::JobHandle;
 use berth_types::job_spec::Calendar;
 use berth_types::model::{Stall, StallCause, StallKind};
@@ -7,7 +8,6 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::findings::new_stall;
 use super::full_name;
-use crate::State;
 
 /// A schedule is examined only once its next time is this late, so that punctual ones cost nothing.
 const LATENESS: Millis = Millis::from_secs(60);
