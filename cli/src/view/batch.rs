@@ -110,7 +110,8 @@ fn nonzero<const N: usize>(counts: [(u32, &str); N]) -> impl Iterator<Item = Str
 }
 
 fn note(batch: &BatchView) -> String {
-    batch.note.lines().map(|line| escape(line) + "\n").collect()
+    let exclusions = batch.exclusions.iter().map(String::as_str);
+    exclusions.chain(batch.note.lines()).map(|line| escape(line) + "\n").collect()
 }
 
 /// Lists all dates of a planned backfill, or else those that failed or were skipped.

@@ -5,6 +5,7 @@
 //! that would start now, and its field `then` is the `WhyReply` for the situation after that. Both therefore
 //! share the functions below, and differ in wording.
 
+use berth_client::api::wait_reason::Kind;
 use berth_client::api::{PlanReply, QueuedStep, WaitingStep, WhyReply};
 use berth_client::time;
 use berth_spec::escape;
@@ -16,8 +17,9 @@ use crate::output::{labels, units};
 /// Maximum number of plan rows in text output.
 const ROWS_MAX: usize = 20;
 
-pub(crate) fn why(why: &WhyReply) -> String {
-    let mut paragraphs = steps(why, "is waiting");
+/// Renders a reply. If it `follows_health`, the causes that the health of the job has described are not repeated.
+pub(crate) fn why(why: &WhyReply, follows_health: bool) -> String {
+    let mut paragraphs = steps(why, "is waiting", follows_health);
     paragraphs.extend(preemptions(why, false));
     paragraphs.extend(why.losses.iter().map(|loss| format!("{}\n", escape(loss))));
     if why.steps.iter().any(|step| step.ready > 0) {
@@ -42,7 +44,7 @@ pub(crate) fn plan(plan: &PlanReply) -> String {
     if shown > 0 {
         paragraphs.push(table.render() + &more(plan.placed_tasks - shown));
     }
-    paragraphs.extend(steps(then, "would wait"));
+    paragraphs.extend(steps(then, "would wait", false));
     paragraphs.extend(preemptions(then, true));
     paragraphs.push(quota(then, "WOULD USE"));
 
@@ -66,10 +68,19 @@ pub(crate) fn queue(steps: &[QueuedStep], now_ms: u64) -> String {
 }
 
 /// Returns a paragraph for each waiting step, and one that counts the steps that the server has omitted.
-fn steps(why: &WhyReply, verb: &str) -> Vec<String> {
+fn steps(why: &WhyReply, verb: &str, follows_health: bool) -> Vec<String> {
     let mut paragraphs = Vec::new();
-    for step in &why.steps {
-        paragraphs.push(format!("{} {verb}: {}\n{}", step.task, escape(&step.text), details(step)));
+    for (position, step) in why.steps.iter().enumerate() {
+        // Every first task of a run that has not started waits for the same dates.
+        let is_same_wait = |other: &&WaitingStep| other.kind() == Kind::Window && other.text == step.text;
+        let reason = if follows_health && step.in_job_health {
+            "the job is stalled, as described above".to_owned()
+        } else if let Some(first) = why.steps[..position].iter().find(is_same_wait) {
+            format!("the same as {}", first.task)
+        } else {
+            escape(&step.text)
+        };
+        paragraphs.push(format!("{} {verb}: {reason}\n{}", step.task, details(step)));
     }
 
     let omitted = u64::from(why.waiting_steps).saturating_sub(why.steps.len() as u64);
@@ -192,4 +203,24 @@ fn quota(why: &WhyReply, used: &str) -> String {
 
 fn more(count: u64) -> String {
     if count == 0 { String::new() } else { format!("and {count} more\n") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_is_printed_once() {
+        let step = |task: &str| WaitingStep {
+            task: task.into(),
+            kind: Kind::Window.into(),
+            text: "load has failed".into(),
+            in_job_health: true,
+            ..WaitingStep::default()
+        };
+        let reply = WhyReply { steps: vec![step("a"), step("b")], ..WhyReply::default() };
+
+        assert_eq!(why(&reply, false), "a is waiting: load has failed\n\nb is waiting: the same as a\n");
+        assert!(!why(&reply, true).contains("load has failed"));
+    }
 }

@@ -36,7 +36,6 @@ use berth_types::time::Timestamp;
 use self::decisions::Evaluator;
 
 pub use self::intervals::intervals;
-pub use self::period::matching_dates;
 
 /// Maximum number of run-or-skip decisions per schedule in one command. The next command continues with the
 /// rest.

@@ -28,6 +28,8 @@ use berth_types::model::{AttemptState, BlockedOn, NodeState, Run, RunState, Step
 use berth_types::reason::{EndReason, WaitReason};
 use berth_types::time::Timestamp;
 
+use crate::health;
+
 pub use disconnection::{Disconnection, attempt_disconnection, step_disconnection};
 pub use nodes::ExcludedNodes;
 pub use summary::{Explanation, explain_step, explain_step_with};
@@ -53,7 +55,7 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
         // The run has not been admitted. That is the reason for a step without unfinished dependencies, and
         // the other steps name their dependencies.
         RunState::Waiting(_) if step.waits_for == 0 || step.state == StepState::Open => {
-            return state.run_wait_reason(run);
+            return health::run_wait_reason(state, run);
         }
         RunState::Waiting(_)
             if let Some(entry) = state.entry_of(step)
@@ -86,7 +88,7 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
         StepState::Waiting if step.awaits_condition => Some(WaitReason::Condition),
         StepState::Waiting => Some(dependency(state, run, step)),
         StepState::Open if step.live > 0 && state.task_spec(step).control().is_some() => {
-            state.index().open_tasks_of(step).find_map(|task| state.control_wait_reason(task))
+            state.index().open_tasks_of(step).find_map(|task| health::control_wait_reason(state, task))
         }
         StepState::Open if step.ready() > 0 => ready(state, run, step),
         StepState::Open if step.backoff > 0 => first_retry(state, step),
@@ -113,7 +115,7 @@ pub fn task_wait_reason(state: &State, handle: TaskHandle) -> Option<WaitReason>
         None if step.blocked > 0 => Some(blocked(state, run, step, None)),
         None | Some(TaskState::Ready) => ready(state, run, step),
         Some(TaskState::Backoff { until }) => Some(retry(state, handle, *until)),
-        Some(TaskState::Live) => state.control_wait_reason(handle),
+        Some(TaskState::Live) => health::control_wait_reason(state, handle),
         Some(TaskState::Ended(_)) => None,
     }
 }

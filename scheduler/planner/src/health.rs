@@ -1,20 +1,29 @@
 //! A job's health: whether each of its due dates can proceed without a person (`docs/design/notifications.md#stalls`).
 //!
-//! The leader calls [`check`] for every job in turn. It looks at the dates that are due and have not run, and follows
-//! what each waits for to the root (`trace.rs`). It also looks for what keeps the job from running at all
-//! (`stoppage.rs`, `schedule.rs`). Each root cause that only a person can remove is a [`Stall`]. The leader proposes the result if it
-//! has changed, and the API, the metrics and the notifications all show that record.
+//! This is the one explainer of why a date waits. It looks at the dates that are due and have not run, and follows what
+//! each waits for to the root (`trace.rs`, `findings.rs`). It also looks for runs that wait for each other
+//! (`wait_graph.rs`, `deadlock.rs`), and for what keeps the job from running at all (`stoppage.rs`, `schedule.rs`).
+//! Each root cause that only a person can remove is a [`Diagnosis`], which `wording.rs` puts into words.
 //!
-//! This module only reads the state. The state machine's `notifications/stalls.rs` records its results.
+//! The leader calls [`check`] for every job in turn, and proposes the diagnoses as [`Stall`] records if they have
+//! changed. The API, the metrics and the notifications all show those. `waits.rs` explains a single run in the same way.
 
+mod batches;
+mod deadlock;
+mod diagnosis;
 mod findings;
+mod notes;
 mod schedule;
 mod stoppage;
 mod trace;
+mod wait_graph;
+mod waits;
 mod warnings;
+mod wording;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use berth_state::notifications::DATES_MAX;
 use berth_state::{State, notifications, runs, store};
 use berth_types::command::StallReport;
 use berth_types::encoding::hash;
@@ -26,6 +35,10 @@ use berth_types::time::{Millis, Timestamp};
 use self::trace::Trace;
 use crate::due::timetable::LimitedCalendar;
 
+pub use self::batches::{backfill_note, repair_note};
+pub use self::diagnosis::{Advice, Cause, Diagnosis, Idleness, Link, Remedy};
+pub use self::notes::{notes_for_ad_hoc_run, notes_for_rerun, remedy_for_failed_values, unreported};
+pub use self::waits::{control_wait_reason, is_in_health, run_wait_reason};
 pub use self::warnings::warnings;
 
 /// Maximum number of runs or dependencies that one search reads.
@@ -71,18 +84,41 @@ pub fn check(
     }
 
     let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
-    let mut stalls = stoppage::stuck_runs(&mut trace, obstacle);
-    let blocked = trace.blocked_dates();
-    stalls.extend(findings::stalls_of(&mut trace, blocked));
-    stoppage::add_stalls(&mut trace, &mut stalls);
-    stalls.extend(rejected_schedule);
-
-    for stall in &mut stalls {
-        identify(&mut trace, stall);
-    }
+    let found = find_causes(&mut trace, obstacle).into_iter().chain(rejected_schedule);
+    let mut stalls = Vec::from_iter(found.map(|mut diagnosis| identify(&mut trace, &mut diagnosis)));
     carry_over(&mut trace, &mut stalls);
     let report = report_for(&mut trace, stalls);
     Checked { report, work: trace.work() + schedule_work }
+}
+
+/// Returns the causes and remedies of the stalls that [`check`] finds, as values, except for those that were dismissed.
+/// [`Remedy::Dismiss`] works once the stall has been recorded.
+pub fn diagnose(
+    state: &State,
+    calendar: &mut dyn Calendar,
+    obstacle: Obstacle,
+    job: JobHandle,
+    now: Timestamp,
+) -> Vec<Diagnosis> {
+    if !is_watched(state, job) {
+        return Vec::new();
+    }
+
+    let rejected_schedule = schedule::rejected_schedule(state, calendar, job, now);
+    let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
+    let mut found = find_causes(&mut trace, obstacle);
+    found.extend(rejected_schedule);
+    found.retain_mut(|diagnosis| identify(&mut trace, diagnosis).needs_person());
+    found
+}
+
+fn find_causes(trace: &mut Trace<'_>, obstacle: Obstacle) -> Vec<Diagnosis> {
+    let mut found = stoppage::stuck_runs(trace, obstacle);
+    let blocked = trace.blocked_dates();
+    found.extend(findings::diagnoses_of(trace, blocked));
+    found.extend(deadlock::deadlocks(trace));
+    stoppage::add_causes(trace, &mut found);
+    found
 }
 
 /// A job that is paused or stopped keeps its stalls until their dates have succeeded all the same.
@@ -106,9 +142,20 @@ fn check_unwatched(state: &State, job: JobHandle) -> Checked {
     Checked { report: Some(StallReport { job, replaces, stalls, resolved, obsolete: Vec::new() }), work }
 }
 
-/// Gives a stall the identity of the recorded one with the same cause, or else a new one.
-fn identify(trace: &mut Trace<'_>, stall: &mut Stall) {
+/// Returns the stall of a diagnosis, with the identity of the recorded one with the same cause, or else a new one. The
+/// diagnosis gets the dismissal of that stall as an alternative.
+fn identify(trace: &mut Trace<'_>, diagnosis: &mut Diagnosis) -> Stall {
     let Trace { state, job, now, .. } = *trace;
+    let mut stall = Stall {
+        id: 0,
+        cause: diagnosis.root,
+        dates: diagnosis.dates.iter().copied().take(DATES_MAX).collect(),
+        description: String::new(),
+        is_remedied: false,
+        is_dismissed: false,
+        channels: Vec::new(),
+    };
+
     let is_same =
         |old: &&Stall| notifications::is_same_cause(state, &old.cause, &stall.cause, &mut trace.reads);
     let recorded = state.job(job).stalls().iter().filter(is_same);
@@ -132,9 +179,10 @@ fn identify(trace: &mut Trace<'_>, stall: &mut Stall) {
     }
 
     if stall.cause.kind.is_about_times() && !stall.dates.is_empty() {
-        let name = full_name(state, job);
-        stall.description += &format!(", or give up with `berth job dismiss {name} --stall {:x}`", stall.id);
+        diagnosis.alternatives.insert(0, Remedy::Dismiss { job, stall: stall.id });
     }
+    stall.description = diagnosis.describe(state);
+    stall
 }
 
 /// Adds the recorded stalls that were not found again, but are not over: their dates have yet to run.
@@ -188,13 +236,16 @@ pub enum Health {
     Ended(JobHandle),
 }
 
-/// Returns why a job does not run, or `None` if it is healthy, paused, stopped or a draft.
+/// Returns why a job does not run, or `None` if it is healthy, paused or stopped.
 pub fn job_health(state: &State, job: JobHandle) -> Option<Health> {
     if !is_watched(state, job) {
         return None;
     }
     if is_stalled(state, job) {
         return Some(Health::Stalled(job));
+    }
+    if state.job(job).draft {
+        return None;
     }
     if has_schedule_ended(state, job) {
         return Some(Health::Ended(job));
@@ -218,7 +269,7 @@ impl Health {
         match self {
             Health::Stalled(job) => {
                 let mut stalls = open_stalls(state, job).map(|stall| stall.description.as_str());
-                let text = Vec::from_iter(stalls.by_ref().take(DESCRIBED_MAX)).join(". Also, ");
+                let text = Vec::from_iter(stalls.by_ref().take(DESCRIBED_MAX)).join(wording::ALSO);
                 match stalls.count() {
                     0 => text,
                     more => format!("{text}. Later dates have {more} more causes"),
@@ -228,9 +279,9 @@ impl Health {
                 let record = state.job(job);
                 let problem = if record.enabled { "paused" } else { "stopped" };
                 format!(
-                    "upstream job {} is {problem}; run `berth job resume {}`",
+                    "upstream job {} is {problem}; run {}",
                     record.name,
-                    full_name(state, job)
+                    Remedy::Resume(job).describe(state)
                 )
             }
             Health::Ended(job) => format!("the schedule of job {} has no times left", state.job(job).name),
@@ -244,11 +295,11 @@ fn full_name(state: &State, job: JobHandle) -> String {
     format!("{}/{}", state.tenant(job.tenant).name, job.name)
 }
 
-/// Returns true if a job is expected to run. Services have a health of their own.
+/// Returns true if a job is expected to run, which a draft is only on request. Services have a health of their own.
 fn is_watched(state: &State, handle: JobHandle) -> bool {
     let job = state.job(handle);
     let spec = state.spec(job.spec);
-    job.enabled && job.pause.is_none() && !job.draft && spec.service.is_none() && !spec.is_template()
+    job.enabled && job.pause.is_none() && spec.service.is_none() && !spec.is_template()
 }
 
 /// Returns the stalls of a job that need a person now.

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use berth_state::State;
 use berth_types::command::StallReport;
 use berth_types::encoding::stored::footprint;
-use berth_types::id::TenantHandle;
+use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::Calendar;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::explain::lasting_obstacle;
-use crate::health;
+use crate::health::{self, Diagnosis};
 
 /// The time between the beginnings of two passes.
 const PASS_INTERVAL: Millis = Millis::from_secs(5);
@@ -134,6 +134,16 @@ impl Slice {
 pub fn check_all(state: &State, calendar: &mut dyn Calendar, now: Timestamp) -> Vec<StallReport> {
     let jobs = state.index().jobs().values();
     jobs.filter_map(|job| health::check(state, calendar, lasting_obstacle, *job, now).report).collect()
+}
+
+/// Returns the typed causes and remedies of a job's stalls, with the obstacles that placement knows.
+pub fn diagnose(
+    state: &State,
+    calendar: &mut dyn Calendar,
+    job: JobHandle,
+    now: Timestamp,
+) -> Vec<Diagnosis> {
+    health::diagnose(state, calendar, lasting_obstacle, job, now)
 }
 
 #[cfg(test)]

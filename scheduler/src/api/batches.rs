@@ -50,7 +50,7 @@ impl Batches for Api {
         }
 
         let selection = backfill::select(&view.state, job, &request, admitted.server.log.time().time)?;
-        let note = selection.note();
+        let exclusions = selection.exclusions();
         let command = BackfillRequest {
             rerun: mode == BackfillMode::All,
             tenant: request.tenant,
@@ -65,8 +65,8 @@ impl Batches for Api {
         } else {
             start_batch(&admitted, key, Command::Backfill(command)).await?
         };
-        if let (Some(batch), Some(note)) = (&mut response.get_mut().batch, note) {
-            batch.note = format!("{note}\n{}", batch.note).trim_end().to_owned();
+        if let Some(batch) = &mut response.get_mut().batch {
+            batch.exclusions = exclusions;
         }
 
         Ok(response)

@@ -394,10 +394,10 @@ async fn submit(
 
     match admitted.write(Some(key), Command::Submit(submit)).await? {
         (index, Reply::Submitted { job, version, changed, run }) => {
+            let now = admitted.server.log.time().time;
             if request.start && request.as_of.is_empty() {
-                date_notes = dates::notes_for_ad_hoc_run(&admitted.server.log.latest().state, job);
+                date_notes = dates::notes_for_ad_hoc_run(&admitted.server.log.latest().state, job, now);
             } else if changed && !request.start {
-                let now = admitted.server.log.time().time;
                 date_notes.extend(dates::notes_for_edit(&admitted.server.log.latest().state, job, now));
             }
 

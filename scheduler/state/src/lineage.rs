@@ -35,7 +35,8 @@ use berth_types::time::window::Grid;
 use crate::State;
 use crate::store::{Change, Shift};
 
-pub use self::blocker::{Blocker, blocked_inputs, is_about_to_be_built, window_blocker};
+pub use self::blocker::{Blocker, blocked_inputs, blocker_excluding, is_about_to_be_built, window_blocker};
+pub use self::edges::lost_input;
 pub use self::graph::{Graph, Vertex};
 pub use self::plan::RepairPlan;
 pub use self::tally::Tally;

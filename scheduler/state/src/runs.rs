@@ -35,7 +35,7 @@ pub(crate) mod tests;
 mod volumes;
 
 pub use self::admission::admit::ALL_DATES;
-pub use self::admission::explain::{Need, backfill_command, command_for, unmet_needs};
+pub use self::admission::needs::{Need, unmet_needs};
 pub use self::admission::past::{depends_on_past, unmet_past};
 pub use self::admission::upstream_by_timetable;
 pub use self::affinity::{Affinity, Location};
@@ -43,12 +43,12 @@ pub use self::assignment::DateFormatter;
 pub use self::control::awaited::{TOO_MANY_TIMES, awaited_needs};
 pub use self::history::Details;
 pub use self::index::{NodeAllocation, QueueKey};
-pub use self::outcomes::join::unmet_input;
+pub use self::outcomes::join::{inherited_from, unmet_input, values_of};
 pub use self::outcomes::{
     DAY_MARGIN, DateStatus, Timezone, ancestors, closes_date, date_sources, dates_with_other_values,
     descendants, has_had_result, has_timetable, inherited_open_dates, jobs_waiting_for, joins_by_timetable,
-    open_dates, outcome_for, requested_variant, required_tasks, run_that_fixes_timezone, status_of,
-    timezone_of, window_of,
+    open_dates, outcome_for, requested_variant, required_tasks, run_of_interval, run_that_fixes_timezone,
+    status_of, timezone_of, window_of,
 };
 pub use self::run::params::value_reads;
 pub use self::semaphores::lasting_shortage;
@@ -78,13 +78,12 @@ pub(crate) use self::job::control::{
     delete_job, end_pause, pause_job, purge_deleted_job, remove_job, resolve_job,
 };
 pub(crate) use self::job::{continue_stopping, disable_job, register_and_start, stop_job, submit};
-pub(crate) use self::outcomes::join::{Joined, inherited_from, join_by_date, latest_join_key, values_of};
+pub(crate) use self::outcomes::join::{Joined, join_by_date, latest_join_key};
 pub(crate) use self::outcomes::record::{
     close_date, open_date, open_date_with, record_skip, record_skipped_outcome,
 };
 pub(crate) use self::outcomes::{
     are_tasks_done, deciding_step, has_task_succeeded, is_ad_hoc, is_dated_variant, is_variant, params_key,
-    run_of_interval,
 };
 pub(crate) use self::records::{
     assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,

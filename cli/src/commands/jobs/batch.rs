@@ -21,9 +21,6 @@ use crate::session::contexts::scope;
 use crate::view::batch as view;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Starts the line of a backfill's note that counts the dates that were left out. The batch does not record
-/// them, so only the reply to the request that starts it has this line.
-const EXCLUSION_PREFIX: &str = "not included:";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Batch {
@@ -166,25 +163,8 @@ async fn follow(session: &Session, client: &Client, batch: &mut BatchView) -> Re
 
         tokio::time::sleep(POLL_INTERVAL).await;
         let newer = client.batch(batch.id).await?;
-        *batch = BatchView { note: updated_note(&batch.note, &newer.note), ..newer };
-    }
-}
 
-/// Returns the `newer` note of a batch, preceded by the line of the `older` one that remains true.
-fn updated_note(older: &str, newer: &str) -> String {
-    let kept = older.lines().filter(|line| line.starts_with(EXCLUSION_PREFIX));
-    kept.chain(newer.lines()).collect::<Vec<_>>().join("\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_excluded_dates_outlast_an_update() {
-        let second = updated_note("not included: 2 dates\nwaiting: paused", "waiting: quota");
-        assert_eq!(second, "not included: 2 dates\nwaiting: quota");
-        assert_eq!(updated_note(&second, ""), "not included: 2 dates");
-        assert_eq!(updated_note("waiting: paused", ""), "");
+        // The batch does not record the dates that were left out.
+        *batch = BatchView { exclusions: std::mem::take(&mut batch.exclusions), ..newer };
     }
 }

@@ -173,7 +173,7 @@ async fn explain_run(
             labels::short_id(&run.id),
             run.tenant,
             run.job,
-            view::why::why(&why)
+            view::why::why(&why, !health.is_empty())
         )
     };
     session.output.data(text, || to_json(&why, &format!("{health}{job_waits}")))

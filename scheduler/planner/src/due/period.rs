@@ -277,7 +277,7 @@ pub(super) fn date_for(
 
 /// Like [`date_for`], for any job without a schedule, with one time for each upstream job. Dates that no timetable
 /// matches stay as they are.
-pub fn matching_dates(
+pub(crate) fn matching_dates(
     state: &State,
     calendar: &mut dyn Calendar,
     job: JobHandle,

@@ -497,7 +497,7 @@ fn detects_unschedulable_tasks_before_submission() {
 }
 
 #[test]
-fn missing_inputs_suggest_repair_of_first_gap() {
+fn missing_inputs_suggest_repair_of_each_gap() {
     let mut lake =
         Lake::with([data_job("a/raw", HOURS, &[]), data_job("a/daily", DAYS, &[("a/raw", HOURS)])]);
     lake.fill("a/raw 2026-03-01T00..2026-03-01T04");
@@ -506,9 +506,7 @@ fn missing_inputs_suggest_repair_of_first_gap() {
     let state = &lake.cluster.state;
     let why = step_wait_reason(state, state.run(run).first_step).unwrap().to_string();
     assert!(
-        why.contains(
-            "`berth repair a/raw --window 2026-03-01T05..2026-03-01T09` to materialize it and 4 more"
-        ),
+        why.contains("which is missing; run `berth repair a/raw --window 2026-03-01T05..2026-03-01T09`"),
         "{why}"
     );
 }

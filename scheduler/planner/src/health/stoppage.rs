@@ -1,10 +1,9 @@
-//! Finds what keeps a job from running at all: a run that hangs, is deadlocked or cannot be admitted, policies that discard every
+//! Finds what keeps a job from running at all: a run that hangs or cannot be admitted, policies that discard every
 //! run, and upstream jobs that will never start it.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_state::notifications::DATES_MAX;
 use berth_state::runs::DateStatus;
 use berth_state::runs::admission::{Admission, Hold};
 use berth_state::{State, runs, store};
@@ -18,10 +17,11 @@ use berth_types::model::{
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use super::findings::new_stall;
+use super::diagnosis::{Advice, Cause, Diagnosis, Idleness, Remedy, root_at};
 use super::trace::Trace;
+use super::wording::whole_seconds;
 use super::{
-    Obstacle, SEARCHED_MAX, cancels_own_runs, full_name, has_schedule_ended, open_stalls, required_upstream,
+    Obstacle, SEARCHED_MAX, cancels_own_runs, has_schedule_ended, open_stalls, required_upstream, waits,
 };
 use crate::due::timetable::Timetable;
 
@@ -60,99 +60,63 @@ pub(super) fn is_plainly_idle(state: &State, job: JobHandle) -> bool {
         && history(state, job).next().is_none_or(|(_, outcome)| outcome.succeeded)
 }
 
-/// Adds to the stalls about particular times those that concern the job as a whole.
-pub(super) fn add_stalls(trace: &mut Trace<'_>, stalls: &mut Vec<Stall>) {
-    stalls.extend(deadlocked_runs(trace));
-    stalls.extend(discarded_dates(trace));
-    stalls.extend(unjoined(trace));
-
+/// Adds to the causes that concern particular times or runs those that concern the job as a whole.
+pub(super) fn add_causes(trace: &mut Trace<'_>, found: &mut Vec<Diagnosis>) {
     let mut inherited = stuck_awaited_runs(trace);
-    for upstream in required_upstream(trace.state, trace.job) {
-        inherited.extend(idle_upstream(trace, upstream));
+
+    // Nothing is meant to trigger a draft.
+    if !trace.state.job(trace.job).draft {
+        found.extend(discarded_dates(trace));
+        found.extend(unjoined(trace));
+        for upstream in required_upstream(trace.state, trace.job) {
+            inherited.extend(idle_upstream(trace, upstream));
+        }
     }
 
-    for stall in inherited {
-        let is_known = |other: &Stall| {
-            other.cause == stall.cause
-                || (other.cause.job == stall.cause.job && other.cause.kind.is_about_times())
+    for new in inherited {
+        let is_known = |other: &Diagnosis| {
+            other.root == new.root || (other.root.job == new.root.job && other.root.kind.is_about_times())
         };
-        if !stalls.iter().any(is_known) {
-            stalls.push(stall);
+        if !found.iter().any(is_known) {
+            found.push(new);
         }
     }
 }
 
-/// Returns a stall for each set of jobs whose runs wait for each other, if the job is among them.
-fn deadlocked_runs(trace: &Trace<'_>) -> Vec<Stall> {
-    let Trace { state, job, .. } = *trace;
-    let mut stalls: BTreeMap<StallCause, Stall> = BTreeMap::new();
-
-    for cycle in &trace.deadlocks {
-        let runs = Vec::from_iter(cycle.iter().map(|run| state.run(*run)));
-        let Some(own) = runs.iter().find(|run| run.job == job && !is_queued(run)) else { continue };
-
-        // All jobs of the cycle name the same cause, so that it is sent once.
-        let jobs = Vec::from_iter(BTreeSet::from_iter(runs.iter().map(|run| run.job)));
-        let cause = StallCause { key: hash::fingerprint(&jobs), ..cause(jobs[0], StallKind::Unplaceable) };
-        let describe = || new_stall(cause, Vec::new(), describe_deadlock(state, own, &runs));
-        stalls
-            .entry(cause)
-            .or_insert_with(describe)
-            .dates
-            .push(StalledDate::of_run(own.logical_date, own.id));
-    }
-
-    for stall in stalls.values_mut() {
-        stall.dates.sort_unstable();
-        stall.dates.dedup();
-        stall.dates.truncate(DATES_MAX);
-    }
-    stalls.into_values().collect()
-}
-
-fn is_queued(run: &Run) -> bool {
-    run.state == RunState::Waiting(RunWait::Queued)
-}
-
-fn describe_deadlock(state: &State, own: &Run, cycle: &[&Run]) -> String {
-    let name_of = |run: &Run| format!("run {} of job {}", run.id, state.job(run.job).name);
-    let others = Vec::from_iter(cycle.iter().filter(|run| run.id != own.id).map(|run| name_of(run)));
-    let through =
-        if others.is_empty() { String::new() } else { format!(", through {}", others.join(" and ")) };
-
-    let remedy = match cycle.iter().find(|run| is_queued(run)) {
-        Some(queued) => format!("raise the `concurrency` of job {}, or", state.job(queued.job).name),
-        None => "remove one of the dependencies, and".to_owned(),
-    };
-    format!("{} waits for itself{through}; {remedy} run `berth run cancel {}`", name_of(own), own.id)
+/// Passes a stall of the job `from` on to a job that waits for it.
+fn inherit(job: JobHandle, from: JobHandle, stall: &Stall) -> Diagnosis {
+    Diagnosis::new(
+        job,
+        stall.cause,
+        Cause::Inherited { from, description: stall.description.clone() },
+        Vec::new(),
+    )
 }
 
 /// Returns the stalls of other jobs whose hung or unadmittable runs this one waits for.
-fn stuck_awaited_runs(trace: &mut Trace<'_>) -> Vec<Stall> {
+fn stuck_awaited_runs(trace: &mut Trace<'_>) -> Vec<Diagnosis> {
     let state = trace.state;
     let awaited = || trace.awaited_runs.iter().map(|run| state.run(*run));
     let ids = BTreeSet::from_iter(awaited().map(|run| run.id));
     let jobs = BTreeSet::from_iter(awaited().map(|run| run.job).filter(|job| *job != trace.job));
 
-    let mut stalls = Vec::new();
-    for stall in jobs.into_iter().take(SEARCHED_MAX).flat_map(|job| open_stalls(state, job)) {
-        trace.reads += 1;
-        let is_about_runs = matches!(stall.cause.kind, StallKind::Hung | StallKind::Unplaceable);
-        if is_about_runs && stall.dates.iter().filter_map(|date| date.run).any(|run| ids.contains(&run)) {
-            stalls.push(new_stall(stall.cause, Vec::new(), stall.description.clone()));
+    let mut found = Vec::new();
+    for from in jobs.into_iter().take(SEARCHED_MAX) {
+        for stall in open_stalls(state, from) {
+            trace.reads += 1;
+            let is_about_runs = matches!(stall.cause.kind, StallKind::Hung | StallKind::Unplaceable);
+            if is_about_runs && stall.dates.iter().filter_map(|date| date.run).any(|run| ids.contains(&run)) {
+                found.push(inherit(trace.job, from, stall));
+            }
         }
     }
-    stalls
-}
-
-fn cause(job: JobHandle, kind: StallKind) -> StallCause {
-    StallCause { job, kind, key: 0, first: Timestamp(0), last: Timestamp(0) }
+    found
 }
 
 /// Finds the runs that hang or that nothing can admit. The oldest run with each cause describes it.
-pub(super) fn stuck_runs(trace: &mut Trace<'_>, obstacle: Obstacle) -> Vec<Stall> {
+pub(super) fn stuck_runs(trace: &mut Trace<'_>, obstacle: Obstacle) -> Vec<Diagnosis> {
     let Trace { state, job, .. } = *trace;
-    let mut stalls: BTreeMap<StallCause, Stall> = BTreeMap::new();
+    let mut found: BTreeMap<StallCause, Diagnosis> = BTreeMap::new();
     let durations = Durations::default();
 
     let start = trace.work();
@@ -164,19 +128,24 @@ pub(super) fn stuck_runs(trace: &mut Trace<'_>, obstacle: Obstacle) -> Vec<Stall
 
         let run = state.run(handle);
         trace.reads += if matches!(run.state, RunState::Waiting(_)) { 1 } else { usize::from(run.steps) };
-        let found = unadmittable(trace, obstacle, handle).or_else(|| hung(trace, &durations, handle));
-        let Some((cause, description)) = found else { continue };
+        let stuck = unadmittable(trace, obstacle, handle).or_else(|| hung(trace, &durations, handle));
+        let Some((root, cause)) = stuck else { continue };
 
-        let stall = stalls.entry(cause).or_insert_with(|| new_stall(cause, Vec::new(), String::new()));
-        stall.description = description;
-        stall.dates.push(StalledDate::of_run(run.logical_date, run.id));
+        let mut dates = found.remove(&root).map(|newer| newer.dates).unwrap_or_default();
+        dates.push(StalledDate::of_run(run.logical_date, run.id));
+        let remedies = vec![Remedy::Cancel(vec![run.id])];
+        found.insert(root, Diagnosis { dates, ..Diagnosis::new(job, root, cause, remedies) });
     }
 
-    for stall in stalls.values_mut() {
-        stall.dates.reverse();
-        stall.dates.truncate(DATES_MAX);
+    for diagnosis in found.values_mut() {
+        diagnosis.dates.reverse();
     }
-    stalls.into_values().collect()
+    found.into_values().collect()
+}
+
+/// Returns the key of a cause that concerns a task, or else a run that has not started.
+pub(super) fn key_of_task(task: Option<&String>) -> u128 {
+    hash::fingerprint(&task.cloned().unwrap_or_default())
 }
 
 /// Returns when a run was meant to start, or was last retried.
@@ -214,28 +183,20 @@ fn is_overdue(trace: &mut Trace<'_>, run: RunHandle, since: Timestamp) -> bool {
     trace.now.since(since) > ADMISSION_GRACE || Backlog::behind(trace, run, since).is_long()
 }
 
-fn unadmittable(
-    trace: &mut Trace<'_>,
-    obstacle: Obstacle,
-    handle: RunHandle,
-) -> Option<(StallCause, String)> {
+fn unadmittable(trace: &mut Trace<'_>, obstacle: Obstacle, handle: RunHandle) -> Option<(StallCause, Cause)> {
     let Trace { state, job, .. } = *trace;
     let run = state.run(handle);
 
-    let (task, problem) = match run.state {
-        RunState::Waiting(wait) => ("", format!("cannot start: {}", obstacle_of_run(trace, handle, wait)?)),
+    let (task, obstacle) = match run.state {
+        RunState::Waiting(wait) => (None, obstacle_of_run(trace, handle, wait)?),
         RunState::Active | RunState::Cancelling { .. } => state.task_steps(run).find_map(|step| {
-            let name = state.task_spec(step).name.as_str();
-            Some((name, format!("is stuck at task {name}: {}", obstacle_of_step(trace, obstacle, step)?)))
+            Some((Some(&state.task_spec(step).name), obstacle_of_step(trace, obstacle, step)?))
         })?,
         RunState::Ended { .. } => return None,
     };
 
-    let id = run.id;
-    let name = &state.job(job).name;
-    let key = hash::fingerprint(&task.to_owned());
-    let description = format!("run {id} of job {name} {problem}; to give up, run `berth run cancel {id}`");
-    Some((StallCause { key, ..cause(job, StallKind::Unplaceable) }, description))
+    let root = StallCause { key: key_of_task(task), ..root_at(job, StallKind::Unplaceable) };
+    Some((root, Cause::Unadmittable { run: handle, task: task.cloned(), obstacle }))
 }
 
 fn obstacle_of_run(trace: &mut Trace<'_>, handle: RunHandle, wait: RunWait) -> Option<String> {
@@ -253,7 +214,7 @@ fn obstacle_of_run(trace: &mut Trace<'_>, handle: RunHandle, wait: RunWait) -> O
 
     let has_overflowed = run.interval.as_ref().is_some_and(|interval| interval.overflowed);
     if has_overflowed && state.admission(run) == Admission::Wait(Hold::IntervalOverflow) {
-        return state.run_wait_reason(run).map(|reason| reason.to_string());
+        return waits::run_wait_reason(state, run).map(|reason| reason.to_string());
     }
     None
 }
@@ -309,10 +270,6 @@ fn waits_for_deleted_job(state: &State, step: &Step) -> bool {
         }
         Some(_) | None => false,
     }
-}
-
-fn whole_seconds(time: Timestamp) -> String {
-    Timestamp(time.0 / 1000 * 1000).rfc3339()
 }
 
 /// Explains why the leader does not list a run's upstream times. Returns `None` if it is about to.
@@ -386,7 +343,7 @@ fn executing_since(state: &State, step: &Step) -> Option<Timestamp> {
 }
 
 /// Finds out whether a run has had a task on a node for too long. The time that it has waited does not count.
-fn hung(trace: &mut Trace<'_>, durations: &Durations, handle: RunHandle) -> Option<(StallCause, String)> {
+fn hung(trace: &mut Trace<'_>, durations: &Durations, handle: RunHandle) -> Option<(StallCause, Cause)> {
     let Trace { state, job, now, .. } = *trace;
     let run = state.run(handle);
 
@@ -432,21 +389,14 @@ fn hung(trace: &mut Trace<'_>, durations: &Durations, handle: RunHandle) -> Opti
         None => backlog.is_long() || (is_long && has_queue) || elapsed > FIRST_DURATION,
     };
 
-    let id = run.id;
-    let since = whole_seconds(since);
-    let key = hash::fingerprint(&state.task_spec(step).name);
-    let description = format!(
-        "run {id} of job {} has been running task {} since {since}; if it hangs, run `berth run cancel {id}`",
-        state.job(job).name,
-        state.task_spec(step).name
-    );
-    is_hung.then(|| (StallCause { key, ..cause(job, StallKind::Hung) }, description))
+    let task = &state.task_spec(step).name;
+    let root = StallCause { key: key_of_task(Some(task)), ..root_at(job, StallKind::Hung) };
+    is_hung.then(|| (root, Cause::Hung { run: handle, task: task.clone(), since }))
 }
 
 /// Finds out whether the job's latest dates were all cancelled or skipped by its own policies.
-fn discarded_dates(trace: &mut Trace<'_>) -> Option<Stall> {
+fn discarded_dates(trace: &mut Trace<'_>) -> Option<Diagnosis> {
     let Trace { state, job, .. } = *trace;
-    let record = state.job(job);
 
     let is_over = |(_, outcome): &(Timestamp, &Outcome)| {
         !matches!(runs::status_of(state, Some(outcome)), DateStatus::Unfinished(_))
@@ -458,18 +408,13 @@ fn discarded_dates(trace: &mut Trace<'_>) -> Option<Stall> {
         let OutcomeKind::Run(id) = outcome.kind else { return false };
         matches!(state.run_result(id), Some(EndReason::Cancelled(_)))
     };
-    let problem = match last.kind {
+    let (cause, advice) = match last.kind {
         OutcomeKind::Run(_) if cancels_own_runs(state, job) && is_cancelled(last) => {
-            "are cancelled before they finish; allow them more time, or change `overlap` or `deadline`"
+            (Cause::RunsCancelled, Advice::AllowMoreTime)
         }
-        OutcomeKind::Skipped(SkipReason::CatchUp) => {
-            "are skipped because the servers reach their times too late; set `catch_up: latest`"
-        }
+        OutcomeKind::Skipped(SkipReason::CatchUp) => (Cause::TimesMissed, Advice::CatchUpLatest),
         // A regular date without room for its run is open, and reported as such.
-        OutcomeKind::Skipped(SkipReason::Full) if last.ad_hoc => {
-            "are skipped because the tenant has no room for more; see `berth tenant show`, and cancel runs that are \
-             not needed"
-        }
+        OutcomeKind::Skipped(SkipReason::Full) if last.ad_hoc => (Cause::TenantFull, Advice::MakeRoom),
         OutcomeKind::Run(_) | OutcomeKind::Skipped(_) => return None,
     };
 
@@ -486,11 +431,8 @@ fn discarded_dates(trace: &mut Trace<'_>) -> Option<Stall> {
     }
 
     let dates = dates[..REPEATS_MIN].iter().rev().copied().map(StalledDate::without_run).collect();
-    Some(new_stall(
-        cause(job, StallKind::Discarded),
-        dates,
-        format!("the runs of job {} {problem}", record.name),
-    ))
+    let root = root_at(job, StallKind::Discarded);
+    Some(Diagnosis { dates, ..Diagnosis::new(job, root, cause, vec![Remedy::Advice(advice)]) })
 }
 
 /// Returns true if an upstream job has succeeded several times since the job last had a run or was edited.
@@ -509,7 +451,7 @@ fn has_run_ahead(trace: &mut Trace<'_>, upstream: JobHandle) -> bool {
 }
 
 /// Finds out whether the job waits for upstream jobs to succeed for the same period, which they never have.
-fn unjoined(trace: &mut Trace<'_>) -> Option<Stall> {
+fn unjoined(trace: &mut Trace<'_>) -> Option<Diagnosis> {
     let Trace { state, job, now, .. } = *trace;
     let record = state.job(job);
     state.spec(record.spec).after.as_ref().filter(|after| after.joins_by_date() && after.jobs.len() > 1)?;
@@ -525,24 +467,20 @@ fn unjoined(trace: &mut Trace<'_>) -> Option<Stall> {
             && !trace.is_cut_short()
     };
 
-    let description = format!(
-        "the upstream jobs of {} never succeed for the same day or time; align their schedules, or set `join: latest`",
-        record.name
-    );
-    is_unjoined.then(|| new_stall(cause(job, StallKind::Unjoined), Vec::new(), description))
+    let remedies = vec![Remedy::Advice(Advice::AlignSchedules)];
+    is_unjoined.then(|| Diagnosis::new(job, root_at(job, StallKind::Unjoined), Cause::Unjoined, remedies))
 }
 
 /// Returns the reasons why an upstream job provides no results at all.
-fn idle_upstream(trace: &mut Trace<'_>, upstream: JobHandle) -> Vec<Stall> {
+fn idle_upstream(trace: &mut Trace<'_>, upstream: JobHandle) -> Vec<Diagnosis> {
     let Trace { state, job, .. } = *trace;
     let spec = state.spec(state.job(job).spec);
     let record = state.job(upstream);
-    let name = &record.name;
     trace.reads += 1 + record.stalls().len();
 
-    if let Some(problem) = lack_of_triggers(trace, upstream) {
-        let description = format!("upstream job {name} {problem}");
-        return vec![new_stall(cause(upstream, StallKind::Untriggered), Vec::new(), description)];
+    if let Some((idleness, remedy)) = lack_of_triggers(trace, upstream) {
+        let root = root_at(upstream, StallKind::Untriggered);
+        return vec![Diagnosis::new(job, root, Cause::IdleUpstream(idleness), vec![remedy])];
     }
 
     // A job with a schedule misses nothing until one of its runs waits.
@@ -555,8 +493,7 @@ fn idle_upstream(trace: &mut Trace<'_>, upstream: JobHandle) -> Vec<Stall> {
     let inherited = open_stalls(state, upstream)
         .filter(|stall| !stall.cause.kind.is_about_times() || stall.dates.is_empty())
         .filter(|stall| needs_success || stall.cause.kind != StallKind::Discarded);
-    let mut stalls: Vec<Stall> =
-        inherited.map(|stall| new_stall(stall.cause, Vec::new(), stall.description.clone())).collect();
+    let mut found = Vec::from_iter(inherited.map(|stall| inherit(job, upstream, stall)));
 
     // Failed dates hold up nothing in particular if they are not matched. The tasks that a job depends on can succeed
     // in a run that fails.
@@ -564,24 +501,20 @@ fn idle_upstream(trace: &mut Trace<'_>, upstream: JobHandle) -> Vec<Stall> {
         || !runs::has_timetable(state, upstream);
     let needs_whole_runs = runs::required_tasks(state, upstream, job).is_empty();
     if needs_success && is_unmatched && needs_whole_runs && state.keeps_failing(upstream) {
-        let cause = StallCause {
-            first: record.health_date,
-            last: record.health_date,
-            ..cause(upstream, StallKind::Failed)
-        };
-        let description =
-            format!("upstream job {name} keeps failing; see `berth job show {}`", full_name(state, upstream));
-        stalls.push(new_stall(cause, Vec::new(), description));
+        let date = record.health_date;
+        let root = StallCause { first: date, last: date, ..root_at(upstream, StallKind::Failed) };
+        let remedies = vec![Remedy::Advice(Advice::Inspect(upstream))];
+        found.push(Diagnosis::new(job, root, Cause::IdleUpstream(Idleness::KeepsFailing), remedies));
     }
-    stalls
+    found
 }
 
 /// Explains why nothing starts an upstream job, unless that looks intended.
-fn lack_of_triggers(trace: &mut Trace<'_>, upstream: JobHandle) -> Option<String> {
+fn lack_of_triggers(trace: &mut Trace<'_>, upstream: JobHandle) -> Option<(Idleness, Remedy)> {
     let Trace { state, job, .. } = *trace;
     let record = state.job(upstream);
     if state.has_inactive_triggers(upstream) {
-        return Some("has inactive triggers; activate them with `berth job apply`".to_owned());
+        return Some((Idleness::NeverApplied, Remedy::Advice(Advice::ApplyUpstream)));
     }
 
     // Removing a schedule is a problem only if the job has not run since. `health_date` is the date of its
@@ -590,13 +523,13 @@ fn lack_of_triggers(trace: &mut Trace<'_>, upstream: JobHandle) -> Option<String
     let last_ran_on_schedule =
         past.is_some_and(|past| past.when.is_some() && record.health_date <= past.until);
     if last_ran_on_schedule && state.spec(record.spec).is_only_run_on_demand() {
-        return Some("no longer has a schedule; restore it, or change `after`".to_owned());
+        return Some((Idleness::ScheduleRemoved, Remedy::Advice(Advice::RestoreSchedule)));
     }
 
     let problem = if !record.enabled {
-        format!("is stopped; run `berth job resume {}`", full_name(state, upstream))
+        (Idleness::Stopped, Remedy::Resume(upstream))
     } else if has_schedule_ended(state, upstream) {
-        "has no scheduled times left; extend its schedule, or change `after`".to_owned()
+        (Idleness::ScheduleEnded, Remedy::Advice(Advice::ExtendSchedule))
     } else {
         return None;
     };

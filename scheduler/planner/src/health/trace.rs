@@ -2,10 +2,10 @@
 //!
 //! A date is due if it has an unfinished run, if it is open (some upstream job has had a run for it, or there was no
 //! room for its own), or if it ends a time window whose inputs have begun to arrive. Whatever will happen by itself
-//! yields no gap: a time that is still ahead, a run in progress, a backfill, or a pause that has not ended. A run that
-//! turns out to wait for itself is deadlocked.
+//! yields no gap: a time that is still ahead, a run in progress, a backfill, or a pause that has not ended.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 
 use berth_state::runs::admission::{Admission, Hold};
 use berth_state::runs::{ALL_DATES, DAY_MARGIN, DateStatus, Need};
@@ -42,7 +42,17 @@ pub(super) struct Gap {
     pub(super) window: Option<Window>,
 }
 
-fn waits_for_runs(state: &State, step: &Step) -> bool {
+/// Work in progress that a date waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Awaited {
+    Run(RunHandle),
+    /// A backfill of this job has yet to request the date.
+    Backfill(JobHandle),
+    /// A time window is queued until this job may have another run.
+    Slot(JobHandle),
+}
+
+pub(super) fn waits_for_runs(state: &State, step: &Step) -> bool {
     matches!(state.task_spec(step).control(), Some(Control::Await(_) | Control::Job(_)))
 }
 
@@ -53,12 +63,16 @@ pub(super) struct Trace<'a> {
     pub(super) now: Timestamp,
     pub(super) calendar: LimitedCalendar<'a>,
     pub(super) reads: usize,
+    /// The reads after which the trace is cut short.
+    pub(super) reads_max: usize,
+    /// Whether a run that no schedule starts is given some time to come from elsewhere.
+    pub(super) has_grace: bool,
     /// Set if something was left out, because it is about to change or exceeds its share of the work.
     is_partial: bool,
     /// The unfinished runs that the job's dates wait for.
     pub(super) awaited_runs: BTreeSet<RunHandle>,
-    /// The cycles that were found. Each run waits for the next, and the last for the first.
-    pub(super) deadlocks: BTreeSet<Vec<RunHandle>>,
+    /// While this is set, the trace ends at work in progress, and collects it here.
+    frontier: Option<BTreeSet<Awaited>>,
     /// The runs that are being followed, each of which waits for the next.
     path: Vec<RunHandle>,
     evaluations_before: u64,
@@ -88,9 +102,11 @@ impl<'a> Trace<'a> {
             evaluations_before: calendar.evaluations(),
             calendar,
             reads: 1,
+            reads_max: READS_MAX,
+            has_grace: true,
             is_partial: false,
             awaited_runs: BTreeSet::new(),
-            deadlocks: BTreeSet::new(),
+            frontier: None,
             path: Vec::new(),
             depth: 0,
             of_runs: BTreeMap::new(),
@@ -109,7 +125,7 @@ impl<'a> Trace<'a> {
 
     /// Returns true if the check has run out of work, and may have missed something.
     pub(super) fn is_cut_short(&self) -> bool {
-        self.reads > READS_MAX || self.calendar.is_exhausted()
+        self.reads > self.reads_max || self.calendar.is_exhausted()
     }
 
     /// Returns true if a recorded stall may still exist although the check has not found it.
@@ -127,6 +143,11 @@ impl<'a> Trace<'a> {
     /// Returns each gap with the date of the job that it holds up. Each kind of date has its own share of the work and is
     /// visited newest first, so that old dates cannot use up the work that would find a new cause.
     pub(super) fn blocked_dates(&mut self) -> Vec<(StalledDate, Gap)> {
+        // Only the runs that were requested are due for a draft.
+        if self.state.job(self.job).draft {
+            return self.blocked_runs();
+        }
+
         let mut blocked = self.blocked_open_dates();
         for (date, gaps) in self.missing_windows() {
             self.owed.insert(StalledDate::without_run(date));
@@ -260,7 +281,7 @@ impl<'a> Trace<'a> {
                 && is_unscheduled
         };
 
-        let has_waited = self.now > since + UNSCHEDULED_GRACE;
+        let has_waited = !self.has_grace || self.now > since + UNSCHEDULED_GRACE;
         gaps.into_iter().filter(|gap| has_waited || !may_still_come(gap)).map(|gap| (date, gap)).collect()
     }
 
@@ -346,7 +367,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Returns the gaps of an open date for which some upstream jobs have run with other values than the defaults.
-    fn gaps_of_partial_join(&mut self, date: Timestamp, values: &Values) -> Vec<Gap> {
+    pub(super) fn gaps_of_partial_join(&mut self, date: Timestamp, values: &Values) -> Vec<Gap> {
         let job = self.job;
         let Some(needs) = self.needs_with_values(job, date, Some(values)) else { return Vec::new() };
         if !needs.is_empty() {
@@ -436,7 +457,7 @@ impl<'a> Trace<'a> {
         });
         let mut needs = match waiting {
             Some((date, run)) => runs::unmet_past(state, job, Some(state.run(run)), date),
-            None if was_stalled && runs::depends_on_past(state, job) => {
+            None if was_stalled && runs::depends_on_past(state, job) && !state.job(job).draft => {
                 runs::unmet_past(state, job, None, now)
             }
             None => Vec::new(),
@@ -475,8 +496,31 @@ impl<'a> Trace<'a> {
         gaps
     }
 
+    /// Returns the nearest work in progress on the paths that `follow` takes.
+    pub(super) fn awaited_by(&mut self, follow: impl FnOnce(&mut Self)) -> BTreeSet<Awaited> {
+        // What is known of a date would hide the work behind it.
+        let known = (take(&mut self.of_dates), take(&mut self.of_windows));
+        self.frontier = Some(BTreeSet::new());
+        follow(self);
+
+        (self.of_dates, self.of_windows) = known;
+        self.frontier.take().unwrap_or_default()
+    }
+
+    /// Notes that the trace has reached work in progress, which is no gap.
+    fn end_at(&mut self, awaited: Awaited) -> Vec<Gap> {
+        if let Some(frontier) = &mut self.frontier {
+            frontier.insert(awaited);
+        }
+        Vec::new()
+    }
+
     /// Returns the gaps that keep an unfinished run from proceeding.
     fn gaps_of_run(&mut self, handle: RunHandle) -> Vec<Gap> {
+        if self.frontier.is_some() {
+            return self.end_at(Awaited::Run(handle));
+        }
+
         let state = self.state;
         let run = state.run(handle);
         self.awaited_runs.insert(handle);
@@ -504,20 +548,12 @@ impl<'a> Trace<'a> {
             return gaps.clone();
         }
         if self.path.contains(&handle) {
-            self.close_cycle(&[handle]);
             return Vec::new();
         }
 
         self.path.push(handle);
         let gaps = self.descend(|trace| match run.state {
-            RunState::Waiting(RunWait::Runs | RunWait::Inputs) => {
-                trace.reads += run.interval.as_ref().map_or(0, |interval| interval.count());
-                let mut gaps = trace.gaps_of_needs(&runs::unmet_needs(state, run));
-                if let Some(target) = &run.target {
-                    gaps.extend(trace.gaps_of_data(target.window, target.revision));
-                }
-                gaps
-            }
+            RunState::Waiting(RunWait::Runs | RunWait::Inputs) => trace.gaps_of_upstream(run),
             RunState::Active => {
                 trace.reads += usize::from(run.steps);
                 let waits = state.task_steps(run).filter(|step| step.live > 0 && waits_for_runs(state, step));
@@ -531,62 +567,25 @@ impl<'a> Trace<'a> {
                 trace.is_partial = true;
                 Vec::new()
             }
-            RunState::Waiting(RunWait::Queued) => {
-                if trace.path.len() > 1
-                    && matches!(state.admission(run), Admission::Wait(Hold::Concurrency(_)))
-                {
-                    let running = Vec::from_iter(state.index().running_runs_of(run.job).take(DEPTH_MAX + 1));
-                    trace.close_cycle(&running);
-                }
-                Vec::new()
-            }
             RunState::Waiting(_) | RunState::Cancelling { .. } | RunState::Ended { .. } => Vec::new(),
         });
         self.path.pop();
 
-        // Whether a queued run closes a cycle depends on the path that has led to it.
-        if !gaps.is_empty() || !matches!(run.state, RunState::Active | RunState::Waiting(RunWait::Queued)) {
-            self.of_runs.insert(handle, gaps.clone());
+        self.of_runs.insert(handle, gaps.clone());
+        gaps
+    }
+
+    /// Returns the gaps in what a waiting run needs by `after` and `inputs`.
+    pub(super) fn gaps_of_upstream(&mut self, run: &Run) -> Vec<Gap> {
+        self.reads += run.interval.as_ref().map_or(0, |interval| interval.count());
+        let mut gaps = self.gaps_of_needs(&runs::unmet_needs(self.state, run));
+        if let Some(target) = &run.target {
+            gaps.extend(self.gaps_of_data(target.window, target.revision));
         }
         gaps
     }
 
-    /// Records a deadlock if the last run of the path waits for any one of `awaited`, and all of them wait for it.
-    fn close_cycle(&mut self, awaited: &[RunHandle]) {
-        self.reads += awaited.len();
-        let Some(start) = self.path.iter().position(|run| awaited.contains(run)) else { return };
-        let cycle = self.path[start..].to_vec();
-        if !awaited.iter().all(|run| cycle.contains(run)) || self.is_cut_short() {
-            return;
-        }
-
-        if !cycle.iter().any(|run| self.may_break_cycle(*run)) {
-            self.deadlocks.insert(cycle);
-        }
-    }
-
-    /// Returns true if a run's wait has a timeout, or another of its tasks may yet provide what a downstream job needs.
-    fn may_break_cycle(&mut self, handle: RunHandle) -> bool {
-        let state = self.state;
-        let run = state.run(handle);
-        if run.state != RunState::Active {
-            return false;
-        }
-
-        self.reads += usize::from(run.steps);
-        let under_way =
-            Vec::from_iter(state.task_steps(run).filter(|step| step.live + step.backoff + step.ready() > 0));
-        let can_time_out =
-            |step: &&Step| waits_for_runs(state, step) && state.task_spec(step).runtime.timeout.is_some();
-        if under_way.iter().any(can_time_out) {
-            return true;
-        }
-
-        let mut followers = state.downstream_of(run.job).inspect(|_| self.reads += 1);
-        under_way.len() > 1 && followers.any(|job| !runs::required_tasks(state, run.job, job).is_empty())
-    }
-
-    fn gaps_of_task(&mut self, task: TaskHandle) -> Vec<Gap> {
+    pub(super) fn gaps_of_task(&mut self, task: TaskHandle) -> Vec<Gap> {
         let state = self.state;
         match state.live_control_attempt(task).map(|attempt| &attempt.subject) {
             Some(ControlSubject::Child { run, .. }) => {
@@ -615,7 +614,7 @@ impl<'a> Trace<'a> {
             return self.gaps_of_run(run);
         }
         if need.values.is_none() && self.is_backfilled(job, time) {
-            return Vec::new();
+            return self.end_at(Awaited::Backfill(job));
         }
 
         let itself = vec![Gap { need: need.clone(), window: None }];
@@ -754,12 +753,19 @@ impl<'a> Trace<'a> {
         let state = self.state;
         let dataset = state.dataset(window.dataset);
         let dates = state.grid(window.dataset).range(window.number + 1);
-        if dates.start > self.now || lineage::is_about_to_be_built(state, window) {
+        if dates.start > self.now {
             return Vec::new();
         }
 
         // What holds up another tenant's job is that tenant's business, and is reported there.
         let is_own = dataset.tenant == state.job(self.job).tenant;
+        if lineage::is_about_to_be_built(state, window) {
+            let is_queued = is_own && state.tables().queued_windows().get(&window).is_some();
+            return dataset
+                .job
+                .filter(|_| is_queued)
+                .map_or_else(Vec::new, |job| self.end_at(Awaited::Slot(job)));
+        }
         if let Some(run) = lineage::runs_for(state, window).next() {
             return if is_own { self.gaps_of_run(run) } else { Vec::new() };
         }
@@ -795,8 +801,10 @@ impl<'a> Trace<'a> {
             newest.is_some_and(|(newest, _)| newest > window) || self.now > dates.end + UNSCHEDULED_GRACE
         };
 
-        let is_backfilled = self.backfilled_dates(producer).range(dates).next().is_some();
-        if will_not_come && !is_backfilled { gap(producer, time, status) } else { Vec::new() }
+        if self.backfilled_dates(producer).range(dates).next().is_some() {
+            return if is_own { self.end_at(Awaited::Backfill(producer)) } else { Vec::new() };
+        }
+        if will_not_come { gap(producer, time, status) } else { Vec::new() }
     }
 
     /// Returns true if the job's tenant has a cascade under way, which may yet create a run.

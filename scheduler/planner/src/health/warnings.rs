@@ -12,6 +12,7 @@ use berth_types::model::StalledDate;
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
+use super::diagnosis::Diagnosis;
 use super::trace::{Gap, Trace};
 use super::{RECENT_EDIT, SEARCHED_MAX, findings, full_name, is_watched, required_upstream};
 use crate::due::period;
@@ -52,7 +53,7 @@ pub fn warnings(
 
         let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
         warnings.extend(dropped_dates(&mut trace));
-        if position <= EXAMINED_MAX && is_watched(state, job) {
+        if position <= EXAMINED_MAX && is_watched(state, job) && !state.job(job).draft {
             warnings.extend(stranded_dates(&mut trace, format_date));
             warnings.extend(cycle_of_waits(&mut trace, format_date));
             warnings.extend(changes_of_order(&mut trace));
@@ -116,15 +117,13 @@ fn stranded_dates(trace: &mut Trace<'_>, format_date: DateFormatter) -> Vec<Stri
     }
 
     let recorded = state.job(job).stalls();
-    let mut findings = findings::findings_of(trace, blocked);
+    let mut findings = findings::diagnoses_of(trace, blocked);
     findings.retain(|new| {
-        !recorded.iter().any(|old| notifications::is_same_cause(state, &old.cause, &new.cause, &mut 0))
+        !recorded.iter().any(|old| notifications::is_same_cause(state, &old.cause, &new.root, &mut 0))
     });
 
     let name = full_name(state, job);
-    let describe = |new: &findings::Finding| {
-        format!("{name} will wait: {}; {}", new.describe(state, job), new.remedy(state))
-    };
+    let describe = |new: &Diagnosis| format!("{name} will wait: {}", new.describe(state));
     findings.iter().take(EXAMINED_MAX).map(describe).collect()
 }
 

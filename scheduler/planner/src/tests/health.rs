@@ -380,7 +380,7 @@ fn idle_upstream_job_blocks_all_jobs_after_it() {
 }
 
 #[test]
-fn draft_has_no_health_but_stalls_the_applied_jobs_after_it() {
+fn draft_needs_no_triggers_but_stalls_the_applied_jobs_after_it() {
     let mut jobs = Jobs::new([]);
     jobs.cluster.run(scheduled("a", 1, Overlap::Skip));
     jobs.cluster.run(dependent("tried", &["a"], JoinPolicy::SameRun));

@@ -4,13 +4,14 @@
 //! handler calls `select`, which lists the job's dates in the requested range and filters them by mode. If a
 //! daily job succeeded on May 1, failed on May 2 and did not run on May 3, mode `missing` selects May 3,
 //! `failed` selects May 2 and 3, and `all` selects all three. Omissions that could surprise the user are
-//! explained in a note.
+//! explained in the reply.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use berth_calendar::ScheduleCache;
 use berth_planner::due::timetable::{Error, Timetable};
+use berth_planner::health;
 use berth_proto::v1::{BackfillMode, BackfillRequest, ErrorCode};
 use berth_state::State;
 use berth_state::apply::backfill::LOGICAL_DATES_MAX;
@@ -49,9 +50,8 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Points out the dates in the range that will still have no successful run after the backfill. The CLI
-    /// recognizes this note by its first words, to keep it while it waits for the batch.
-    pub(super) fn note(&self) -> Option<String> {
+    /// Points out the dates in the range that will still have no successful run after the backfill.
+    pub(super) fn exclusions(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for (count, reason) in [
             (self.failed, "whose run failed; use mode `failed` to retry"),
@@ -64,7 +64,7 @@ impl Selection {
 
         if let Some(command) = self.reruns.first() {
             lines.push(format!(
-                "not included: {} whose run failed with other parameters than the defaults; start with `{command}`",
+                "not included: {} whose run failed with other parameters than the defaults; start with {command}",
                 pluralize(self.reruns.len() as u64, "date")
             ));
         }
@@ -75,7 +75,7 @@ impl Selection {
                 edit.rfc3339()
             ));
         }
-        (!lines.is_empty()).then(|| lines.join("\n"))
+        lines
     }
 }
 
@@ -110,9 +110,9 @@ pub(super) fn select(
         // A backfill uses the job's default parameters. If this date failed with other values, a success with
         // the defaults would hide that failure, so give the user the command that repeats it instead.
         if mode != BackfillMode::All
-            && let Some(command) = state.command_for_failed_values(job, date)
+            && let Some(remedy) = health::remedy_for_failed_values(state, job, date)
         {
-            selection.reruns.push(command);
+            selection.reruns.push(remedy.describe(state));
             continue;
         }
 
@@ -224,12 +224,6 @@ mod tests {
     use berth_types::time::Millis;
 
     use super::*;
-
-    #[test]
-    fn note_starts_with_the_words_that_the_cli_recognizes() {
-        let note = Selection { failed: 2, ..Selection::default() }.note().unwrap();
-        assert!(note.starts_with("not included: 2 dates"), "{note}");
-    }
 
     #[test]
     fn size_error_states_both_limits() {

@@ -7,12 +7,11 @@
 //!
 //! A *draft* is a job that has been run but never applied, so its schedule is not active yet.
 
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use berth_calendar::{ScheduleCache, format_date};
 use berth_planner::due::timetable::{Error, RunDate, Timetable};
-use berth_planner::{due, health};
+use berth_planner::health;
 use berth_proto::v1::{DismissDatesRequest, ErrorCode};
 use berth_state::State;
 use berth_state::forecast::simulate;
@@ -92,10 +91,7 @@ pub(super) fn resolve(
     }
 
     if !submit.no_downstream {
-        let mut calendar = ScheduleCache::default();
-        let mut matching =
-            |job, upstream, date| due::matching_dates(&state, &mut calendar, job, upstream, date);
-        notes.extend(state.describe_downstream_failures(&mut matching, job, time));
+        notes.extend(health::notes_for_rerun(&state, &mut ScheduleCache::default(), job, time));
     }
     Ok(notes)
 }
@@ -200,42 +196,18 @@ fn note_for_moved_time(state: &State, job: JobHandle) -> Option<String> {
 
 /// Returns a note for each downstream job that is blocked by a failed run of `job`. A user may expect a new
 /// run to unblock it, but a run without a date does not replace the failed one.
-pub(super) fn notes_for_ad_hoc_run(state: &State, job: JobHandle) -> Vec<String> {
+pub(super) fn notes_for_ad_hoc_run(state: &State, job: JobHandle, now: Timestamp) -> Vec<String> {
     if state.tables().jobs().get(job).is_none() {
         return Vec::new();
     }
 
-    let mut calendar = ScheduleCache::default();
-    let failures = state.downstream_of(job).filter_map(|downstream| {
-        state.describe_upstream_failure(
-            &mut |job, upstream, date| due::matching_dates(state, &mut calendar, job, upstream, date),
-            downstream,
-            job,
-        )
-    });
-    failures.map(|failure| format!("this run does not replace an earlier one: {failure}")).collect()
+    health::notes_for_ad_hoc_run(state, &mut ScheduleCache::default(), job, now)
 }
 
-/// Names the failed or missing runs of upstream jobs that keep a job from running.
+/// Describes the failed or missing runs of upstream jobs that hold up a job, unless its health does.
 pub(super) fn upstream_failures(state: &State, job: JobHandle) -> Vec<String> {
-    let record = state.job(job);
-    let names = state.spec(record.spec).after.iter().flat_map(|after| &after.jobs);
-
-    let mut calendar = ScheduleCache::default();
-    let mut lines = BTreeSet::new();
-    for upstream in names.filter_map(|name| state.job_named(record.tenant, name)) {
-        lines.extend(state.describe_upstream_failure(
-            &mut |job, upstream, date| due::matching_dates(state, &mut calendar, job, upstream, date),
-            job,
-            upstream,
-        ));
-        lines.extend(state.describe_open_join(
-            &mut |job, upstream, date| due::matching_dates(state, &mut calendar, job, upstream, date),
-            job,
-            upstream,
-        ));
-    }
-    Vec::from_iter(lines)
+    let found = health::unreported(state, &mut ScheduleCache::default(), job, state.time());
+    found.iter().map(|diagnosis| diagnosis.describe(state)).collect()
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use berth_planner::health;
 use berth_proto::convert::ProtoEnum;
 use berth_proto::{time, v1};
 use berth_state::State;
@@ -55,7 +56,7 @@ pub(in crate::api) fn batch(state: &State, scope: &Scope, id: u64, batch: &Batch
     let summary = batch_summary(state, id, batch);
     match &batch.work {
         BatchWork::Backfill(backfill) => v1::BatchView {
-            note: state.backfill_note(id).unwrap_or_default(),
+            note: health::backfill_note(state, id).unwrap_or_default(),
             dates: backfill.dates.iter().copied().map(backfill_date).collect(),
             ..summary
         },
@@ -151,7 +152,7 @@ fn with_jobs(
 
         let left_stale = to_u32(tally.count(RebuildState::LeftStale));
         let is_open = view.ended_at.is_none();
-        let note = tally.note(state, batch_id, |window| pending.contains(&window));
+        let note = health::repair_note(state, &tally, batch_id, |window| pending.contains(&window));
         if is_open {
             estimated_ms = estimated_ms.saturating_add(tally.estimated_duration(state, view.max_parallel).0);
         }

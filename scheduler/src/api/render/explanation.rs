@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_planner::{explain, placement, scaling};
+use berth_planner::{explain, health, placement, scaling};
 use berth_proto::convert::reason::wait_to_proto;
 use berth_proto::{time, v1};
 use berth_state::State;
@@ -128,6 +128,7 @@ fn waiting(
         task,
         kind: wait_to_proto(&reason).kind,
         text: reason.to_string(),
+        in_job_health: health::is_in_health(state, step, &reason),
         ..Default::default()
     };
 

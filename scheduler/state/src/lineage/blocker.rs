@@ -90,7 +90,7 @@ impl State {
 }
 
 /// Like [`State::blocker_of_new_run`], but ignores the input windows that match `is_excluded`.
-pub(super) fn blocker_excluding(
+pub fn blocker_excluding(
     state: &State,
     window: Window,
     is_excluded: impl Fn(Window) -> bool,

@@ -115,7 +115,7 @@ pub(super) fn count_readers(state: &State, window: Window, revisions: &[Revision
 /// again.
 ///
 /// `has_changed` is called with the input and the start time of the window's last run.
-pub(super) fn lost_input(
+pub fn lost_input(
     state: &State,
     window: Window,
     has_changed: impl Fn(Window, Timestamp) -> bool,

@@ -15,7 +15,7 @@
 //! - A batch is a backfill or a repair, each of which requests runs for many past dates.
 
 pub(super) mod admit;
-pub(super) mod explain;
+pub(super) mod needs;
 pub(super) mod past;
 
 use berth_types::id::{JobHandle, RunHandle, RunId};
@@ -165,7 +165,7 @@ fn joins_on_date(state: &State, run: &Run) -> bool {
 }
 
 /// Returns the upstream jobs that must succeed before the run starts.
-fn required_upstream<'a>(state: &'a State, run: &Run) -> Option<&'a UpstreamJobs> {
+pub fn required_upstream<'a>(state: &'a State, run: &Run) -> Option<&'a UpstreamJobs> {
     let after = state.spec(run.spec).after.as_ref();
     after.filter(|after| after.on == UpstreamResult::Succeeded && !run.forced)
 }
@@ -198,7 +198,7 @@ pub(super) fn current_interval<'a>(state: &State, run: &'a Run) -> Option<&'a In
 }
 
 /// Returns the logical dates for which the upstream job at `position` must have succeeded.
-fn required_dates<'a>(
+pub fn required_dates<'a>(
     state: &'a State,
     run: &'a Run,
     after: &UpstreamJobs,
@@ -238,7 +238,7 @@ fn upstream_hold(state: &State, run: &Run) -> Option<Hold> {
 }
 
 /// Returns the required dates that the upstream job at `position` has yet to provide, with their status.
-fn unmet_dates<'a>(
+pub fn unmet_dates<'a>(
     state: &'a State,
     run: &'a Run,
     after: &'a UpstreamJobs,
@@ -424,12 +424,12 @@ fn concurrency_hold(state: &State, run: &Run) -> Option<Hold> {
 }
 
 /// Returns a semaphore that the run cannot acquire. Even a forced run must, because other jobs rely on it.
-fn run_shortage<'a>(state: &'a State, run: &Run) -> Option<Shortage<'a>> {
+pub fn run_shortage<'a>(state: &'a State, run: &Run) -> Option<Shortage<'a>> {
     shortages(state, state.job(run.job).tenant, &state.spec(run.spec).semaphores, 1).next()
 }
 
 /// Returns the first run in the queue that `run` is in. It may need other semaphores than the runs behind it.
-pub(super) fn queue_head<'a>(state: &'a State, run: &Run) -> Option<&'a Run> {
+pub fn queue_head<'a>(state: &'a State, run: &Run) -> Option<&'a Run> {
     let head = state.index.queued_runs_of(run.job, run.cause.root().is_batch()).next()?;
     (run.state == RunState::Waiting(RunWait::Queued)).then(|| state.run(head))
 }

@@ -1,4 +1,4 @@
-//! Queries over control tasks: their attempts, and what they wait for.
+//! Queries over control tasks: their attempts, and what keeps them from starting.
 //!
 //! A control task is one that the servers carry out without a node: an approval, a delay, a wait for another
 //! job's run, or a `job` task, which starts a child run.
@@ -9,8 +9,7 @@ pub(super) mod child;
 pub(super) mod lifecycle;
 
 use berth_types::id::{TaskHandle, TenantHandle};
-use berth_types::job_spec::Count;
-use berth_types::model::{ControlAttempt, ControlSubject, Run, RunState, Step};
+use berth_types::model::{ControlAttempt, Run, Step};
 use berth_types::reason::WaitReason;
 
 use super::charges::check_finished_runs;
@@ -30,50 +29,6 @@ impl State {
     /// Explains why a control task that is ready has not started. Returns `None` if it is about to.
     pub fn control_start_wait_reason(&self, step: &Step) -> Option<WaitReason> {
         child_hold(self, self.tenant_of_step(step), step).map(|what| WaitReason::Quota { what })
-    }
-
-    /// Explains what a live control task waits for. Returns `None` for any other task.
-    pub fn control_wait_reason(&self, handle: TaskHandle) -> Option<WaitReason> {
-        let attempt = self.live_control_attempt(handle)?;
-        match &attempt.subject {
-            ControlSubject::None => attempt.expires.map(|until| WaitReason::Delay { until }),
-            ControlSubject::Approval { .. } => {
-                let task = self.task(handle);
-                let step = self.step(task.step);
-                let run = self.run(step.run).id;
-                let spec = self.task_spec(step);
-
-                let index = if spec.count == Count::Single {
-                    String::new()
-                } else {
-                    format!(" --index {}", task.index)
-                };
-                let role = spec.approval()?.role;
-                let name = &spec.name;
-
-                Some(WaitReason::Approval {
-                    what: format!(
-                        "a user with the {role} role must approve or reject it: `berth run approve {run} {name}{index}`"
-                    ),
-                })
-            }
-            ControlSubject::Date { job, date, .. } => {
-                Some(WaitReason::Window { what: awaited::describe(self, handle, *job, *date) })
-            }
-            ControlSubject::Child { run, .. } => {
-                let child = self.run(self.run_with_id(*run)?);
-                let is_waiting = matches!(child.state, RunState::Waiting(_));
-                let hold = if is_waiting { self.run_wait_reason(child) } else { None };
-                let status = match hold {
-                    Some(hold) => format!("has not started: {hold}"),
-                    None => "must finish".to_owned(),
-                };
-
-                Some(WaitReason::ChildRun {
-                    what: format!("run {run} of job {} {status}", self.job(child.job).name),
-                })
-            }
-        }
     }
 }
 

@@ -254,11 +254,7 @@ impl Index {
     }
 
     /// Returns one of a job's two queues, oldest logical date first: the runs that batches caused, or the others.
-    pub(crate) fn queued_runs_of(
-        &self,
-        job: JobHandle,
-        is_batch: bool,
-    ) -> impl Iterator<Item = RunHandle> + '_ {
+    pub fn queued_runs_of(&self, job: JobHandle, is_batch: bool) -> impl Iterator<Item = RunHandle> + '_ {
         let all = (job, is_batch, Timestamp(0), RunHandle(0))
             ..=(job, is_batch, Timestamp::MAX, RunHandle(u64::MAX));
         self.queued_runs().range(all).map(|(.., run)| *run)

@@ -20,9 +20,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
-use berth_types::job_spec::{
-    Control, EVENTS_PARAM, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult, Values,
-};
+use berth_types::job_spec::{Control, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult};
 use berth_types::model::{
     Job, OpenDate, Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState, StalledDate,
     StepState, Window,
@@ -30,8 +28,6 @@ use berth_types::model::{
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
-use self::join::{inherited_from, values_of};
-use super::admission::provides;
 use crate::{State, hooks, store};
 
 /// Maximum number of jobs to visit when following dependencies between jobs.
@@ -40,8 +36,6 @@ const VISITED_JOBS_MAX: usize = 1_000;
 const CHAIN_MAX: usize = 32;
 /// Number of a date's outcomes with other values that are searched for one that a user has requested.
 const VARIANTS_MAX: usize = 8;
-/// Number of an upstream job's latest dates that are searched for a failure.
-const RECENT_DATES_MAX: usize = 100;
 /// Two times of one calendar day are closer than this, whatever their time zones.
 pub const DAY_MARGIN: Millis = Millis::from_secs(52 * 3600);
 
@@ -64,97 +58,9 @@ pub enum Timezone {
     Inherited(Option<Arc<String>>),
 }
 
-/// Returns the date of a job that a time of an upstream job belongs to, and one time for each of its upstream jobs.
-pub type MatchingDates<'a> = dyn FnMut(JobHandle, JobHandle, Timestamp) -> (Timestamp, Vec<Timestamp>) + 'a;
-
 impl State {
     pub fn date_status(&self, job: JobHandle, date: Timestamp) -> DateStatus {
         status_of(self, self.tables.outcomes().get(&(job, date)))
-    }
-
-    /// Names the latest date for which `job` has not run because `upstream` has failed, and the command that releases it.
-    pub fn describe_upstream_failure(
-        &self,
-        matching_dates: &mut MatchingDates<'_>,
-        job: JobHandle,
-        upstream: JobHandle,
-    ) -> Option<String> {
-        let after = self.spec(self.job(job).spec).after.as_ref()?;
-        if after.on != UpstreamResult::Succeeded {
-            return None;
-        }
-
-        let history = self.tables.outcomes().range((upstream, Timestamp(0))..=(upstream, Timestamp::MAX));
-        let (date, run, outcome) =
-            history.rev().take(RECENT_DATES_MAX).find_map(|(&(_, date), outcome)| {
-                let DateStatus::Failed(run) = status_of(self, Some(outcome)) else { return None };
-                let values = inherited_from(self, job, values_of(self, upstream, outcome));
-                let key = ParamsKey::of(self.spec(self.job(job).spec), Some(&values));
-
-                let (own_date, _) = matching_dates(job, upstream, date);
-
-                // A skip is recorded only for a date as a whole, so a run with other values hides it.
-                let lacks_run = after.joins_by_date()
-                    && key != ParamsKey::DEFAULTS
-                    && outcome_for(self, job, own_date, key).is_none();
-                let holds = lacks_run
-                    || (is_date_held(self, job, after, own_date) && !provides(self, upstream, date, after));
-                (holds && !outcome.ad_hoc).then_some((date, run, outcome))
-            })?;
-
-        let name = &self.job(job).name;
-        let failed = &self.job(upstream).name;
-        let remedy = if self.run_with_id(run).is_some() {
-            format!("berth run retry {run}")
-        } else {
-            run_command(failed, date, values_of(self, upstream, outcome))
-        };
-        let date = date.rfc3339();
-        Some(format!("job {name} needs the run of {failed} for {date}, which has failed; run `{remedy}`"))
-    }
-
-    /// Names the failed runs of downstream jobs that a new success of `job` for `date` does not repeat.
-    pub fn describe_downstream_failures(
-        &self,
-        matching_dates: &mut MatchingDates<'_>,
-        job: JobHandle,
-        date: Timestamp,
-    ) -> Vec<String> {
-        let describe = |downstream: JobHandle| {
-            let record = self.job(downstream);
-            let own_date = match self.spec(record.spec).after.as_ref()?.join {
-                JoinPolicy::Window => run_of_interval(self, downstream, date)?.0,
-                JoinPolicy::SameRun | JoinPolicy::Latest => matching_dates(downstream, job, date).0,
-            };
-            let DateStatus::Failed(run) = self.date_status(downstream, own_date) else { return None };
-
-            let name = format!("{}/{}", self.tenant(record.tenant).name, record.name);
-            let remedy = match self.run_with_id(run) {
-                Some(_) => format!("berth run retry {run}"),
-                None => run_command(&name, own_date, None),
-            };
-            let own_date = own_date.rfc3339();
-            Some(format!(
-                "{name} has failed for {own_date}, and does not run again by itself; afterwards, run `{remedy}`"
-            ))
-        };
-
-        let needs_success = |downstream: &JobHandle| {
-            let after = self.spec(self.job(*downstream).spec).after.as_ref();
-            after.is_some_and(|after| after.on == UpstreamResult::Succeeded)
-        };
-        self.triggered_by(job).filter(needs_success).filter_map(describe).collect()
-    }
-
-    /// If a date has failed with other values than the defaults, returns the command that repeats that run.
-    pub fn command_for_failed_values(&self, job: JobHandle, date: Timestamp) -> Option<String> {
-        let outcome = self.tables.outcomes().get(&(job, date))?;
-        let has_failed = matches!(status_of(self, Some(outcome)), DateStatus::Failed(_));
-        if !has_failed || outcome.params_key == ParamsKey::DEFAULTS {
-            return None;
-        }
-
-        Some(run_command(&self.job(job).name, date, values_of(self, job, outcome)))
     }
 
     /// Returns true if a backfill has nothing to do for a date.
@@ -204,28 +110,8 @@ impl State {
     }
 }
 
-/// Returns true if the run of `job` that needs an upstream job's `date` is waiting or was skipped.
-fn is_date_held(state: &State, job: JobHandle, after: &UpstreamJobs, date: Timestamp) -> bool {
-    match after.join {
-        JoinPolicy::SameRun => {
-            let Some(own) = state.tables.outcomes().get(&(job, date)) else { return false };
-            match own.kind {
-                OutcomeKind::Skipped(_) => true,
-                OutcomeKind::Run(_) => state.index.waiting_runs_of(job, date..=date).next().is_some(),
-            }
-        }
-        JoinPolicy::Window => {
-            let Some(next) = state.index.waiting_runs_of(job, date..=Timestamp::MAX).next() else {
-                return false;
-            };
-            state.run(next).interval.as_ref().is_some_and(|interval| interval.from < date)
-        }
-        JoinPolicy::Latest => false,
-    }
-}
-
 /// Returns the logical date and ID of the run of `job` whose interval contains an upstream job's logical date.
-pub(crate) fn run_of_interval(state: &State, job: JobHandle, date: Timestamp) -> Option<(Timestamp, RunId)> {
+pub fn run_of_interval(state: &State, job: JobHandle, date: Timestamp) -> Option<(Timestamp, RunId)> {
     let ((_, own_date), outcome) =
         state.tables.outcomes().range((job, date)..=(job, Timestamp::MAX)).next()?;
     let OutcomeKind::Run(id) = outcome.kind else { return None };
@@ -306,15 +192,6 @@ pub fn has_timetable(state: &State, job: JobHandle) -> bool {
         spec.schedule.is_some()
             || spec.after.as_ref().is_some_and(|after| after.on == UpstreamResult::Succeeded)
     })
-}
-
-/// Returns the shell command that runs a job for a date with these values.
-pub(crate) fn run_command(job: &str, date: Timestamp, values: Option<&Values>) -> String {
-    let mut words = vec![format!("berth job run {job} --as-of {}", date.rfc3339())];
-    for (name, value) in values.into_iter().flatten().filter(|(name, _)| name.as_str() != EVENTS_PARAM) {
-        words.push(format!("-p {name}='{}'", value.replace('\'', r"'\''")));
-    }
-    words.join(" ")
 }
 
 pub fn status_of(state: &State, outcome: Option<&Outcome>) -> DateStatus {

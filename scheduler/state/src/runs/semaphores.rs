@@ -204,43 +204,50 @@ impl State {
 
     /// Explains why the next task or gang of a queued step cannot get its permits. Returns `None` if it can.
     pub fn permit_wait_reason(&self, step: &Step) -> Option<WaitReason> {
-        let own = &self.task_spec(step).placement.semaphores;
-        if own.is_empty() {
+        if self.task_spec(step).placement.semaphores.is_empty() {
             return None;
         }
 
         let tenant = self.tenant_of_step(step);
-        let shortages = |step| {
-            shortages(self, tenant, &self.task_spec(step).placement.semaphores, self.placed_together(step))
-        };
-        if let Some(shortage) = shortages(step).next() {
+        if let Some(shortage) = self.shortages_of(step).next() {
             return Some(describe_shortage(self, tenant, shortage));
         }
 
-        // Enough permits are free, but a step that is ahead in the queue may be waiting to collect more of them.
-        let key = self.queue_key(self.run(step.run).step(step.position))?;
+        let (other, Shortage { name, needed }) = self.keeper_of_permits(step)?;
+        let task = &self.task_spec(other).name;
+        let run = self.run(other.run).id;
+        let holders = list_holders(self, tenant, name);
+        let what = format!(
+            "the free permits of `{name}` are kept for task {task} of run {run}, which needs {needed}; \
+             the others are held by {holders}"
+        );
+        Some(WaitReason::Semaphore { what })
+    }
+
+    /// Returns the semaphores that have too few free permits for the next task or gang of a step.
+    pub fn shortages_of<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = Shortage<'a>> {
+        let permits = &self.task_spec(step).placement.semaphores;
+        shortages(self, self.tenant_of_step(step), permits, self.placed_together(step))
+    }
+
+    /// Returns a step ahead in the queue that waits to collect more permits of a semaphore that `step` needs too.
+    pub fn keeper_of_permits(&self, step: &Step) -> Option<(&Step, Shortage<'_>)> {
+        let own = &self.task_spec(step).placement.semaphores;
+        let tenant = self.tenant_of_step(step);
         let keeps_permits = |short: &Shortage<'_>| {
             own.contains_key(short.name) && short.needed <= self.total_permits(tenant, short.name)
         };
-        for ahead in self.queue_of(tenant).take_while(|other| **other < key).take(EXAMINED_STEPS_MAX) {
-            let other = self.step(ahead.step);
-            let Some(Shortage { name, needed }) = shortages(other).find(keeps_permits) else { continue };
 
-            let task = &self.task_spec(other).name;
-            let run = self.run(other.run).id;
-            let holders = list_holders(self, tenant, name);
-            let what = format!(
-                "the free permits of `{name}` are kept for task {task} of run {run}, which needs {needed}; \
-                 the others are held by {holders}"
-            );
-            return Some(WaitReason::Semaphore { what });
-        }
-        None
+        let key = self.queue_key(self.run(step.run).step(step.position))?;
+        let ahead = self.queue_of(tenant).take_while(|other| **other < key).take(EXAMINED_STEPS_MAX);
+        ahead
+            .map(|other| self.step(other.step))
+            .find_map(|other| Some((other, self.shortages_of(other).find(keeps_permits)?)))
     }
 }
 
 /// Returns the semaphores that keep `holders` new holders from each acquiring `permits` now.
-pub(super) fn shortages<'a>(
+pub fn shortages<'a>(
     state: &'a State,
     tenant: TenantHandle,
     permits: &'a Permits,
@@ -269,7 +276,8 @@ pub fn lasting_shortage(
         .map(|shortage| describe_shortage(state, tenant, shortage))
 }
 
-pub(super) fn describe_shortage(state: &State, tenant: TenantHandle, shortage: Shortage<'_>) -> WaitReason {
+/// Names the holders of a semaphore, or the command that makes it large enough.
+pub fn describe_shortage(state: &State, tenant: TenantHandle, shortage: Shortage<'_>) -> WaitReason {
     let Shortage { name, needed } = shortage;
     let remedy = format!("run `berth semaphore set {name} {needed}`");
     let what = match state.semaphore(tenant, name).map(|semaphore| u64::from(semaphore.permits)) {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use berth_planner::health;
 use berth_state::lineage::{Graph, RepairPlan, Tally, subject};
 use berth_types::command::{Command, RepairRequest, Submit, WindowSelector};
 use berth_types::fixtures;
@@ -82,9 +83,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         let plan = RepairPlan::new(state, &request, driver.now())?;
         let tallies = Tally::of(state, plan.rebuilds(state, request.scope));
         let all = BTreeSet::from_iter(plan.windows.keys());
-        ensure!(
-            tallies.iter().all(|tally| tally.note(state, None, |window| all.contains(&window)).is_none())
-        );
+        let note_of = |tally| health::repair_note(state, tally, None, |window| all.contains(&window));
+        ensure!(tallies.iter().all(|tally| note_of(tally).is_none()));
         Ok(tallies.iter().map(|tally| tally.windows.len()).sum())
     })
 }

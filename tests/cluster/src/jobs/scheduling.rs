@@ -204,13 +204,11 @@ fn backfill_of_a_report_waits_until_its_upstream_runs_succeed() {
         berth(cluster, &format!("job backfill part {day} --wait"), exit::RUN_FAILED, &[])?;
         berth(cluster, &format!("job backfill report {day}"), exit::OK, &[])?;
         let failed = [
-            "2026-03-01T06:00:00Z (failed)",
-            "T12:00:00Z (failed)",
-            "T18:00",
-            "2026-03-02T00:00:00Z (failed)",
+            "needs job part for 2026-03-01T06:00:00Z (and 3 later times), which has failed",
+            "--from 2026-03-01T06:00:00Z --until 2026-03-02T00:00:00Z --mode failed",
         ];
         wait_for_reason(cluster, "report", &failed).await?;
-        berth(cluster, "batch show 2", exit::OK, &["upstream job part has not succeeded"])?;
+        berth(cluster, "batch show 2", exit::OK, &["needs job part for"])?;
 
         // Under a new leader, the four runs are repeated and succeed. The report then sees all four lines.
         let leader = cluster.leader().await?;

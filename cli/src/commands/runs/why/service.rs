@@ -67,7 +67,7 @@ pub(super) async fn explain(
     };
 
     let text = || {
-        let placement = placement.iter().map(|why| format!("\n{}", view::why::why(why)));
+        let placement = placement.iter().map(|why| format!("\n{}", view::why::why(why, false)));
         lines.iter().map(|line| escape(line) + "\n").chain(placement).collect()
     };
     let json = || {

@@ -2,6 +2,11 @@
 //!
 //! All times are in UTC. `Site::until` lets time pass, and every task succeeds at once unless its job is `failing`.
 
+mod deadlocks;
+mod drafts;
+mod reasons;
+mod remedies;
+
 use std::collections::BTreeSet;
 
 use berth_calendar::{ScheduleCache, format_date};
@@ -20,7 +25,7 @@ use berth_types::time::{Millis, Timestamp};
 use super::{NOTHING, check_jobs};
 use crate::due;
 use crate::due::timetable::{LimitedCalendar, Timetable};
-use crate::health::{check, job_health, warnings};
+use crate::health::{check, job_health, notes_for_rerun, warnings};
 use crate::tests::parse_job;
 
 const WORK: &str = "tasks: [{ name: t, fake: {} }]";
@@ -104,7 +109,12 @@ impl Site {
                 self.cluster.execute(Command::SetIntervals(intervals));
             } else if !starts.is_empty() {
                 self.cluster.execute(Command::StartControlTasks(starts));
-            } else if let Some(key) = state.index().queue().iter().next() {
+            } else if let Some(key) = state
+                .index()
+                .queue()
+                .iter()
+                .find(|key| state.permit_wait_reason(state.step(key.step)).is_none())
+            {
                 let step = state.step(key.step);
                 let name = state.job(state.run(step.run).job).name.clone();
                 let attempt = self.cluster.place(step.task(0), self.node).unwrap();
@@ -1426,13 +1436,7 @@ fn failed_run_stays_failed_when_its_input_is_replaced() {
     let run = state.run(state.run_with_id(id).unwrap());
     assert!(matches!(run.state, RunState::Ended { .. }) && !run.is_stale());
 
-    let notes = state.describe_downstream_failures(
-        &mut |job, upstream, date| {
-            due::matching_dates(state, &mut ScheduleCache::default(), job, upstream, date)
-        },
-        site.job("load"),
-        run.logical_date,
-    );
+    let notes = notes_for_rerun(state, &mut ScheduleCache::default(), site.job("load"), run.logical_date);
     assert_contains(&notes.concat(), &format!("berth run retry {id}"));
 
     // The retry keeps nothing that was made from the former input.

@@ -17,12 +17,12 @@ use berth_types::model::{Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCau
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
-use super::explain::Need;
+use super::needs::Need;
 use super::{Hold, current_interval, joins_on_date};
 use crate::State;
 use crate::runs::outcomes::join::values_of;
 use crate::runs::outcomes::{
-    DateStatus, date_sources, is_ad_hoc, is_variant, outcome_for, params_key, run_command, status_of,
+    DateStatus, date_sources, is_ad_hoc, is_variant, outcome_for, params_key, status_of,
 };
 use crate::runs::run::params::value_reads;
 
@@ -127,7 +127,7 @@ fn has_pending_upstream_run(state: &State, run: &Run, date: Timestamp) -> bool {
 /// Returns the earlier date that a run has to wait for, or `None` if there is none.
 ///
 /// The run's own date is returned as a sentinel if its predecessor may have been evicted from the history and
-/// cannot be named. `describe_past` recognizes that case.
+/// cannot be named.
 fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timestamp> {
     let Run { job, logical_date, .. } = *run;
     let evicted = state.job(job).evicted_until.filter(|evicted| *evicted < logical_date);
@@ -213,38 +213,4 @@ pub fn unmet_past(state: &State, job: JobHandle, run: Option<&Run>, date: Timest
         needs.push(need(date, None));
     }
     needs
-}
-
-pub(super) fn describe_past(state: &State, run: &Run, date: Timestamp) -> String {
-    let name = &state.job(run.job).name;
-    let run_for = |date: Timestamp| run_command(name, date, run.params.as_deref());
-    if date == run.logical_date {
-        return format!(
-            "`depends_on_past`: the previous run is no longer in the job's history; check it, then run `{} --force`",
-            run_for(date)
-        );
-    }
-
-    let outcome = outcome_in_sequence(state, run.job, sequence_of(state, run), date);
-    let remedy = match status_of(state, outcome) {
-        DateStatus::Unfinished(_) | DateStatus::Succeeded => None,
-        DateStatus::Missing
-            if state.tables.outcomes().get(&(run.job, date)).is_none()
-                && has_pending_upstream_run(state, run, date) =>
-        {
-            return format!("`depends_on_past`: the upstream runs for {} have not finished", date.rfc3339());
-        }
-        DateStatus::Failed(id) if state.run_with_id(id).is_some() => Some(format!("berth run retry {id}")),
-        DateStatus::Failed(_) | DateStatus::Missing => {
-            Some(run_command(name, date, outcome.and_then(|outcome| values_of(state, run.job, outcome))))
-        }
-    };
-
-    let status = remedy.map_or("has not finished".to_owned(), |remedy| {
-        format!(
-            "has not succeeded; run `{remedy}`, or continue without it with `{} --force`",
-            run_for(run.logical_date)
-        )
-    });
-    format!("`depends_on_past`: the run for {} {status}", date.rfc3339())
 }

@@ -1,4 +1,4 @@
-//! `wait_for_run`: which logical dates a task waits for, when it ends, and why it still waits (`docs/design/schedules.md`).
+//! `wait_for_run`: which logical dates a task waits for, and when it ends (`docs/design/schedules.md`).
 //!
 //! The task gives a day or a time, by default its own run's date, and that need not be on the other job's schedule. The
 //! leader therefore finds the times when it starts the task, and again after an edit of that schedule. For a job that
@@ -17,12 +17,12 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::lifecycle::{end_control_task, store_control_attempt};
 use super::run_of_task;
-use crate::runs::admission::explain::{Need, command_for};
+use crate::State;
 use crate::runs::admission::is_judged_as_whole;
+use crate::runs::admission::needs::Need;
+use crate::runs::outcomes::is_readable;
 use crate::runs::outcomes::join::input_of;
-use crate::runs::outcomes::{DateStatus, is_readable, run_command, window_of};
 use crate::store::Change;
-use crate::{State, hooks};
 
 /// Why a task cannot wait for a day.
 pub const TOO_MANY_TIMES: &str = "its scheduled times are too many or take too long to find; name a time instead of a day, or simplify `except`";
@@ -154,42 +154,4 @@ pub fn awaited_needs(state: &State, task: TaskHandle) -> Vec<Need> {
     let run = run_of_task(state, task);
     let unmet = awaited.times.iter().filter(|time| !is_met(state, run, job, **time, &mut 0));
     Need::collect(unmet.map(|time| Need::of(state, run, job, *time)))
-}
-
-/// Explains why a task still waits for a job. `date` is the time by which it is indexed.
-pub(super) fn describe(state: &State, task: TaskHandle, job: JobHandle, date: Timestamp) -> String {
-    let Some(record) = state.tables.jobs().get(job).filter(|job| !job.deleted) else {
-        return "the job that it waits for was deleted; cancel this run".to_owned();
-    };
-
-    let name = &record.name;
-    let mut needs = awaited_needs(state, task);
-    let Some(first) = needs.first().cloned() else {
-        return format!("job {name} for {} is about to be checked", date.rfc3339());
-    };
-
-    let blocker = window_of(state, job, first.time).and_then(|window| hooks::window_blocker(state, window));
-    let rerun = format!("`{}`", run_command(name, first.time, first.values.as_ref()));
-    let status = match first.status {
-        DateStatus::Succeeded => match blocker {
-            Some(blocker) => format!("has succeeded, but {}", blocker.describe(state)),
-            None => format!("is stale; run {rerun}"),
-        },
-        DateStatus::Failed(run) if state.run_with_id(run).is_none() => format!("has failed; run {rerun}"),
-        DateStatus::Unfinished(run) => format!("is in progress as run {run}"),
-        DateStatus::Failed(run) => format!("has failed; run `berth run retry {run}`"),
-        DateStatus::Missing if first.time > state.time() => "is not due yet".to_owned(),
-        DateStatus::Missing => format!("has no run; start one with {rerun}"),
-    };
-    let mut text = format!("job {name} for {} {status}", first.time.rfc3339());
-
-    needs.retain(|need| {
-        need.time <= state.time() && matches!(need.status, DateStatus::Missing | DateStatus::Failed(_))
-    });
-    if needs.len() > 1
-        && let Some(command) = command_for(name, &needs)
-    {
-        text += &format!("; {} of its times lack a success, so consider `{command}`", needs.len());
-    }
-    text
 }

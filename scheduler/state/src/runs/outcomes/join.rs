@@ -25,13 +25,9 @@ use berth_types::job_spec::{EVENTS_PARAM, JobSpec, UpstreamJobs, Values};
 use berth_types::model::{Outcome, OutcomeKind, OutcomeRef, ParamsKey, Run, RunCause};
 use berth_types::time::Timestamp;
 
-use super::MatchingDates;
-use super::{
-    RECENT_DATES_MAX, has_succeeded, is_dated_variant, is_done, outcome_for, params_key, run_command,
-    status_of,
-};
+use super::{has_succeeded, is_dated_variant, is_done, outcome_for, params_key, status_of};
 use crate::State;
-use crate::runs::admission::explain::Need;
+use crate::runs::admission::needs::Need;
 use crate::runs::admission::provides;
 use crate::runs::run::params::{inheritable, value_reads};
 
@@ -228,72 +224,6 @@ fn distinct_runs(joins: Vec<PartialJoin<'_>>, reads: &mut usize) -> Vec<Joined> 
     runs
 }
 
-impl State {
-    /// Names a recent date and values for which `upstream` has succeeded, while another upstream job of `job` has not run.
-    pub fn describe_open_join(
-        &self,
-        matching_dates: &mut MatchingDates<'_>,
-        job: JobHandle,
-        upstream: JobHandle,
-    ) -> Option<String> {
-        let record = self.job(job);
-        let spec: &JobSpec = self.spec(record.spec);
-        let after = spec.after.as_ref().filter(|after| after.joins_by_date())?;
-        let names = shared_params(self, spec, upstream);
-        let tasks = after.tasks_of(&self.job(upstream).name);
-
-        let mut reads = 0;
-        for (date, outcome) in recent_outcomes(self, upstream) {
-            let member = Arguments::of_outcome(self, upstream, outcome);
-            let key = member.key_of(&names);
-            let is_partial = outcome.variant && key != outcome.params_key;
-            if key == ParamsKey::DEFAULTS
-                || is_partial
-                || outcome.ad_hoc
-                || !has_succeeded(self, outcome, tasks)
-            {
-                continue;
-            }
-
-            let values = inherited_from(self, job, member.given);
-            let (own_date, dates) = matching_dates(job, upstream, date);
-            if outcome_for(self, job, own_date, ParamsKey::of(spec, Some(&values))).is_some() {
-                continue;
-            }
-
-            for (name, date) in after.jobs.iter().zip(dates) {
-                let partner = self.job_named(record.tenant, name)?;
-                let shared = shared_params(self, spec, partner);
-                let wanted = Wanted { names: &shared, given: Some(&values), members: &[member] };
-                if matching_outcomes(self, partner, date, &wanted, &mut reads).is_empty() {
-                    let lacking = inherited_from(self, partner, Some(&values));
-                    let command = run_command(name, date, Some(&lacking));
-                    return Some(format!(
-                        "job {} still needs a matching run of {name}; run `{command}`",
-                        record.name
-                    ));
-                }
-                if reads > JOIN_READS_MAX {
-                    return None;
-                }
-            }
-        }
-        None
-    }
-}
-
-/// Returns the latest outcomes of a job for any values, starting with those that stand for their dates.
-fn recent_outcomes(state: &State, job: JobHandle) -> Vec<(Timestamp, &Outcome)> {
-    let first = (job, Timestamp(0));
-    let last = (job, Timestamp::MAX);
-    let main = state.tables.outcomes().range(first..=last);
-    let others = state.tables.other_outcomes().range((first, ParamsKey::DEFAULTS)..=(last, ParamsKey::MAX));
-
-    let main = main.rev().take(RECENT_DATES_MAX).map(|(&(_, date), outcome)| (date, outcome));
-    let others = others.rev().take(RECENT_DATES_MAX).map(|(&((_, date), _), outcome)| (date, outcome));
-    main.chain(others).collect()
-}
-
 /// Returns the key under which `join: latest` collects a success: that of its values for the parameters that `job` and
 /// all of its upstream jobs declare.
 pub(crate) fn latest_join_key(state: &State, job: JobHandle, after: &UpstreamJobs, run: &Run) -> ParamsKey {
@@ -365,7 +295,7 @@ pub fn unmet_input(
 }
 
 /// Returns the values that `job` inherits from an upstream run that was given these.
-pub(crate) fn inherited_from(state: &State, job: JobHandle, given: Option<&Values>) -> Values {
+pub fn inherited_from(state: &State, job: JobHandle, given: Option<&Values>) -> Values {
     let mut values = Values::new();
     inherit(state, job, given, &mut values);
     values
@@ -380,7 +310,7 @@ pub(in crate::runs) fn inherit(state: &State, job: JobHandle, given: Option<&Val
 }
 
 /// Returns the values that the run of an outcome was given.
-pub(crate) fn values_of<'a>(state: &'a State, job: JobHandle, outcome: &'a Outcome) -> Option<&'a Values> {
+pub fn values_of<'a>(state: &'a State, job: JobHandle, outcome: &'a Outcome) -> Option<&'a Values> {
     Arguments::of_outcome(state, job, outcome).given
 }
 

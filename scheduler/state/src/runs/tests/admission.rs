@@ -34,6 +34,7 @@ use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::due;
+use crate::health;
 use crate::runs::outcomes::DateStatus;
 use crate::testing::{Cluster, every, submit};
 
@@ -228,7 +229,7 @@ impl Jobs {
     fn why(&self, job: &str) -> String {
         let run = self.cluster.state.run(*self.runs(job).last().unwrap());
         assert!(matches!(run.state, RunState::Waiting(_)), "{run:?}");
-        self.cluster.state.run_wait_reason(run).unwrap().to_string()
+        health::run_wait_reason(&self.cluster.state, run).unwrap().to_string()
     }
 
     fn notifications(&self) -> Vec<&'static str> {
@@ -413,7 +414,7 @@ fn report_between_two_scheduled_times_checks_the_last_interval() {
 
     // The last scheduled report before minute 9 is that of minute 8, which needs the parts 6 and 8.
     jobs.start("report", Some(9), false);
-    assert!(jobs.why("report").contains("00:06:00Z (no run), 1970-01-01T00:08:00Z (no run)"));
+    assert!(jobs.why("report").contains("--from 1970-01-01T00:06:00Z --until 1970-01-01T00:08:00Z"));
 }
 
 #[test]
@@ -424,7 +425,7 @@ fn failed_date_of_an_earlier_schedule_blocks_a_backfill_of_the_report() {
     jobs.drain("part");
     jobs.apply(scheduled("part", 4, Overlap::AllowAll));
     jobs.backfill("report", [8], 1, false);
-    assert!(jobs.why("report").contains("berth job run part --as-of 1970-01-01T00:06:00Z"));
+    assert!(jobs.why("report").contains("needs job part for 1970-01-01T00:06:00Z, which has failed"));
 }
 
 #[test]
@@ -507,11 +508,9 @@ fn backfill_of_a_downstream_job_waits_for_its_upstream_job() {
     let id = jobs.backfill("b", 1..=3, 1, false);
     assert_eq!(jobs.drain("b"), [1, 2]);
     assert!(
-        jobs.cluster
-            .state
-            .backfill_note(id)
+        health::backfill_note(&jobs.cluster.state, id)
             .unwrap()
-            .contains("berth job run a --as-of 1970-01-01T00:03:00Z")
+            .contains("berth job run default/a --as-of 1970-01-01T00:03:00Z")
     );
     jobs.start("a", Some(3), false);
     jobs.drain("a");
@@ -532,7 +531,7 @@ fn editing_or_pausing_the_report_does_not_move_its_interval() {
     jobs.minutes(2);
     jobs.drain("part");
     jobs.apply(JobSpec { schedule: every(Millis(2 * MINUTE), Overlap::Skip), ..report(Overlap::Skip) });
-    assert!(jobs.why("report").contains("1 of 4 scheduled times: 1970-01-01T10:01:00Z (failed)"));
+    assert!(jobs.why("report").contains("needs job part for 1970-01-01T10:01:00Z, which has failed"));
     jobs.retry(failed, &[]);
     jobs.drain("part");
     assert_eq!(jobs.running("report"), [START + 4]);
@@ -546,9 +545,9 @@ fn every_cause_of_the_report_checks_the_interval() {
 
     // A backfill and a manual run both wait for their four parts. Only the forced run starts.
     jobs.backfill("report", [4], 1, false);
-    assert_eq!(jobs.why("report").matches("(failed)").count(), 4);
+    assert!(jobs.why("report").contains("00:01:00Z (and 3 later times), which has failed"));
     jobs.start("report", Some(8), false);
-    assert_eq!(jobs.why("report").matches("(no run)").count(), 4);
+    assert!(jobs.why("report").contains("00:05:00Z (and 3 later times), which has no run"));
     jobs.start("report", Some(12), true);
     assert_eq!(jobs.drain("report"), [12]);
 
@@ -587,7 +586,11 @@ fn skipped_and_paused_times_block_the_report_unless_it_allows_gaps() {
         jobs.drain("part");
 
         if !allow_gaps {
-            assert!(jobs.why("report").contains("2 of 4 scheduled times"), "{}", jobs.why("report"));
+            assert!(
+                jobs.why("report").contains("10:02:00Z (and 1 later time), which has no run"),
+                "{}",
+                jobs.why("report")
+            );
             jobs.backfill("part", START + 1..=START + 4, 1, false);
             assert_eq!(jobs.drain("part"), [START + 2, START + 3]);
         }
@@ -693,7 +696,7 @@ fn pause_holds_everything_that_has_not_started() {
     // The first run of the schedule and the first of the backfill have started, and may finish.
     jobs.pause("a", true);
     assert_eq!(jobs.drain("a"), [1, START + 1]);
-    assert!(jobs.why("a").contains("berth job resume a"));
+    assert!(jobs.why("a").contains("berth job resume default/a"));
     jobs.start("a", Some(9), false);
     assert_eq!(jobs.drain("a"), [9], "a user may still start a single run");
     jobs.pause("a", false);

@@ -26,10 +26,10 @@ use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::cluster::Quota;
-use crate::due;
 use crate::recovery::tests::original::OriginalCluster;
 use crate::runs::assignment::date_in_utc;
 use crate::testing::{Cluster, every, parse_job, submit};
+use crate::{due, health};
 
 const OK: EndReason = EndReason::Succeeded;
 const BAD: EndReason = EndReason::FailedExit(1);
@@ -298,7 +298,8 @@ fn mapped_children_get_parameters_pass_admission_and_return_outputs() {
 
     // `max_parallel` creates two of the three children, and the child job's own limit makes the second wait.
     assert_eq!(fixture.children().len(), 2);
-    let why = fixture.cluster.state.control_wait_reason(fixture.cluster.task(fixture.run, 0, 1)).unwrap();
+    let why =
+        health::control_wait_reason(&fixture.cluster.state, fixture.cluster.task(fixture.run, 0, 1)).unwrap();
     assert!(why.to_string().contains("`concurrency: 1`"), "{why}");
     for number in 0..3 {
         let shop =
@@ -695,7 +696,7 @@ fn delay_survives_a_restart_and_begins_again_after_a_retry() {
     fixture.retry(fixture.run);
     fixture.sleep(Millis::from_secs(40));
     fixture.cluster.restore();
-    let why = fixture.cluster.state.control_wait_reason(fixture.cluster.task(fixture.run, 0, 0));
+    let why = health::control_wait_reason(&fixture.cluster.state, fixture.cluster.task(fixture.run, 0, 0));
     assert_eq!((why.unwrap().as_str(), fixture.next()), ("delay", StepState::Waiting));
     fixture.sleep(Millis::from_secs(20));
     assert_eq!(fixture.next(), StepState::Open);

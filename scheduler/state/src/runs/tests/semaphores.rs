@@ -14,6 +14,7 @@ use berth_types::model::RunState;
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
+use crate::health;
 use crate::testing::{Cluster, every, parse_job, submit};
 
 /// A job whose task holds one permit of `db` during each attempt.
@@ -73,7 +74,7 @@ fn runs_of_different_jobs_take_turns_oldest_first() {
     let attempt = cluster.place(cluster.task(holder, 0, 0), node).unwrap();
 
     let runs = ["a", "b", "b", "a", "c", "a"].map(|name| cluster.run(run_lock(name)));
-    let why = cluster.state.run_wait_reason(cluster.state.run(runs[0])).unwrap().to_string();
+    let why = health::run_wait_reason(&cluster.state, cluster.state.run(runs[0])).unwrap().to_string();
     assert!(why.contains(&format!("task load of loader run {}", cluster.state.run(holder).id)), "{why}");
 
     cluster.end(attempt, EndReason::Succeeded);

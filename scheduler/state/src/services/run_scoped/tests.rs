@@ -16,6 +16,7 @@ use berth_types::time::Millis;
 use proptest::prelude::*;
 
 use super::run_services;
+use crate::health;
 use crate::services::CRASH_LOOP;
 use crate::testing::{Cluster, parse_job, submit};
 
@@ -320,7 +321,7 @@ fn run_waits_instead_of_taking_the_room_that_another_needs() {
 
     let state = &pipeline.cluster.state;
     assert_eq!(state.run(small).state, RunState::Active);
-    let why = state.run_wait_reason(state.run(second)).unwrap().to_string();
+    let why = health::run_wait_reason(state, state.run(second)).unwrap().to_string();
     assert!(why.contains(&state.run(pipeline.run).id.to_string()), "{why}");
 
     pipeline.finish();

@@ -80,7 +80,7 @@ export function Backfill({ job }) {
  * @param {Props<{ job: Schemas["JobView"] }>} props
  */
 function BackfillFields({ job }) {
-  const [{ dates: planned, note, error }, setPlan] = useState({ dates: null, note: null, error: null });
+  const [{ dates: planned, exclusions, error }, setPlan] = useState({ dates: null, exclusions: null, error: null });
   const dates = planned?.map((date) => date.logical_date_ms);
   const latest = useRef(null);
   const preview = async ({ target: { form } }) => {
@@ -103,6 +103,6 @@ function BackfillFields({ job }) {
       <${Field} label="Concurrent runs" name="max_parallel" type="number" min="1" defaultValue="1" required />
     </div>
     ${dates && html`<p class="note busy" role="status">This starts ${plural(dates.length, "run")}${range}.</p>`}
-    ${note && html`<p class="note wait"><${Message} text=${capitalize(note)} /></p>`}
+    ${exclusions?.map((line) => html`<p class="note wait"><${Message} text=${capitalize(line)} /></p>`)}
     <${ErrorMessage} error=${error} />`;
 }

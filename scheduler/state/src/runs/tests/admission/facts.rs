@@ -46,7 +46,7 @@ impl Jobs {
     /// Explains why a run's first task, a `wait_for_run`, is waiting.
     fn why_task(&mut self, run: RunHandle) -> String {
         self.cluster.start_control_tasks();
-        self.cluster.state.control_wait_reason(self.cluster.task(run, 0, 0)).unwrap().to_string()
+        health::control_wait_reason(&self.cluster.state, self.cluster.task(run, 0, 0)).unwrap().to_string()
     }
 
     fn delete(&mut self, job: &str) -> Reply {
@@ -68,7 +68,8 @@ fn dates_stay_in_order_however_their_upstream_runs_finish() {
             jobs.drain("between");
             assert_eq!(jobs.running("sum"), [0; 0]);
         }
-        let reason = jobs.cluster.state.run_wait_reason(jobs.cluster.state.run(jobs.run_on("sum", 11)));
+        let reason =
+            health::run_wait_reason(&jobs.cluster.state, jobs.cluster.state.run(jobs.run_on("sum", 11)));
         assert!(reason.unwrap().to_string().contains("the upstream runs for 1970-01-01T00:10:00Z"));
         jobs.drain("up");
         jobs.drain("between");
@@ -83,7 +84,7 @@ fn a_date_does_not_pass_one_that_nobody_has_requested() {
     assert_eq!(jobs.drain("sum"), [10]);
     jobs.start("sum", Some(12), false);
     assert!(
-        jobs.why("sum").contains("berth job run sum --as-of 1970-01-01T00:11:00Z"),
+        jobs.why("sum").contains("berth job run default/sum --as-of 1970-01-01T00:11:00Z"),
         "{}",
         jobs.why("sum")
     );

@@ -79,7 +79,7 @@ fn results_of_tasks_outlast_their_run() {
         jobs.start("orders", Some(1), false);
         assert_eq!(jobs.running("orders"), [1]);
         jobs.start("fallback", Some(1), false);
-        assert!(jobs.why("fallback").contains("task fallback of upstream job warehouse"));
+        assert!(jobs.why("fallback").contains("task fallback of job warehouse"));
     }
 }
 
@@ -94,7 +94,7 @@ fn rerun_withdraws_a_task_and_a_mark_supplies_it() {
     jobs.retry(run, &["prices"]);
     jobs.start("one", Some(1), false);
     jobs.end_task(run, 1, BAD);
-    assert!(jobs.why("one").contains("(failed)"));
+    assert!(jobs.why("one").contains("which has failed"));
 
     let run = jobs.cluster.state.run(run).id;
     jobs.execute(Command::MarkTask(MarkTask {
@@ -126,7 +126,7 @@ fn backfill_stops_at_a_failed_date_and_continues_in_order() {
         jobs.end_next("ledger", BAD);
         jobs.minutes(1);
         assert!(jobs.running("ledger").is_empty());
-        assert!(jobs.cluster.state.backfill_note(id).unwrap().contains("berth run retry"));
+        assert!(health::backfill_note(&jobs.cluster.state, id).unwrap().contains("berth run retry"));
         jobs.execute(Command::ControlBatch { id, action: BatchAction::Resume });
         assert_eq!(jobs.drain("ledger"), [2, 3, 4, 5, 6, START + 1]);
 

@@ -18,6 +18,16 @@ use proptest::prelude::*;
 
 use super::facts::{TASK, parsed};
 use super::*;
+use crate::health::Remedy;
+
+impl Jobs {
+    /// Describes what holds up the dates of a job. These tests record no stalls.
+    fn unreported(&self, job: &str) -> Vec<String> {
+        let state = &self.cluster.state;
+        let found = health::unreported(state, &mut SimpleCalendar, self.handle(job), self.cluster.now);
+        found.iter().map(|diagnosis| diagnosis.describe(state)).collect()
+    }
+}
 
 /// A job whose parameter `customer` has this default. `trigger` is a line of YAML, or empty.
 fn per_customer(name: &str, trigger: &str, default: &str) -> JobSpec {
@@ -59,53 +69,28 @@ fn only_runs_with_equal_parameters_are_joined() {
 
 #[test]
 fn remedies_name_the_values_that_are_lacking() {
-    const COMMAND: &str = "berth job run b --as-of 1970-01-01T00:01:00Z -p customer='y'";
+    const COMMAND: &str = "berth job run default/b --as-of 1970-01-01T00:01:00Z -p customer='y'";
     let join = per_customer("c", "after: [a, b]", "all");
     let mut jobs = Jobs::new([per_customer("a", "", "all"), per_customer("b", "", "all"), join]);
-    let [a, b, c] = ["a", "b", "c"].map(|name| jobs.handle(name));
+    let b = jobs.handle("b");
     jobs.succeed_for("a", "y");
     jobs.succeed_for("a", "x");
     jobs.succeed_for("b", "x");
     assert!(
-        jobs.cluster
-            .state
-            .describe_open_join(
-                &mut |job, upstream, date| due::matching_dates(
-                    &jobs.cluster.state,
-                    &mut SimpleCalendar,
-                    job,
-                    upstream,
-                    date
-                ),
-                c,
-                a
-            )
-            .unwrap()
-            .contains(COMMAND)
+        matches!(&jobs.unreported("c")[..], [only] if only.contains(COMMAND)),
+        "{:?}",
+        jobs.unreported("c")
     );
-    assert_eq!(
-        jobs.cluster.state.describe_open_join(
-            &mut |job, upstream, date| due::matching_dates(
-                &jobs.cluster.state,
-                &mut SimpleCalendar,
-                job,
-                upstream,
-                date
-            ),
-            c,
-            b
-        ),
-        None
-    );
-    assert_eq!(jobs.cluster.state.command_for_failed_values(b, Timestamp(MINUTE)), None);
+    assert_eq!(health::remedy_for_failed_values(&jobs.cluster.state, b, Timestamp(MINUTE)), None);
 
     jobs.start_for("c", "y", 1);
     assert!(jobs.why("c").contains(COMMAND));
 
     let run = jobs.start_for("b", "y", 1);
     jobs.end(run, BAD);
-    assert!(jobs.why("c").contains(COMMAND));
-    assert_eq!(jobs.cluster.state.command_for_failed_values(b, Timestamp(MINUTE)).as_deref(), Some(COMMAND));
+    let retry = Remedy::Retry(jobs.cluster.state.run(run).id);
+    assert!(jobs.why("c").contains(&retry.describe(&jobs.cluster.state)));
+    assert_eq!(health::remedy_for_failed_values(&jobs.cluster.state, b, Timestamp(MINUTE)), Some(retry));
 }
 
 #[test]
@@ -142,30 +127,20 @@ fn failed_date_is_named_until_its_own_run_is_retried() {
     for spec in [same_run, window] {
         let mut jobs =
             Jobs::new([scheduled("orders", 1, Overlap::Skip), scheduled("users", 1, Overlap::Skip), spec]);
-        let failure = |jobs: &Jobs, upstream: &str| {
-            jobs.cluster.state.describe_upstream_failure(
-                &mut |job, upstream, date| {
-                    due::matching_dates(&jobs.cluster.state, &mut SimpleCalendar, job, upstream, date)
-                },
-                jobs.handle("report"),
-                jobs.handle(upstream),
-            )
-        };
         jobs.minutes(1);
         jobs.drain("orders");
         let failed = jobs.end_next("users", BAD);
         jobs.start("users", None, false);
         jobs.drain("users");
 
-        let text = failure(&jobs, "users").unwrap();
+        let [text] = &jobs.unreported("report")[..] else { panic!("{:?}", jobs.unreported("report")) };
         let remedy = format!("berth run retry {}", jobs.cluster.state.run(failed).id);
         assert!(text.contains("1970-01-01T10:01:00Z") && text.contains(&remedy), "{text}");
-        assert_eq!(failure(&jobs, "orders"), None);
 
         jobs.retry(failed, &[]);
         jobs.drain("users");
         assert_eq!(jobs.running("report"), [START + 1]);
-        assert_eq!(failure(&jobs, "users"), None);
+        assert_eq!(jobs.unreported("report"), [""; 0]);
     }
 }
 
@@ -204,17 +179,7 @@ fn success_for_one_customer_does_not_hide_the_failure_for_another() {
 
         jobs.cluster.sleep(Millis(400 * 24 * 60 * MINUTE));
         jobs.cluster.advance_all();
-        let text = jobs
-            .cluster
-            .state
-            .describe_upstream_failure(
-                &mut |job, upstream, date| {
-                    due::matching_dates(&jobs.cluster.state, &mut SimpleCalendar, job, upstream, date)
-                },
-                jobs.handle("c"),
-                jobs.handle("a"),
-            )
-            .unwrap();
+        let text = jobs.unreported("c").concat();
         assert!(text.ends_with("-p customer='x'`"), "{text}");
 
         // A date has succeeded once its failed customer has, in `a` and then in `c`.
