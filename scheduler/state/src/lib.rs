@@ -47,6 +47,8 @@ pub use triggers::{event_queue, timers};
 #[cfg(test)]
 extern crate self as berth_state;
 #[cfg(test)]
+use planner::{due, health, resume};
+#[cfg(test)]
 #[path = "../../planner/src"]
 #[allow(dead_code, unreachable_pub, unused_imports, reason = "the tests use only a part of the planner")]
 mod planner {
@@ -55,5 +57,3 @@ mod planner {
     pub mod resume;
     pub mod testing;
 }
-#[cfg(test)]
-use planner::{due, health, resume};
