@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::Catalog;
 use crate::chunk::{Error, Source};
-use crate::segment::RetentionGroup;
-use crate::segment::list::{self, Row, TaskTag};
+use crate::segment::list::{Row, TaskTag};
+use crate::segment::{RetentionGroup, SegmentName};
+
+/// Maximum number of a stream's chunks among which an intact one is sought.
+const CHUNKS_TRIED_MAX: usize = 8;
 
 /// Selects attempts of one run.
 #[derive(Debug, Clone, Copy)]
@@ -15,13 +18,15 @@ pub struct AttemptFilter<'a> {
     pub run: &'a str,
     /// Segments that are entirely older than this are skipped.
     pub since_ms: u64,
+    /// Damage to what was stored after lines of this time does not concern the run.
+    pub until_ms: u64,
     pub task: Option<&'a str>,
     /// The array index. A task that is not an array has index 0.
     pub index: Option<u32>,
 }
 
 impl AttemptFilter<'_> {
-    /// Returns one source for each matching attempt that has stored output, in order of placement. Reads at most one
+    /// Returns one source for each matching attempt that has stored output, in order of placement. Reads one intact
     /// chunk per stream, and returns `None` if there are more than `streams_max` streams.
     ///
     /// # Errors
@@ -35,26 +40,51 @@ impl AttemptFilter<'_> {
             .segments()
             .filter(|segment| segment.name.group == group && segment.last.newest_ms >= self.since_ms);
 
-        let mut streams = BTreeSet::new();
-        let mut chunks = BTreeSet::new();
+        let mut streams: BTreeMap<u64, Vec<(&SegmentName, u32, u32)>> = BTreeMap::new();
         for segment in segments {
-            for row in list::read_reversed(&segment.name.list_path(catalog.dir())).into_iter().flatten() {
-                let Row::Stream { key, start, end, task, .. } = row else { continue };
-                if may_match(task) && end <= segment.last.end && streams.insert(key) {
-                    chunks.insert((segment.name.id, start, end));
+            let damage = catalog.visit_streams(segment, self.since_ms, |row| {
+                if let Row::Stream { key, start, end, task, .. } = row
+                    && may_match(task)
+                    && streams.len() <= streams_max
+                {
+                    let chunks = streams.entry(key).or_default();
+                    if chunks.len() < CHUNKS_TRIED_MAX {
+                        chunks.push((&segment.name, start, end));
+                    }
                 }
-                if streams.len() > streams_max {
-                    return Ok(None);
-                }
+            });
+            if streams.len() > streams_max {
+                return Ok(None);
+            }
+            if damage.is_some_and(|after_ms| after_ms <= self.until_ms) {
+                return Err(Error::UnreadableSegment(segment.name.to_string()));
             }
         }
 
         let mut attempts = BTreeMap::new();
-        for (segment, start, end) in chunks {
-            for fragment in catalog.chunk(segment, start, end)?.unwrap_or_default().fragments {
-                if self.matches(&fragment.source) {
-                    attempts.insert(fragment.source.attempt_handle, fragment.source);
+        let mut found = BTreeSet::new();
+        for (key, chunks) in &streams {
+            let mut unreadable = None;
+            for &(segment, start, end) in chunks {
+                if found.contains(key) {
+                    break;
                 }
+                let Some(chunk) = catalog.chunk(segment.id, start, end)? else {
+                    unreadable = unreadable.or(Some(segment).filter(|segment| !catalog.is_deleted(segment)));
+                    continue;
+                };
+
+                for source in chunk.fragments.into_iter().map(|fragment| fragment.source) {
+                    found.extend(source.stream_key().filter(|key| streams.contains_key(key)));
+                    if self.matches(&source) {
+                        attempts.insert(source.attempt_handle, source);
+                    }
+                }
+            }
+
+            // Leaving the attempt out would pass its task off as one without output.
+            if let Some(segment) = unreadable.filter(|_| !found.contains(key)) {
+                return Err(Error::UnreadableSegment(segment.to_string()));
             }
         }
         Ok(Some(attempts.into_values().collect()))
@@ -97,7 +127,8 @@ mod tests {
                     .collect(),
             )
         };
-        let all = AttemptFilter { tenant_key: "acme", run: "r", since_ms: 0, task: None, index: None };
+        let all =
+            AttemptFilter { tenant_key: "acme", run: "r", since_ms: 0, until_ms: 0, task: None, index: None };
         assert_eq!(handles(all, 3), Some(vec![0, 2, 3]));
         assert_eq!(handles(all, 2), None);
         assert_eq!(handles(AttemptFilter { task: Some("load"), ..all }, 1), Some(vec![0]));

@@ -8,7 +8,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use imbl::OrdMap;
 
 use crate::chunk::{Chunk, Error, Weight};
-use crate::segment::{ChunkEntry, Reader, RetentionGroup, SegmentId, SegmentName, list};
+use crate::segment::list::{self, Row};
+use crate::segment::{ChunkEntry, Reader, RetentionGroup, SegmentId, SegmentName};
 
 /// An immutable list of log segments that is cheap to clone. The segment files can be deleted at any time, in
 /// which case readers skip them.
@@ -99,6 +100,45 @@ impl Catalog {
         let mut chunks: Vec<ChunkEntry> = newer.filter(|chunk| chunk.end <= segment.last.end).collect();
         chunks.reverse();
         chunks
+    }
+
+    /// Visits the rows of the streams in a segment's chunks, newest first, and may omit those before `since_ms`.
+    ///
+    /// If the list is damaged or stands for a corrupt region, so that streams are missing from it, returns the newest
+    /// time in the chunks before the first such place.
+    pub(crate) fn visit_streams(
+        &self,
+        segment: &LogSegment,
+        since_ms: u64,
+        mut visit: impl FnMut(Row),
+    ) -> Option<u64> {
+        let mut damage = None;
+        let mut listed_from = segment.last.end;
+        let mut without_streams: Option<ChunkEntry> = None;
+
+        // A chunk's row follows those of its streams. Ignore chunks that were appended after this catalog was taken.
+        for row in list::read_reversed(&segment.name.list_path(&self.dir)).into_iter().flatten() {
+            match row {
+                Row::Chunk(chunk) if chunk.end <= segment.last.end => {
+                    if without_streams.is_some() || chunk.end != listed_from {
+                        damage = Some(chunk.newest_ms);
+                    }
+                    listed_from = chunk.start;
+                    without_streams = Some(chunk);
+                }
+                Row::Stream { end, .. } if end <= segment.last.end => {
+                    // `newest_ms` covers all chunks up to this one, so the rest of the list is too old as well.
+                    if without_streams.take().is_some_and(|chunk| chunk.newest_ms < since_ms) {
+                        return damage;
+                    }
+                    visit(row);
+                }
+                Row::Chunk(_) | Row::Stream { .. } => {}
+            }
+        }
+
+        let is_incomplete = listed_from > 0 || without_streams.is_some();
+        if is_incomplete && !self.is_deleted(&segment.name) { Some(0) } else { damage }
     }
 
     /// Reads the chunk at `start..end` of a segment. Returns `None` if it is deleted or corrupt.

@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use crate::catalog::Catalog;
 use crate::chunk::{Error, Fragment, Source};
-use crate::segment::list::{self, Row};
+use crate::segment::list::Row;
 use crate::segment::{RetentionGroup, SegmentId};
 
 /// The stored parts of a stream. There may be gaps, and duplicates if a node resent data.
@@ -24,6 +24,7 @@ pub struct Stream {
     source: Source,
     /// Sorted by stream offset.
     spans: Vec<Span>,
+    may_lack_chunks: bool,
 }
 
 /// The part of a stream that one chunk contains.
@@ -44,29 +45,29 @@ impl Stream {
             .filter(|segment| segment.name.group == group && segment.last.newest_ms >= since_ms);
 
         let mut spans = Vec::new();
+        let mut may_lack_chunks = false;
         for segment in segments {
-            for row in list::read_reversed(&segment.name.list_path(catalog.dir())).into_iter().flatten() {
-                match row {
-                    // `newest_ms` covers all chunks up to this one, so the rest of the list is too old as
-                    // well.
-                    Row::Chunk(chunk) if chunk.newest_ms < since_ms => break,
-                    // Ignore chunks that were appended after this catalog was taken.
-                    Row::Stream { key, start, end, offsets, .. }
-                        if Some(key) == stream_key && end <= segment.last.end =>
-                    {
-                        spans.push(Span { offsets, segment: segment.name.id, chunk: start..end });
-                    }
-                    Row::Chunk(_) | Row::Stream { .. } => {}
+            let damage = catalog.visit_streams(segment, since_ms, |row| {
+                if let Row::Stream { key, start, end, offsets, .. } = row
+                    && Some(key) == stream_key
+                {
+                    spans.push(Span { offsets, segment: segment.name.id, chunk: start..end });
                 }
-            }
+            });
+            may_lack_chunks |= damage.is_some();
         }
 
         spans.sort_by_key(|span| (span.offsets.start, span.offsets.end));
-        Stream { catalog: catalog.clone(), group, since_ms, source: source.clone(), spans }
+        Stream { catalog: catalog.clone(), group, since_ms, source: source.clone(), spans, may_lack_chunks }
     }
 
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
+    }
+
+    /// Returns true if a segment is damaged in a way that can hide any part of the stream, or all of it.
+    pub fn may_lack_chunks(&self) -> bool {
+        self.may_lack_chunks
     }
 
     /// Returns the offset just past the last stored byte.

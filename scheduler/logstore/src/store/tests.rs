@@ -10,6 +10,7 @@ use proptest::prelude::*;
 use tempfile::{TempDir, tempdir};
 
 use super::*;
+use crate::attempts::AttemptFilter;
 use crate::chunk::{self, Fragment, Source};
 use crate::index::IndexRequest;
 use crate::query::Query;
@@ -132,6 +133,42 @@ fn corrupt_chunk_does_not_block_reads_or_replication() {
         .unwrap();
     assert_eq!(read(&copy), "one\nthree\n");
     assert_eq!(copy.catalog().length_of(segment.name.id), segment.last.end);
+}
+
+#[test]
+fn damage_that_hides_a_whole_stream_is_reported() {
+    let (dir, mut store) = new_store();
+    for (attempt_handle, task) in (0..).zip(["a", "b", "c"]) {
+        let source = Source { run: "r".into(), task: task.into(), attempt_handle, ..Source::default() };
+        let time_ms = 10 * (attempt_handle + 1);
+        let fragment = Fragment { source, time_ms, text: b"line".into(), ..Fragment::default() };
+        store.add(&RetentionGroup::Output("acme".into()), Chunk::batch([fragment]), 0).unwrap();
+    }
+
+    let all =
+        AttemptFilter { tenant_key: "acme", run: "r", since_ms: 0, until_ms: 99, task: None, index: None };
+    let count = |store: &Store, filter: AttemptFilter<'_>| Some(filter.find(store.catalog(), 9).ok()??.len());
+    assert_eq!(count(&store, all), Some(3));
+    assert!(!stream(&store).may_lack_chunks());
+
+    // The only chunk of `b` is corrupt.
+    let segment = store.catalog().segments().next().unwrap().clone();
+    let second = store.catalog().chunks_of(&segment, 0)[1];
+    let file = OpenOptions::new().write(true).open(segment.name.path(dir.path())).unwrap();
+    file.write_all_at(b"rot", u64::from(second.end) - 8).unwrap();
+    assert_eq!(count(&store, all), None);
+    assert_eq!(count(&store, AttemptFilter { task: Some("a"), ..all }), Some(1));
+
+    // The list is missing, and once it has been rebuilt, it no longer knows what the chunk had.
+    fs::remove_file(segment.name.list_path(dir.path())).unwrap();
+    let reopened = Store::open(dir.path(), Limits::default()).unwrap();
+    assert_eq!(count(&reopened, AttemptFilter { since_ms: 15, ..all }), None);
+    assert!(stream(&reopened).may_lack_chunks());
+    assert!(count(&reopened, AttemptFilter { until_ms: 5, ..all }).is_some());
+
+    fs::remove_file(segment.name.list_path(dir.path())).unwrap();
+    assert_eq!(count(&store, all), None);
+    assert!(stream(&store).may_lack_chunks());
 }
 
 fn scan(store: &Store, text: &str) -> SearchResults {

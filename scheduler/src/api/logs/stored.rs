@@ -164,7 +164,8 @@ impl StoredLog {
         let mut unended = cursors.iter().map(|cursor| &cursor.stream).filter(|stream| !stream.has_ended());
         let unreadable = unended.find_map(|stream| stream.check_gap(stream.end()..u64::MAX).err());
 
-        if cursors.iter().all(|cursor| cursor.stream.is_empty()) {
+        let is_absent = |stream: &Stream| stream.is_empty() && (may_grow || !stream.may_lack_chunks());
+        if cursors.iter().all(|cursor| is_absent(&cursor.stream)) {
             let message = format!("{message}, and no output is stored on the servers");
             return Err(match &unreadable {
                 Some(error) if !may_grow => unreadable_log(error),
@@ -183,8 +184,10 @@ impl StoredLog {
             vec![Err(unreadable_log(error))]
         } else {
             // A stream whose end was never stored may lack any amount of output, so it ends with a gap of
-            // unknown size. An empty stream gets no such gap.
-            let with_gap = truncated.iter().filter(|cursor| !cursor.stream.is_empty());
+            // unknown size. An empty stream gets no such gap, unless it may only seem empty.
+            let with_gap = truncated
+                .iter()
+                .filter(|cursor| !cursor.stream.is_empty() || cursor.stream.may_lack_chunks());
             let gaps = with_gap.map(|cursor| cursor.chunk(cursor.stream.end(), Piece::GapBytes(UNKNOWN_GAP)));
             let piece = Some(Piece::End(v1::LogEnd { complete: self.is_finished }));
             let end = v1::LogChunk { locator: Some(self.locator.clone()), piece, ..Default::default() };

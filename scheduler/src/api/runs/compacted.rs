@@ -16,6 +16,8 @@ use crate::logs::tenant;
 
 /// Maximum number of log streams that one request examines. An attempt has two.
 const STREAMS_MAX: usize = 10_000;
+/// The time after a run's end within which its output is expected to be stored.
+const SHIPPING_DELAY_MS: u64 = 3_600_000;
 
 /// What identifies the logs of a run of which only a summary remains.
 #[derive(Debug)]
@@ -23,13 +25,19 @@ pub(in crate::api) struct CompactedRun {
     id: String,
     pub(in crate::api) tenant_key: String,
     pub(in crate::api) created_ms: u64,
+    ended_ms: u64,
 }
 
 impl CompactedRun {
     pub(in crate::api) fn new(state: &State, id: RunId) -> CompactedRun {
         let summary = state.tables().summaries().get(&id).expect("the summary was just looked up");
         let tenant_key = tenant::key_of_job(state, summary.job);
-        CompactedRun { id: id.to_string(), tenant_key, created_ms: summary.created.0 }
+        CompactedRun {
+            id: id.to_string(),
+            tenant_key,
+            created_ms: summary.created.0,
+            ended_ms: summary.ended.0,
+        }
     }
 
     /// Finds the attempt whose log a request refers to.
@@ -85,6 +93,7 @@ impl CompactedRun {
             tenant_key: &self.tenant_key,
             run: &self.id,
             since_ms: self.created_ms,
+            until_ms: self.ended_ms.saturating_add(SHIPPING_DELAY_MS),
             task,
             index,
         };

@@ -93,7 +93,7 @@ impl Printer {
             let message = match *bytes {
                 UNKNOWN_GAP => "an unknown amount of output may be missing here".to_owned(),
                 bytes => format!(
-                    "{} of output missing: written faster than it could be stored, or the disk was full",
+                    "{} of output missing: written faster than it could be stored, or a disk was full or damaged",
                     units::bytes(bytes)
                 ),
             };
