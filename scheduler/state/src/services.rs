@@ -128,7 +128,7 @@ pub struct InstanceStatus {
     /// Whether it cannot start, stop or be replaced until a node that is out of service returns.
     pub(crate) stranded: bool,
     /// Whether it is not about to become ready: it is lost, cannot be placed, keeps crashing or is overdue.
-    pub(crate) stalled: bool,
+    pub stalled: bool,
     /// See [`ServiceInstance::replaces_ready_on`].
     pub(crate) replaces_ready_on: Option<NodeHandle>,
     /// See [`ServiceInstance::proven`].

@@ -220,6 +220,21 @@ impl<'a> ServiceSnapshot<'a> {
         self.status.desired > 0 && self.unready_leader().is_some()
     }
 
+    /// Returns whether an update has failed, and the previous version does not become ready either.
+    fn has_revert_stalled(&self) -> bool {
+        if self.record.rollout.state != RolloutState::Reverting || !self.is_degraded() {
+            return false;
+        }
+
+        // An instance that stays unready is replaced, and its successor has yet to stall.
+        let start_timeout = self.task.service.as_ref().map(|service| service.health.start_timeout);
+        let restored =
+            || self.status.instances.iter().filter(|instance| !instance.outdated && !instance.is_draining());
+        let reverted_at = self.state.job(self.job).updated;
+        let is_late = start_timeout.is_some_and(|timeout| self.state.time() > reverted_at + timeout);
+        restored().any(|instance| instance.stalled) || (is_late && !restored().any(InstanceStatus::is_ready))
+    }
+
     fn overall_status(&self) -> v1::ServiceStatus {
         if !self.state.job(self.job).enabled {
             return if self.status.instances.is_empty() {
@@ -235,6 +250,7 @@ impl<'a> ServiceSnapshot<'a> {
             // The update waits until the service has an instance.
             RolloutState::Rolling if self.status.settled => v1::ServiceStatus::Idle,
             RolloutState::Rolling => v1::ServiceStatus::Updating,
+            RolloutState::Reverting if self.has_revert_stalled() => v1::ServiceStatus::Degraded,
             RolloutState::Reverting => v1::ServiceStatus::Reverting,
             _ if self.is_degraded() => v1::ServiceStatus::Degraded,
             RolloutState::Canary => v1::ServiceStatus::Canary,
@@ -274,10 +290,10 @@ impl<'a> ServiceSnapshot<'a> {
             (Some(version), RolloutState::Reverting | RolloutState::Reverted)
                 if version == rollout.version =>
             {
-                // Report the failure once the previous version is back. With a crash loop, that may never
-                // happen.
+                // Report the failure once the previous version is back. If that is unhealthy too, it may
+                // never happen.
                 let is_reverted = rollout.state == RolloutState::Reverted && !is_draining;
-                let has_finished = is_reverted || self.crash_loop().is_some();
+                let has_finished = is_reverted || self.crash_loop().is_some() || self.has_revert_stalled();
                 return if has_finished {
                     (ServiceOutcome::Failed, self.update_failure())
                 } else {
@@ -421,6 +437,10 @@ impl<'a> ServiceSnapshot<'a> {
             self.task,
             self.status.desired,
         ));
+        if self.has_revert_stalled() {
+            let cause = "the failed update is being reverted, but the previous version is not ready either";
+            warnings.push(format!("{cause}; fix what both depend on, or apply a working version"));
+        }
         warnings.extend(admission::services::closed_ports(state, job.tenant, self.spec));
         let nodes =
             self.status.instances.iter().filter_map(|instance| state.tables().nodes().get(instance.node?));
@@ -666,5 +686,76 @@ fn instance_state(phase: Phase) -> v1::ServiceInstanceState {
         Phase::Backoff => v1::ServiceInstanceState::Backoff,
         Phase::Lost => v1::ServiceInstanceState::Lost,
         Phase::Draining => v1::ServiceInstanceState::Draining,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use berth_state::testing::{Cluster, submit};
+    use berth_types::command::{AttemptUpdate, Command, HealthReport};
+    use berth_types::fixtures;
+    use berth_types::id::NodeHandle;
+    use berth_types::model::HealthStatus;
+    use berth_types::time::Millis;
+
+    use super::*;
+
+    const WEB: JobHandle = JobHandle(0);
+
+    fn web(label: &str) -> JobSpec {
+        let mut spec = fixtures::service("web", 1);
+        if let ProgramSpec::Fake(program) = &mut spec.tasks[0].program {
+            program.output = label.to_owned();
+        }
+        Arc::make_mut(spec.service.as_mut().unwrap()).update.auto_revert = true;
+        spec
+    }
+
+    /// Acts as the leader and the node for ten seconds, in which all instances are ready, or none is.
+    fn step(cluster: &mut Cluster, node: NodeHandle, ready: bool) {
+        for instance in cluster.state.service_status(WEB).unwrap().instances {
+            match instance.attempt {
+                Some(attempt) if cluster.state.index().stopping().contains(&attempt) => {
+                    cluster.end(attempt, EndReason::FailedSignal(15));
+                }
+                Some(attempt) => {
+                    cluster.report(attempt, AttemptUpdate::Started { at: cluster.now, ports: Vec::new() });
+                    let attempts = vec![(attempt, HealthStatus { ready, ..HealthStatus::default() })];
+                    let epoch = cluster.state.node(node).epoch;
+                    cluster.execute(Command::RecordHealth(HealthReport { node, epoch, attempts }));
+                }
+                None => drop(cluster.place(cluster.task(instance.run, 0, 0), node)),
+            }
+        }
+        cluster.sleep(Millis::from_secs(10));
+        cluster.advance();
+        cluster.advance_all();
+    }
+
+    #[test]
+    fn revert_to_a_version_that_is_not_ready_either_is_unhealthy() {
+        let mut cluster = Cluster::new();
+        let node = cluster.node("n");
+        cluster.execute(submit(web("good"), None));
+        (0..10).for_each(|_| step(&mut cluster, node, true));
+
+        cluster.execute(submit(web("bad"), None));
+        (0..100).for_each(|_| step(&mut cluster, node, false));
+        for _ in 0..50 {
+            step(&mut cluster, node, false);
+            let service = ServiceSnapshot::of(&cluster.state, WEB).unwrap();
+            assert_eq!(service.record.rollout.state, RolloutState::Reverting);
+            assert!(service.is_unhealthy());
+            assert_eq!(service.outcome(Some(2)).0, ServiceOutcome::Failed);
+            assert!(service.warnings().iter().any(|warning| warning.contains("not ready either")));
+        }
+
+        (0..50).for_each(|_| step(&mut cluster, node, true));
+        assert_eq!(
+            ServiceSnapshot::of(&cluster.state, WEB).unwrap().overall_status(),
+            v1::ServiceStatus::Healthy
+        );
     }
 }

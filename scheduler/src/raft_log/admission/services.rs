@@ -1,5 +1,8 @@
 //! Warns about services that depend on borrowed capacity, or on something that the nodes do not provide.
 
+use std::collections::BTreeSet;
+
+use berth_planner::dry_run;
 use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
 use berth_types::code::Code;
@@ -9,18 +12,25 @@ use berth_types::model::{Isolation, Node};
 
 use super::violation;
 
-/// Returns the warnings for a spec at its largest number of instances, on any of the nodes.
+/// Returns the warnings for a spec at its largest number of instances, on any of the nodes that could run one.
 pub(super) fn warnings(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Vec<FieldViolation> {
     let Some((service, task)) = spec.service.as_ref().zip(spec.instance_task()) else { return Vec::new() };
+
+    // A spec that is rejected has no nodes, and its error is reported elsewhere.
+    let applied = dry_run::simulate_apply(state, spec, None).ok();
+    let nodes = applied
+        .as_ref()
+        .and_then(|applied| Some(applied.eligible_nodes(applied.job_named(tenant, &spec.name)?)));
+    let nodes = Vec::from_iter(nodes.into_iter().flatten());
     let instances = match &service.replicas {
-        Replicas::PerNode => u32::try_from(state.index().nodes().len()).unwrap_or(u32::MAX),
+        Replicas::PerNode => u32::try_from(nodes.len()).unwrap_or(u32::MAX),
         replicas => replicas.max(),
     };
 
     let found = [
         ("tasks[0].resources", Code::Borrowing, borrowing(state, tenant, &spec.name, task, instances)),
         ("ports", Code::NodeSupport, closed_ports(state, tenant, spec)),
-        ("recycle.memory", Code::NodeSupport, unmeasured_memory(task, state.nodes_admitting(tenant))),
+        ("recycle.memory", Code::NodeSupport, unmeasured_memory(task, nodes.into_iter())),
     ];
     found
         .into_iter()
@@ -78,7 +88,9 @@ pub(crate) fn borrowing(
 
     let jobs = index.jobs().range((tenant, String::new())..).take_while(|((owner, _), _)| *owner == tenant);
     let others = jobs.filter(|((_, other), _)| other != name).filter_map(|(_, job)| {
-        Some((state.spec(state.job(*job).spec).instance_task()?, state.instances_of(*job).count() as u128))
+        // An instance and its successor count as one.
+        let indexes = BTreeSet::from_iter(state.instances_of(*job).map(|(index, ..)| index));
+        Some((state.spec(state.job(*job).spec).instance_task()?, indexes.len() as u128))
     });
     let services: Vec<(&TaskSpec, u128)> = others.chain([(task, u128::from(instances))]).collect();
 
@@ -105,11 +117,39 @@ pub(crate) fn borrowing(
 #[cfg(test)]
 mod tests {
     use berth_state::testing::Cluster;
-    use berth_types::command::Command;
+    use berth_types::command::{Command, TenantInTree, UpdateMask};
     use berth_types::fixtures::test_node;
+    use berth_types::job_spec::ExecutorKind;
     use berth_types::model::ExecutorStatus;
 
     use super::*;
+
+    #[test]
+    fn per_node_service_borrows_only_for_the_nodes_that_could_run_it() {
+        let mut cluster = Cluster::unlimited();
+        let mut shop = TenantInTree::new("shop");
+        shop.policy.guarantee = [("cpu".to_owned(), 1_000), ("memory".to_owned(), 1 << 30)].into();
+        for (name, role) in [("a", "edge"), ("b", "core"), ("c", "core")] {
+            let mut node = test_node(name);
+            node.facts
+                .executors
+                .insert(ExecutorKind::Exec, node.facts.executors[&ExecutorKind::Fake].clone());
+            node.facts.attributes.insert("role".to_owned(), role.to_owned());
+            cluster.execute(Command::RegisterNode(node));
+        }
+        let tenants = vec![(shop, UpdateMask::of(&["guarantee"]))];
+        cluster.execute(Command::ApplyTenants { tenants, force: false, admin: None });
+
+        for (role, borrows) in [("edge", false), ("core", true)] {
+            let text = format!(
+                "apiVersion: berth/v1\nkind: Service\nname: web\ntenant: shop\nexec: {{ command: [web] }}\n\
+                 resources: {{ cpu: 1, memory: 16Mi }}\nreplicas: per_node\nconstraints: ['role == {role}']"
+            );
+            let spec = berth_spec::parse(text.as_bytes(), "web").unwrap().job;
+            let found = warnings(&cluster.state, cluster.state.tenant_named("shop").unwrap(), &spec);
+            assert_eq!(found.iter().any(|warning| warning.message.contains("borrowed")), borrows, "{role}");
+        }
+    }
 
     #[test]
     fn warns_about_settings_that_nodes_do_not_support() {

@@ -8,7 +8,7 @@
 //! placements, but its services may restart in place.
 
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, StepHandle};
-use berth_types::model::Step;
+use berth_types::model::{Node, Step};
 
 use super::ServiceStatus;
 use crate::State;
@@ -34,6 +34,12 @@ pub(super) fn has_room(state: &State, step: &Step, node: NodeHandle) -> bool {
 }
 
 impl State {
+    /// Returns the nodes on which an instance of a service could run.
+    pub fn eligible_nodes(&self, job: JobHandle) -> impl Iterator<Item = &Node> {
+        let nodes = self.tables.nodes().iter();
+        nodes.filter(move |(node, _)| is_eligible_node(self, job, *node)).map(|(node, _)| self.node(node))
+    }
+
     /// Returns true if a live attempt belongs to an instance or to a run-scoped service.
     pub fn is_service_attempt(&self, attempt: AttemptHandle) -> bool {
         // Exactly the live attempts of services have a health record.
