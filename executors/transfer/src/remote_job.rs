@@ -115,6 +115,8 @@ pub struct RemoteJob {
     is_inherited: bool,
     /// An earlier attempt asked the service to cancel the job, but did not see it stop.
     is_cancelling: bool,
+    /// The task has been stopped, and this attempt only cancels the job.
+    cancels: bool,
     poll_interval: Duration,
 }
 
@@ -140,6 +142,7 @@ impl RemoteJob {
             is_submitted: settings.attempt.submitted,
             is_inherited: settings.attempt.inherited,
             is_cancelling: settings.attempt.cancelling,
+            cancels: settings.attempt.cancels,
             poll_interval: settings.poll_interval(),
         })
     }
@@ -150,9 +153,12 @@ impl RemoteJob {
     /// Returns [`Kind::Failed`] if the job failed, [`Kind::Conflict`] if the service has forgotten it, and
     /// [`Kind::Stopped`] if shutdown was requested.
     pub fn run(&self) -> Result<Finished, Error> {
+        if self.cancels {
+            return self.cancel_earlier_job();
+        }
+
         if self.is_cancelling {
-            let found = if self.api.can_find() { self.find_patiently()? } else { Some(self.submit()?) };
-            if let Some(id) = found {
+            if let Some(id) = self.find_earlier_job()? {
                 return self.follow_cancellation(&id);
             }
             // The cancellation has deleted the job, so its key is free again.
@@ -164,6 +170,21 @@ impl RemoteJob {
         write_to_log(&format!("job {id} has the key {}", self.key));
 
         self.wait_or_cancel(&id)
+    }
+
+    /// Returns the ID of an earlier attempt's job. A service without lookups tells it for a repeated submission.
+    fn find_earlier_job(&self) -> Result<Option<String>, Error> {
+        if self.api.can_find() { self.find_patiently() } else { self.submit().map(Some) }
+    }
+
+    /// Cancels the job that an earlier attempt may have left running.
+    fn cancel_earlier_job(&self) -> Result<Finished, Error> {
+        write_to_log(&format!("the task was stopped; cancelling the job with the key {}", self.key));
+        match self.find_earlier_job()? {
+            Some(id) => self.cancel(&id),
+            None if self.is_submitted => Err(forgotten(&self.key)),
+            None => Err(report_cancelled(&self.key)),
+        }
     }
 
     /// Waits for the job, and cancels it if shutdown is requested.

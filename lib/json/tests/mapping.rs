@@ -49,7 +49,7 @@ fn renders_a_task() {
     let expected = json!({
         "name": "load", "index": 0, "state": "unknown", "wait": null, "reason": null, "array": false,
         "disconnection": null, "approval": null, "child_run": null, "value": null, "memory_max_bytes": null, "outputs": { "parts": ["a"] },
-        "large_outputs": {}, "output_files": [], "delay_ms": null,
+        "large_outputs": {}, "output_files": [], "outputs_unknown": false, "delay_ms": null,
         "attempts": [{
             "number": 0, "node": "", "state": "ended", "placed_ms": 1_234, "started_ms": null, "ended_ms": null,
             "memory_peak_bytes": null, "cpu_ms": 0, "preemption": null, "image_digest": null, "runtime": null, "ports": { "http": 8080 }, "progress": null,

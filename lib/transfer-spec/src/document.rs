@@ -237,6 +237,9 @@ pub struct RemoteAttempt {
     /// An earlier attempt asked the service to cancel the job, but did not see it stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cancelling: bool,
+    /// The task has been stopped between two attempts, so this one only cancels the job. Needs feature level 2.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancels: bool,
 }
 
 /// A string among the options of a remote job.

@@ -10,6 +10,7 @@ pub mod connection;
 pub mod csv;
 pub mod definition;
 pub mod document;
+pub mod event;
 pub mod options;
 pub mod parquet;
 mod remote_job;

@@ -602,9 +602,11 @@ pub struct MarkTask {
     pub succeeded: bool,
     /// The reason for the override.
     pub note: String,
+    /// The outputs of a task that is marked as succeeded, as `KEY=VALUE`. Without any, they are unknown.
+    pub outputs: Vec<String>,
 }
 
-canonical!(MarkTask { 1: run, 2: task, 3: succeeded, 4: note });
+canonical!(MarkTask { 1: run, 2: task, 3: succeeded, 4: note, 5: outputs since 2 });
 
 /// The registration that an agent sends at startup.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -80,7 +80,7 @@ pub use tenant::{
 };
 pub use timer::Timer;
 pub use version::{Author, JobSource, JobVersion};
-pub use work::{CancelCause, DownstreamRequest, OutcomeRef, PostponedWork, WorkItem};
+pub use work::{CancelCause, DownstreamRequest, Followed, OutcomeRef, PostponedWork, WorkItem};
 
 #[cfg(test)]
 mod tests {

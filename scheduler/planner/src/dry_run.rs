@@ -111,16 +111,29 @@ pub fn simulate_apply(
     spec: &JobSpec,
     facts: Option<ResolvedData>,
 ) -> Result<State, Rejection> {
+    let mut state = state.clone();
+    assume_applied(&mut state, spec, facts)?;
+    Ok(state)
+}
+
+/// Registers `spec` in a copy of the state.
+///
+/// # Errors
+/// Fails if the spec would be rejected.
+pub fn assume_applied(
+    state: &mut State,
+    spec: &JobSpec,
+    facts: Option<ResolvedData>,
+) -> Result<(), Rejection> {
     let tenant = spec.tenant.clone();
     let job = spec.name.clone();
     let now = state.time();
-    let mut state = state.clone();
     let spec = Some(Arc::new(JobSpec { upload: None, ..spec.clone() }));
     let apply = Submit { tenant, job, spec, facts, ..Submit::default() };
 
-    match simulate(&mut state, Command::Submit(apply), now).reply {
+    match simulate(state, Command::Submit(apply), now).reply {
         Reply::Rejected(rejection) => Err(rejection),
-        _ => Ok(state),
+        _ => Ok(()),
     }
 }
 

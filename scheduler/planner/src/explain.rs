@@ -50,7 +50,7 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
     let run = state.run(step.run);
     match run.state {
         RunState::Active => {}
-        RunState::Cancelling { .. } if state.may_run(step) => {}
+        RunState::Cancelling { .. } if state.may_run(step) || state.cancels_remote_jobs(step) => {}
         RunState::Waiting(_) if step.is_ended() => return None,
         // The run has not been admitted. That is the reason for a step without unfinished dependencies, and
         // the other steps name their dependencies.
@@ -102,7 +102,7 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
 pub fn task_wait_reason(state: &State, handle: TaskHandle) -> Option<WaitReason> {
     let step = state.step(state.step_of(handle)?);
     let run = state.run(step.run);
-    if !state.may_run(step) || step.state != StepState::Open {
+    if !(state.may_run(step) || state.cancels_remote_jobs(step)) || step.state != StepState::Open {
         return None;
     }
 

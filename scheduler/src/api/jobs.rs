@@ -16,6 +16,7 @@ mod dates;
 mod instances;
 pub(super) mod list;
 mod spec_text;
+mod together;
 mod versions;
 
 use std::sync::Arc;
@@ -101,15 +102,6 @@ impl Jobs for Api {
                 return Err(error_status(ErrorCode::Invalid, message));
             }
 
-            if let Some(loss) = admission::data::lost_events(&view.state, handle, &earlier) {
-                let message = format!(
-                    "cannot roll back job `{job}`: {}; let them run first, or apply the output of \
-                     `berth job show {job} --spec --at {version}`",
-                    loss.message
-                );
-                return Err(error_status(ErrorCode::Invalid, message));
-            }
-
             let current = view.state.spec(view.state.job(handle).spec);
             (Some(job_spec::to_proto(&with_current_scale(&earlier, current))), earlier.values_are_text)
         };
@@ -156,6 +148,14 @@ impl Jobs for Api {
         let spec = request.spec.ok_or_else(|| invalid("spec", "missing"))?;
         let view = admitted.read(request.stale_ok).await?;
         let as_of_index = view.applied.index;
+
+        if !request.preceding.is_empty() {
+            let tenant = spec.tenant.clone();
+            let specs = request.preceding.into_iter().chain([spec]).collect();
+            let violations =
+                Vec::from_iter(together::first_violation(&admitted, &view.state, &tenant, specs).await?);
+            return Ok(Response::new(v1::ValidateReply { violations, changes: true, as_of_index }));
+        }
 
         let spec = match job_spec::from_client(spec) {
             Ok(spec) => for_feature_level(&view.state, spec),

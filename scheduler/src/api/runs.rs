@@ -18,6 +18,7 @@ use berth_state::State;
 use berth_types::command::{Command, MarkTask, RetryRun, split_item};
 use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, local_name};
+use berth_types::model::OUTPUT_BYTES_MAX;
 use berth_types::model::{Step, TaskState};
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
@@ -182,9 +183,13 @@ impl Runs for Api {
             approval::check_may_decide(&view.state, &admitted, handle, split_item(&request.task).0)?;
         }
 
-        let v1::MarkTaskRequest { task, note, .. } = request;
-        let (index, _) =
-            admitted.write(key, Command::MarkTask(MarkTask { run, task, succeeded, note })).await?;
+        let v1::MarkTaskRequest { task, note, outputs, .. } = request;
+        if outputs.iter().map(|line| line.len() + 1).sum::<usize>() > OUTPUT_BYTES_MAX {
+            return Err(invalid("outputs", "must be at most 64 KiB in total"));
+        }
+
+        let mark = MarkTask { run, task, succeeded, note, outputs };
+        let (index, _) = admitted.write(key, Command::MarkTask(mark)).await?;
         Ok(Response::new(v1::MarkTaskReply { run: run.to_string(), index }))
     }
 

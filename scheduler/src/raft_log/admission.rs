@@ -66,7 +66,6 @@ pub(crate) fn violations(
         }
         violations.extend(stuck_runs::warning(state, job));
         violations.extend(data::lost_events(state, job, spec));
-        violations.extend(data::forgotten_files(state, job, spec));
     }
 
     violations.extend(data::repeated_files(state, tenant, spec));
@@ -157,6 +156,11 @@ pub(crate) fn check_spec(state: &State, spec: &JobSpec) -> Option<ErrorDetail> {
         missing_secret(state, &spec.tenant, spec).or_else(|| references::missing_semaphore(state, spec));
     if let Some(violation) = missing {
         return Some(missing_object_error(violation));
+    }
+
+    let known = state.tenant_named(&spec.tenant).and_then(|tenant| state.job_named(tenant, &spec.name));
+    if let Some(violation) = known.and_then(|job| data::lost_events(state, job, spec)) {
+        return Some(detail(ErrorCode::Invalid, violation.message));
     }
 
     let too_large = |misfit: &UnschedulableTask| matches!(misfit.obstacle, Obstacle::Nodes(_));

@@ -81,7 +81,8 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         }
         Command::MarkTask(mark) => {
             let end = if mark.succeeded { "succeeded" } else { "failed" };
-            let marked = format!("{} marked as {end}", mark.task);
+            let with = if mark.outputs.is_empty() { "" } else { ", with outputs" };
+            let marked = format!("{} marked as {end}{with}", mark.task);
             let lines = [marked].into_iter().chain(quoted_note(&mark.note));
             as_work_event(run_event(state, "mark task", mark.run, lines))
         }

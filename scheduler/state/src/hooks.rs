@@ -7,7 +7,7 @@
 use berth_types::command::reply::Rejection;
 use berth_types::id::{JobHandle, RunHandle, StepHandle, TenantHandle};
 use berth_types::job_spec::JobSpec;
-use berth_types::model::{OutcomeKind, WorkItem};
+use berth_types::model::{Followed, OutcomeKind, WorkItem};
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 
@@ -46,12 +46,13 @@ pub(crate) use crate::triggers::{
     begin_schedule, check_not_poller, end_schedule, has_fired, known_files, owner_of_poller,
     poller_checkpoint, poller_of, rejoin_current_day, remap_join, revoke_unused_successes, stop_backfills,
     sync_event_queue, track_backfill_run, trigger_task_dependents, wake_downstream, wake_gap_readers,
+    withdraw_result,
 };
 
 // Used by `triggers`.
 pub(crate) use crate::lineage::{
-    abandon_rebuilds, advance_repair, delete_rebuilds, notify_repair_ended, requeue_failed_windows,
-    runs_of_repair, windows_at,
+    abandon_rebuilds, advance_repair, delete_rebuilds, files_arrived, notify_repair_ended,
+    requeue_failed_windows, runs_of_repair, windows_at,
 };
 pub(crate) use crate::recovery::downstream_run_recovered;
 
@@ -81,6 +82,9 @@ pub(crate) fn outcome_recorded(cx: &mut Change<'_>, run: RunHandle, reason: &End
     triggers::enqueue_polled_events(cx, run);
     runs::fill_free_slots(cx, cx.state.run(run).job);
     triggers::trigger_downstream(cx, run, reason);
+    if reason.is_failure() {
+        withdraw_result(cx, run, false);
+    }
     track_backfill_run(cx, run);
 }
 
@@ -146,17 +150,24 @@ pub(crate) fn check_service_spec(
 pub(crate) fn queue_for(cx: &Change<'_>, item: &WorkItem) -> Option<TenantHandle> {
     let state = &*cx.state;
     match *item {
-        WorkItem::Open(step) | WorkItem::Release { step, .. } => {
+        WorkItem::Open(step)
+        | WorkItem::Release { step, .. }
+        | WorkItem::Follow { result: Followed::Step(step), .. } => {
             state.owner_of_run(state.tables.steps().get(step)?.run)
         }
         WorkItem::SyncChild(task) => Some(state.tenant_of_step(state.step(state.step_of(task)?))),
         WorkItem::OfferPermits { tenant, .. } => Some(tenant),
-        WorkItem::Retry(run) | WorkItem::Admit(run) | WorkItem::SyncServices(run) => state.owner_of_run(run),
+        WorkItem::Retry(run)
+        | WorkItem::Admit(run)
+        | WorkItem::SyncServices(run)
+        | WorkItem::Follow { result: Followed::Run(run), .. } => state.owner_of_run(run),
+        WorkItem::Withdraw { result, .. } => state.owner_of_job(result.job),
         WorkItem::Request(ref request) => state.owner_of_job(request.job),
         WorkItem::CancelRuns { job, .. }
         | WorkItem::Retime { job, .. }
         | WorkItem::CheckWaiters { job, .. }
         | WorkItem::Join { job, .. }
+        | WorkItem::Follow { result: Followed::Skip { job, .. }, .. }
         | WorkItem::SkipDownstream { job, .. }
         | WorkItem::WakeRuns { job, .. }
         | WorkItem::EventQueue(job)

@@ -59,7 +59,8 @@ pub(crate) use self::windows::run::{
 };
 pub(crate) use self::windows::start::{recheck_queued, start_queued, start_window};
 pub(crate) use self::windows::{
-    check_window, mark_readers, recheck_dataset, recheck_windows, superseding_repair, wake_readers,
+    check_window, files_arrived, mark_readers, recheck_dataset, recheck_windows, superseding_repair,
+    wake_readers,
 };
 
 /// A range that covers every time window of a dataset.
@@ -150,6 +151,9 @@ impl State {
             }
             StaleCause::Input(input) => format!("its input {} has changed", window_name(self, input)),
             StaleCause::Repair(id) => format!("repair {id} marked it for rebuilding"),
+            StaleCause::LateFile => {
+                "a file that it reads has arrived or changed since it was built".to_owned()
+            }
             StaleCause::Failed => "its last run failed and may have modified its data".to_owned(),
         })
     }

@@ -83,7 +83,8 @@ pub(crate) use self::outcomes::record::{
     close_date, open_date, open_date_with, record_skip, record_skipped_outcome,
 };
 pub(crate) use self::outcomes::{
-    are_tasks_done, deciding_step, has_task_succeeded, is_ad_hoc, is_dated_variant, is_variant, params_key,
+    are_tasks_done, deciding_step, has_succeeded, has_task_succeeded, is_ad_hoc, is_dated_variant,
+    is_variant, params_key,
 };
 pub(crate) use self::records::{
     assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,

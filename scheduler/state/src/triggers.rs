@@ -5,11 +5,13 @@ mod batch;
 mod calendar;
 mod downstream;
 pub mod event_queue;
+mod followers;
 mod schedule;
 mod tables;
 #[cfg(test)]
 mod tests;
 pub mod timers;
+mod withdrawal;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{FoundInterval, IntervalSubject};
@@ -33,8 +35,10 @@ pub(crate) use self::event_queue::commands::{
     remove_poller, start_event_run, sync_event_queue,
 };
 pub(crate) use self::event_queue::{known_files, owner_of_poller, poller_checkpoint, poller_of};
+pub(crate) use self::followers::continue_following;
 pub(crate) use self::schedule::{begin_schedule, end_schedule, fire_all};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
+pub(crate) use self::withdrawal::{withdraw, withdraw_result};
 
 /// Passes the upstream times that the leader has found to the runs, tasks and joins that wait for them.
 pub(crate) fn set_intervals(cx: &mut Change<'_>, intervals: Vec<FoundInterval>) -> Reply {

@@ -80,6 +80,30 @@ def test_watch_reports_runs_that_ended_in_an_outage(monkeypatch: pytest.MonkeyPa
     assert [request.run for request in requests[2:4]] == ["deleted", "failed"]
 
 
+def test_watch_lists_the_runs_that_began_and_ended_in_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+    def mark(second: int) -> runs_pb2.WatchRunsReply:
+        return change(mark={"as_of": {"index": second}, "time": {"seconds": second}})
+
+    def ended(run: str, second: int) -> runs_pb2.RunView:
+        view = runs_pb2.RunView(id=run, state="RUN_STATE_ENDED", status="RUN_STATUS_SUCCEEDED")
+        view.ended_at.FromSeconds(second)
+        return view
+
+    # The end of `later` is left to its event.
+    listed = [ended("later", 30), ended("brief", 16), ended("known", 15)]
+    requests = script(
+        monkeypatch,
+        [snapshot("known", 10), mark(10), change(gap={}), mark(20), snapshot("next", 21)],
+        [runs_pb2.ListRunsReply(runs=listed)],
+        [LOST],
+    )
+
+    with connect() as client:
+        runs = [(run.id, bool(run.ended)) for run in islice(client.watch_runs(), 4)]
+    assert runs == [("known", False), ("known", True), ("brief", True), ("next", False)]
+    assert requests[1].since.seconds == 10
+
+
 def test_key_of_a_request_is_never_offered_as_an_argument(monkeypatch: pytest.MonkeyPatch) -> None:
     script(monkeypatch, [LOST])
     request = jobs_pb2.SubmitRequest(idempotency_key=b"key")

@@ -81,13 +81,22 @@ impl Client {
     /// task must have been listed with its outputs.
     ///
     /// # Errors
-    /// See [`Client::read_blob`].
+    /// Returns [`Error::Invalid`] if the task was marked as succeeded without outputs. See also [`Client::read_blob`].
     pub async fn output(
         &self,
         tenant: &str,
         task: &TaskView,
         key: &str,
     ) -> Result<Option<Vec<String>>, Error> {
+        if task.outputs_unknown {
+            let index = if task.array { format!("[{}]", task.index) } else { String::new() };
+            let message = format!(
+                "the outputs of task `{}{index}` are unknown, because it was marked as succeeded",
+                task.name
+            );
+            return Err(Error::Invalid { message, violations: Vec::new() });
+        }
+
         let Some(large) = task.large_outputs.get(key) else {
             // `key=` on its own is an empty list.
             let inline = task.outputs.get(key).map(|output| output.values.clone());

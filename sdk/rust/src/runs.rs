@@ -209,17 +209,46 @@ impl Client {
         note: &str,
         key: impl Into<Option<IdempotencyKey>>,
     ) -> Result<String, Error> {
-        let key = WriteKey::or_random(key);
-        let RunRef { run, tenant } = run.into();
-        let task = task.to_owned();
-        let note = note.to_owned();
+        let request = MarkTaskRequest { succeeded: Some(succeeded), ..MarkTaskRequest::default() };
+        self.mark(run.into(), task, note, request, WriteKey::or_random(key)).await
+    }
+
+    /// Marks a task or an index as succeeded, like [`Client::mark_task`], and supplies the outputs that other tasks
+    /// read. Each has the form `KEY=VALUE`, and `KEY=` is an empty list.
+    ///
+    /// # Errors
+    /// See [`Client::retry`].
+    pub async fn mark_task_with_outputs(
+        &self,
+        run: impl Into<RunRef>,
+        task: &str,
+        outputs: &[String],
+        note: &str,
+        key: impl Into<Option<IdempotencyKey>>,
+    ) -> Result<String, Error> {
         let request = MarkTaskRequest {
-            run,
-            tenant,
+            succeeded: Some(true),
+            outputs: outputs.to_vec(),
+            ..MarkTaskRequest::default()
+        };
+        self.mark(run.into(), task, note, request, WriteKey::or_random(key)).await
+    }
+
+    async fn mark(
+        &self,
+        run: RunRef,
+        task: &str,
+        note: &str,
+        result: MarkTaskRequest,
+        key: WriteKey,
+    ) -> Result<String, Error> {
+        let request = MarkTaskRequest {
+            run: run.run,
+            tenant: run.tenant,
             idempotency_key: key.wire(),
-            task,
-            succeeded: Some(succeeded),
-            note,
+            task: task.to_owned(),
+            note: note.to_owned(),
+            ..result
         };
         Ok(self.write(key, call!(RunsClient::mark_task, request)).await?.run)
     }

@@ -238,7 +238,7 @@ impl Client {
                 let run = self.recent_run(20);
                 let task = workload::FIRST_TASK.to_owned();
                 let succeeded = self.random.chance(500);
-                Command::MarkTask(MarkTask { run, task, succeeded, note: String::new() })
+                Command::MarkTask(MarkTask { run, task, succeeded, note: String::new(), outputs: Vec::new() })
             }
             70..=82 => {
                 Command::StopJob { tenant: tenant.to_owned(), job: workload::job_name(&mut self.random) }

@@ -18,12 +18,16 @@ use crate::error::{Error, Kind};
 
 /// The number of rejected IDs that a checkpoint passes on. The servers reject a forgotten message again.
 const REJECTED_MAX: usize = 64;
+/// The space that a checkpoint has for the offsets of the job's former topics, in bytes.
+const FORMER_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Messages {
     location: String,
     pub(super) is_base64: bool,
     checkpoint: Option<String>,
+    /// The checkpoints of the other topics that the job has read, newest first, in case it returns to one.
+    former: Vec<Checkpoint<Value>>,
     /// The IDs of the messages that the servers have rejected, oldest first.
     rejected: Vec<String>,
     report: String,
@@ -37,12 +41,26 @@ struct Batch<T> {
     state: T,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Checkpoint<T> {
     #[serde(rename = "location")]
     location: String,
     #[serde(rename = "state")]
     state: T,
+    #[serde(rename = "former", default, skip_serializing_if = "Vec::is_empty")]
+    former: Vec<Checkpoint<Value>>,
+}
+
+impl Checkpoint<Value> {
+    /// Lists this checkpoint and its former ones, newest first.
+    fn flatten(mut self) -> impl Iterator<Item = Checkpoint<Value>> {
+        let former = std::mem::take(&mut self.former);
+        std::iter::once(self).chain(former)
+    }
+
+    fn bytes(&self) -> usize {
+        serde_json::to_string(self).map_or(0, |text| text.len())
+    }
 }
 
 impl Messages {
@@ -55,6 +73,24 @@ impl Messages {
         let (checkpoint, rejected) = text.split_at(text.rfind('}').map_or(0, |end| end + 1));
         self.checkpoint = (!checkpoint.is_empty()).then(|| checkpoint.to_owned());
         self.rejected = rejected.split_whitespace().map(str::to_owned).collect();
+
+        // `state` reports a checkpoint that cannot be read. An Azure queue keeps its own position.
+        let all =
+            serde_json::from_str::<Checkpoint<Value>>(checkpoint).into_iter().flat_map(Checkpoint::flatten);
+        let topics = all.filter(|other| {
+            other.location != self.location && Store::of(&other.location) == Some(Store::Kafka)
+        });
+        let mut bytes = 0;
+        let fitting = topics.take_while(|topic| {
+            bytes += topic.bytes();
+            bytes <= FORMER_BYTES_MAX
+        });
+        self.former = fitting.collect();
+    }
+
+    /// Returns the space that the former topics take in the report.
+    fn former_bytes(&self) -> usize {
+        self.former.iter().map(Checkpoint::bytes).sum()
     }
 
     pub(super) fn report(&self) -> &str {
@@ -75,25 +111,26 @@ impl Messages {
         }
     }
 
-    /// Returns the state in the checkpoint, unless the job has switched to another queue since.
+    /// Returns the state that the checkpoint has for this queue.
     fn state<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         let Some(text) = &self.checkpoint else { return Ok(None) };
         let unreadable = |error| {
-            let remedy = "to start over, apply the job without `events`, and then with them";
+            let remedy = "to start over, delete the job, and apply it again";
             Error::invalid(format!("cannot read the checkpoint of {}: {error}; {remedy}", self.location))
         };
 
         // The state of another queue may have another type.
         let checkpoint: Checkpoint<Value> = serde_json::from_str(text).map_err(unreadable)?;
-        if checkpoint.location != self.location {
+        let Some(own) = checkpoint.flatten().find(|known| known.location == self.location) else {
             return Ok(None);
-        }
-        serde_json::from_value(checkpoint.state).map(Some).map_err(unreadable)
+        };
+        serde_json::from_value(own.state).map(Some).map_err(unreadable)
     }
 
     fn set_report(&mut self, Batch { events, state }: Batch<impl Serialize>) -> Result<(), Error> {
         if !events.is_empty() {
-            let checkpoint = Checkpoint { location: self.location.clone(), state };
+            let checkpoint =
+                Checkpoint { location: self.location.clone(), state, former: self.former.clone() };
             let mut words = vec![serde_json::to_string(&checkpoint).map_err(Error::invalid)?];
             words.extend_from_slice(&self.rejected[self.rejected.len().saturating_sub(REJECTED_MAX)..]);
             self.report = format!("checkpoint={}\n", words.join(" "));
@@ -106,6 +143,27 @@ impl Messages {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn job_that_returns_to_a_topic_continues_there() {
+        let mut checkpoint = String::new();
+        let mut poll = |location, next: u64| {
+            let mut messages = Messages::new(location);
+            messages.set_checkpoint(&checkpoint);
+            let before = messages.state::<u64>().unwrap();
+
+            messages.set_report(Batch { events: vec![("id".into(), "data".into())], state: next }).unwrap();
+            checkpoint = messages.report().lines().next().unwrap().replace("checkpoint=", "");
+            before
+        };
+
+        assert_eq!(poll("kafka://a/t", 1), None);
+        assert_eq!(poll("kafka://a/u", 2), None);
+        assert_eq!(poll("azqueue://a/q", 3), None);
+        assert_eq!(poll("kafka://a/t", 4), Some(1));
+        assert_eq!(poll("kafka://a/u", 5), Some(2));
+        assert_eq!(poll("kafka://a/t", 6), Some(4));
+    }
 
     #[test]
     fn unreadable_checkpoint_is_an_error() {

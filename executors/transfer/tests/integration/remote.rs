@@ -58,7 +58,9 @@ impl Task {
     fn set(&self, name: &str, value: &str) -> Result<()> {
         let mut remote = self.remote.borrow_mut();
         match name {
-            "submitted" | "inherited" | "cancelling" => remote["attempt"][name] = Value::Bool(value.parse()?),
+            "submitted" | "inherited" | "cancelling" | "cancels" => {
+                remote["attempt"][name] = Value::Bool(value.parse()?)
+            }
             "headers" | "state" | "succeeded" | "failed" => remote["options"][name] = json!([value]),
             _ => remote["options"][name] = json!(value),
         }

@@ -570,9 +570,19 @@ pub enum JoinInput {
         run: RunHandle,
         outdates: RunHandle,
     },
+    /// A success for these values no longer holds. See [`crate::model::WorkItem::Withdraw`].
+    Withdrawn {
+        key: ParamsKey,
+        had_succeeded: bool,
+    },
 }
 
-canonical!(enum JoinInput { 1: Skipped, 2: Failed, 3: Succeeded { 1: run, 2: outdates } });
+canonical!(enum JoinInput {
+    1: Skipped,
+    2: Failed,
+    3: Succeeded { 1: run, 2: outdates },
+    4: Withdrawn { 1: key, 2: had_succeeded } since 2,
+});
 
 pub const TRIGGER_EVENT_ID_BYTES_MAX: usize = 200;
 pub const TRIGGER_EVENT_DATA_BYTES_MAX: usize = 4096;

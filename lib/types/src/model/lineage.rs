@@ -217,9 +217,11 @@ pub enum StaleCause {
     Repair(u64),
     /// A run for the window did not succeed, so its data may be partially written.
     Failed,
+    /// An event has announced a file that the window reads.
+    LateFile,
 }
 
-canonical!(enum StaleCause { 1: Input(window), 2: Repair(id), 3: Failed });
+canonical!(enum StaleCause { 1: Input(window), 2: Repair(id), 3: Failed, 4: LateFile since 2 });
 
 /// Identifies one revision of a dataset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -30,9 +30,11 @@ pub struct Outputs {
     pub large: BTreeMap<String, Vec<OutputPage>>,
     /// The files among the values.
     pub files: BTreeSet<Digest>,
+    /// Set if the task counts as succeeded, but nobody knows what it has written. It then has no keys.
+    pub unknown: bool,
 }
 
-canonical!(Outputs { 1: inline, 2: large, 3: files });
+canonical!(Outputs { 1: inline, 2: large, 3: files, 4: unknown since 2 });
 
 /// A blob with consecutive values of one key, each followed by a line feed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

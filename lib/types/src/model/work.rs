@@ -24,6 +24,11 @@ pub enum WorkItem {
     SyncChild(TaskHandle),
     /// Passes on to a job that an edit at the time `at` has changed the timetable of one of its upstream jobs.
     Retime { job: JobHandle, at: Timestamp },
+    /// Makes the runs stale that have read a result which no longer holds, beginning with the downstream job `from`.
+    /// `had_succeeded` is set if the whole run is known to have succeeded before.
+    Withdraw { result: OutcomeRef, had_succeeded: bool, from: JobHandle },
+    /// Continues to pass a result on to the downstream jobs, with the job `from`.
+    Follow { result: Followed, from: JobHandle },
     /// Matches the run `upstream` with those of the other upstream jobs of `job`. If its success `is_new`, the existing
     /// runs of `job` become outdated, so this precedes the requests that create further ones.
     Join { upstream: RunHandle, job: JobHandle, logical_date: Timestamp, ad_hoc: bool, is_new: bool },
@@ -106,6 +111,8 @@ canonical!(enum WorkItem {
     26: SyncServices(run),
     27: Reconcile(job),
     28: Retime { 1: job, 2: at },
+    29: Withdraw { 1: result, 2: had_succeeded, 3: from } since 2,
+    30: Follow { 1: result, 2: from } since 2,
 });
 
 impl WorkItem {
@@ -150,6 +157,20 @@ impl From<PostponedWork> for WorkItem {
         }
     }
 }
+
+/// A result that the downstream jobs of its job react to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Followed {
+    Run(RunHandle),
+    Step(StepHandle),
+    /// The job has had no run for this date.
+    Skip {
+        job: JobHandle,
+        date: Timestamp,
+    },
+}
+
+canonical!(enum Followed { 1: Run(run), 2: Step(step), 3: Skip { 1: job, 2: date } });
 
 /// Why several runs of a job are cancelled, which also determines the runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,6 +3,7 @@
 use berth_proto::time;
 use berth_proto::v1::events_server::Events;
 use berth_proto::v1::{self, ErrorCode};
+use berth_transfer_spec::event;
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Emit};
 use berth_types::id::{RequestId, RunId};
@@ -53,7 +54,9 @@ impl Events for Api {
         let admitted = admitted.ok_or_else(|| error_status(ErrorCode::Denied, why))?;
 
         let data = str::from_utf8(&body).map_err(|_| invalid("body", "must be UTF-8"))?;
-        let data = data.trim().replace(char::is_control, " ");
+        let data = event::to_line(data).map_err(|error| {
+            error_status(ErrorCode::Invalid, format!("cannot accept the event: its body {error}"))
+        })?;
         emit(&admitted, None, Emit { tenant, name, id, data }).await
     }
 

@@ -77,6 +77,7 @@ pub(in crate::api) fn task(
         ..Default::default()
     };
 
+    view.outputs_unknown = with_outputs && state.has_unknown_outputs(step, index);
     if with_outputs && let Some(outputs) = state.tables().outputs().get(&handle) {
         let inline = outputs.inline.iter();
         view.outputs =

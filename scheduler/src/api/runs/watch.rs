@@ -15,10 +15,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_proto::time;
 use berth_proto::v1::{self, ErrorCode, run_event, watch_runs_reply::Message};
 use berth_state::State;
 use berth_types::command::event::EventId;
 use berth_types::id::{JobHandle, RunHandle, RunId, TenantHandle};
+use berth_types::time::Timestamp;
 use futures_util::StreamExt;
 use tokio::time::timeout;
 use tonic::Status;
@@ -112,7 +114,7 @@ pub(in crate::api) fn stream(
     selection: Selection,
     after: Option<EventId>,
 ) -> ReplyStream<v1::WatchRunsReply> {
-    let watch = Watch { views, selection, seen: after, initial: None, queue: VecDeque::new() };
+    let watch = Watch::new(views, selection, after);
     Box::pin(futures_util::stream::unfold(watch, |mut watch| async move {
         let message = watch.next().await?;
         Some((Ok(v1::WatchRunsReply { message: Some(message) }), watch))
@@ -154,6 +156,8 @@ struct Watch {
     selection: Selection,
     /// The last event that was sent or skipped. `None` before the initial snapshot.
     seen: Option<EventId>,
+    /// A cluster time before which every run's end has been sent or skipped.
+    seen_at: Timestamp,
     initial: Option<InitialSnapshot>,
     queue: VecDeque<Message>,
 }
@@ -180,6 +184,10 @@ impl InitialSnapshot {
 }
 
 impl Watch {
+    fn new(views: Views, selection: Selection, seen: Option<EventId>) -> Watch {
+        Watch { views, selection, seen, seen_at: Timestamp(0), initial: None, queue: VecDeque::new() }
+    }
+
     /// Returns the next message, or `None` when the server shuts down or the selected run has been deleted.
     async fn next(&mut self) -> Option<Message> {
         loop {
@@ -204,7 +212,7 @@ impl Watch {
 
             match timeout(MARK_INTERVAL, self.views.changed()).await {
                 Ok(changed) => drop(changed?),
-                Err(_) => return self.seen.map(mark),
+                Err(_) => return self.seen.map(|seen| self.mark(seen)),
             }
         }
     }
@@ -236,6 +244,9 @@ impl Watch {
 
         let more = taken == EVENT_BATCH_MAX;
         self.seen = Some(if more { last } else { view.last_event().max(seen) });
+        if !more {
+            self.seen_at = view.state.time();
+        }
         more
     }
 
@@ -244,6 +255,7 @@ impl Watch {
         let state = &view.state;
         let as_of = view.last_event();
         self.seen = Some(as_of);
+        self.seen_at = state.time();
 
         let Some(run) = self.selection.run else {
             let rest = RunHandle(0)..RunHandle(state.tables().header.next.run);
@@ -256,7 +268,7 @@ impl Watch {
         } else if let Some(record) = state.tables().summaries().get(&run) {
             self.queue.push_back(snapshot(as_of, render::summary(state, run, record)));
         }
-        self.queue.push_back(mark(as_of));
+        self.queue.push_back(self.mark(as_of));
     }
 
     fn next_initial(&mut self) -> Option<Message> {
@@ -275,16 +287,16 @@ impl Watch {
         }
 
         self.initial = None;
-        Some(mark(as_of))
+        Some(self.mark(as_of))
+    }
+
+    fn mark(&self, as_of: EventId) -> Message {
+        Message::Mark(v1::Mark { as_of: Some(id(as_of)), time: Some(time::timestamp(self.seen_at.0)) })
     }
 }
 
 fn snapshot(as_of: EventId, run: v1::RunView) -> Message {
     Message::Snapshot(v1::RunSnapshot { as_of: Some(id(as_of)), run: Some(run) })
-}
-
-fn mark(as_of: EventId) -> Message {
-    Message::Mark(v1::Mark { as_of: Some(id(as_of)) })
 }
 
 fn id(event: EventId) -> v1::EventId {
@@ -297,7 +309,6 @@ mod tests {
     use berth_types::command::{Command, Origin, Submit};
     use berth_types::fixtures::{test_job, test_task};
     use berth_types::id::RequestId;
-    use berth_types::time::Timestamp;
 
     use super::*;
     use crate::raft_log::Request;
@@ -351,7 +362,7 @@ mod tests {
     fn watch(views: Views, seen: Option<EventId>) -> Watch {
         let selection =
             Selection { scope: Scope::Everything, subtree: None, job: None, run: None, with_tasks: false };
-        Watch { views, selection, seen, initial: None, queue: VecDeque::new() }
+        Watch::new(views, selection, seen)
     }
 
     #[tokio::test]
@@ -386,6 +397,7 @@ mod tests {
             panic!("expected the end of the initial snapshot")
         };
         assert_eq!(mark.as_of.unwrap().index, 1);
+        assert_eq!(mark.time, Some(time::timestamp(1_000_000)));
     }
 
     #[tokio::test]

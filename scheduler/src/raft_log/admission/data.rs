@@ -15,6 +15,7 @@ use berth_state::State;
 use berth_types::code::Code;
 use berth_types::command::ResolvedData;
 use berth_types::command::reply::Rejection;
+use berth_types::encoding::level;
 use berth_types::id::{DatasetHandle, JobHandle, TenantHandle};
 use berth_types::job_spec::{Input, JobSpec};
 use berth_types::name::pluralize;
@@ -125,30 +126,26 @@ fn lost_windows(before: &State, after: &State, spec: &JobSpec) -> Option<FieldVi
     Some(warning("outputs", message, help))
 }
 
-/// Warns if applying `spec` to the job discards events that no run has consumed.
-pub(crate) fn lost_events(state: &State, job: JobHandle, spec: &JobSpec) -> Option<FieldViolation> {
-    let waiting = state.event_queue(job)?.waiting();
-    if waiting.is_empty() || spec.events.is_some() {
+/// Rejects a spec without `events` that would lose pending events, or the record of what the job has received.
+pub(super) fn lost_events(state: &State, job: JobHandle, spec: &JobSpec) -> Option<FieldViolation> {
+    let error = |message, help| violation("name".into(), Code::IllegalValue, message, help, Severity::Error);
+    if let Err(rejection) = state.check_pending_events(job, spec) {
+        return Some(error(rejection.to_string(), ""));
+    }
+
+    // At higher levels, the job keeps that record.
+    let has_polled =
+        count_seen_files(state, job) > 0 || state.tables().poller_checkpoints().get(&job).is_some();
+    if state.tables().header.feature_level > level::BASE || spec.events.is_some() || !has_polled {
         return None;
     }
 
-    let events = pluralize(waiting.end - waiting.start, "pending event");
-    let message = format!("a spec without `events` discards the job's {events}");
-    let help = "a discarded event starts no run, and is not delivered again";
-    Some(warning("name", message, help))
-}
-
-/// Warns if applying `spec` to the job discards the record of files that are still in the watched location.
-pub(super) fn forgotten_files(state: &State, job: JobHandle, spec: &JobSpec) -> Option<FieldViolation> {
-    let seen = count_seen_files(state, job);
-    if seen == 0 || spec.events.is_some() {
-        return None;
-    }
-
-    let message =
-        format!("without `events`, the job forgets the {} that it has seen", pluralize(seen, "file"));
-    let help = "they trigger again if you add `events` back; to suspend the trigger, use `berth job pause`";
-    Some(warning("name", message, help))
+    let message = format!(
+        "cannot remove `events` from job `{}`: it would forget which files or messages it has seen; pause it, or ask \
+         an operator to run `berth operator upgrade finalize`",
+        spec.name
+    );
+    Some(error(message, ""))
 }
 
 /// Warns if `spec` starts to do the same work on the same files as another job, as it does after a rename.
@@ -194,17 +191,15 @@ fn shared_locations(spec: &JobSpec) -> impl Iterator<Item = FieldViolation> {
     })
 }
 
-/// Warns if a job is triggered by events and one input location feeds several windows, because the input has
-/// a lookback or is coarser than the windows.
+/// Warns if a job is triggered by events, and an input is coarser than its windows.
 fn events_with_windows(spec: &JobSpec) -> Option<FieldViolation> {
     let (Some(data), Some(_)) = (&spec.data, &spec.events) else { return None };
 
-    let is_shared =
-        |input: &&Input| input.lookback > 0 || input.uri.size().is_some_and(|own| own > data.size);
-    let uri = &data.inputs.iter().find(is_shared)?.uri;
+    let is_coarser = |input: &&Input| input.uri.size().is_some_and(|own| own > data.size);
+    let uri = &data.inputs.iter().find(is_coarser)?.uri;
 
     let message = format!(
-        "`{uri}` resolves to the same location for several time windows, but an event rebuilds only \
+        "`{uri}` resolves to the same location for several time windows, but an event starts a run only for \
             the first of them"
     );
     Some(warning("events", message, "ingest the files in a separate job, and read its output here"))
@@ -288,16 +283,19 @@ mod tests {
         cluster.execute(submit(original.clone(), None));
         let tenant = cluster.state.tenant_named("default").unwrap();
         let job = cluster.state.job_named(tenant, "load").unwrap();
-        assert!(forgotten_files(&cluster.state, job, &without_events).is_none());
         assert!(repeated_files(&cluster.state, tenant, &renamed).is_none());
 
         let mut tables = cluster.state.tables().clone();
         Fixture(&mut tables).known_files().insert(job, Arc::new(vec![1, 2]));
-        let state = State::from_tables(tables);
-        assert!(forgotten_files(&state, job, &without_events).unwrap().message.contains("2 files"));
+        let state = State::from_tables(tables.clone());
+        assert!(lost_events(&state, job, &without_events).is_none());
         assert!(repeated_files(&state, tenant, &renamed).unwrap().message.contains("`load`"));
 
-        assert!(forgotten_files(&state, job, &original).is_none());
+        tables.header.feature_level = level::BASE;
+        let unfinalized = State::from_tables(tables);
+        assert!(lost_events(&unfinalized, job, &without_events).unwrap().message.contains("finalize"));
+        assert!(lost_events(&unfinalized, job, &original).is_none());
+
         for spec in [original, watcher("ingest", "/other/", "t"), watcher("archive", "/in/", "pack")] {
             assert!(repeated_files(&state, tenant, &spec).is_none(), "{}", spec.name);
         }

@@ -35,6 +35,8 @@ pub(crate) fn propagate_results(cx: &mut Change<'_>) {
             item,
             WorkItem::SyncChild(_)
                 | WorkItem::Retime { .. }
+                | WorkItem::Withdraw { .. }
+                | WorkItem::Follow { .. }
                 | WorkItem::Join { .. }
                 | WorkItem::CheckWaiters { .. }
                 | WorkItem::SkipDownstream { .. }
@@ -78,6 +80,8 @@ fn must_wait(cx: &Change<'_>, item: &WorkItem) -> bool {
         | WorkItem::SyncChild(_)
         | WorkItem::Join { .. }
         | WorkItem::Retime { .. }
+        | WorkItem::Withdraw { .. }
+        | WorkItem::Follow { .. }
         | WorkItem::CheckWaiters { .. }
         | WorkItem::SkipDownstream { .. }
         | WorkItem::Request(_)
@@ -120,6 +124,10 @@ fn process_work_item(cx: &mut Change<'_>, tenant: TenantHandle, item: WorkItem) 
         WorkItem::Join { upstream, job, logical_date, ad_hoc, is_new } => {
             triggers::resume_join(cx, triggers::DateJoin { upstream, job, logical_date, ad_hoc, is_new })
         }
+        WorkItem::Withdraw { result, had_succeeded, from } => {
+            triggers::withdraw(cx, result, had_succeeded, from)
+        }
+        WorkItem::Follow { result, from } => triggers::continue_following(cx, result, from),
         WorkItem::Request(request) => triggers::create_downstream_run(cx, &request),
         WorkItem::Retry(run) => runs::retry_downstream(cx, run),
         WorkItem::Reschedule { tenant, calendar, from } => triggers::reschedule(cx, tenant, calendar, from),

@@ -24,9 +24,12 @@ pub(super) mod repair;
 pub(super) mod run;
 pub(super) mod start;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
-use berth_types::id::{DatasetHandle, RunHandle};
+use berth_types::encoding::level;
+use berth_types::id::{DatasetHandle, JobHandle, RunHandle};
 use berth_types::model::{
     Materialization, RevisionId, Run, RunState, RunWait, Stale, StaleCause, Window, WorkItem,
 };
@@ -37,6 +40,7 @@ use self::repair::check_rebuilds;
 use self::start::{auto_rebuilds, recheck_queued, start_later};
 use super::edges::{
     count_readers, dependents_of_window, has_changed_since, inputs_of, readers_of, revisions_reading,
+    windows_at, writer_of,
 };
 use super::{ALL_WINDOWS, materializations, rebuilds_of, runs_for, tables};
 use crate::store::Change;
@@ -126,6 +130,40 @@ pub(crate) fn mark_readers(cx: &mut Change<'_>, input: Window, from: RevisionId)
 
     if let Some(from) = rest {
         cx.enqueue_work(WorkItem::MarkReaders { window: input, from });
+    }
+}
+
+/// Marks as stale the windows of a job that read one of these files, unless they were started after it arrived. Each
+/// file comes with the time of its event. That includes the window whose run the events have just requested, which may
+/// never succeed.
+pub(crate) fn files_arrived(cx: &mut Change<'_>, job: JobHandle, files: &[(String, Timestamp)]) {
+    let Some(dataset) = cx.state.dataset_of(job) else { return };
+    if cx.state.tables.header.feature_level == level::BASE {
+        return;
+    }
+
+    // The events are in order of arrival, so each range keeps its latest time.
+    let mut arrivals = BTreeMap::new();
+    let revision = Arc::clone(cx.state.current_revision(dataset));
+    cx.spend_on_reads(files.len() * revision.reads.len());
+    for (uri, at) in files {
+        for read in &revision.reads {
+            if let Some(Range { start, end }) = windows_at(cx.state, dataset, read, uri) {
+                arrivals.insert((start, end.saturating_add(read.lookback)), *at);
+            }
+        }
+    }
+
+    for ((start, end), at) in arrivals {
+        cx.spend_on_reads((start..end).len());
+        for window in (start..end).map(|number| Window { dataset, number }) {
+            let built = materializations(cx.state, window).last().map(|record| record.started);
+            let building = writer_of(cx.state, window).and_then(|(_, target)| target.started);
+            if built.into_iter().chain(building).any(|started| started < at) {
+                mark_stale(cx, window, Stale { since: at, cause: StaleCause::LateFile });
+                start_later(cx, dataset, window.numbers());
+            }
+        }
     }
 }
 

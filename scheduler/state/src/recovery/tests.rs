@@ -491,6 +491,7 @@ fn replays_cancel_retry_and_mark_from_after_backup() {
                     task: "a".into(),
                     succeeded: true,
                     note: String::new(),
+                    outputs: Vec::new(),
                 }),
                 _ => Command::RetryRun(RetryRun {
                     run,

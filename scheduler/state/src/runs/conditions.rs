@@ -18,7 +18,7 @@ use berth_types::model::{Run, Step};
 use super::assignment::DateFormatter;
 use super::assignment::context::values::run_value;
 use super::outcomes::deciding_step;
-use super::outputs::{Segment, StepOutput};
+use super::outputs::{Segment, StepOutput, check_known};
 use crate::{State, Tables};
 
 /// The cost of parsing one byte of an expression, in the unit of [`COST_MAX`].
@@ -239,6 +239,8 @@ impl Evaluation<'_> {
 
     /// Returns the values of one item or of the whole step, or `None` if the key was not written.
     fn output(&mut self, source: &Step, item: Option<u32>, key: &str) -> Result<Option<Vec<String>>, Error> {
+        check_known(self.state, source, item).map_err(|error| Error::Evaluation(error.to_string()))?;
+
         let output = StepOutput::new(self.state, source, key);
         let segments: Vec<Segment<'_>> = match item {
             Some(index) => output.of_task(index).into_iter().collect(),

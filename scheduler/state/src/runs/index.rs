@@ -341,7 +341,8 @@ impl Index {
 
         let spec = &tables.specs().get(run.spec).expect("a run's spec exists").spec;
         let task = &spec.tasks[usize::from(step.position)];
-        run.allows(step, task.role) && step.placeable(task) > 0
+        (run.allows(step, task.role) || super::remote_job::cancel_deadline(tables, step).is_some())
+            && step.placeable(task) > 0
     }
 }
 

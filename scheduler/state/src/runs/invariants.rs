@@ -309,7 +309,8 @@ fn steps_can_progress(state: &State) -> Check {
             || state.tables.work_items().get(&(state.job(run.job).tenant, WorkItem::Open(handle))).is_some();
 
         // The `finally` steps of a cancelled run progress like the steps of an active run.
-        let run_state = if state.may_run(step) { &RunState::Active } else { &run.state };
+        let may_run = state.may_run(step) || state.cancels_remote_jobs(step);
+        let run_state = if may_run { &RunState::Active } else { &run.state };
         let ok = match (step.state, run_state) {
             (StepState::Open, RunState::Active) if step.to_retry() > 0 => has_retry_timer(),
             (StepState::Open, RunState::Active) => in_progress(step) || step.ready() + step.blocked > 0,
@@ -331,6 +332,11 @@ fn steps_can_progress(state: &State) -> Check {
             (StepState::Open | StepState::Waiting, RunState::Ended { .. }) => false,
         };
         ensure("every step can make progress", ok, || format!("{handle:?} {step:?} of {run:?}"))?;
+    }
+
+    for (handle, _) in state.tables.remote_cancels().iter() {
+        let is_open = state.tables.steps().get(*handle).is_some_and(|step| step.state == StepState::Open);
+        ensure("only an open step cancels remote jobs", is_open, || format!("{handle:?}"))?;
     }
     Ok(())
 }

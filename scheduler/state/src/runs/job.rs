@@ -21,6 +21,7 @@ use std::sync::Arc;
 use berth_types::command::Submit;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
+use berth_types::encoding::level;
 use berth_types::id::{JobHandle, RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec;
 use berth_types::job_spec::{JobSpec, Schedule, Values};
@@ -231,6 +232,11 @@ fn check_spec(
     cluster::check_upload(cx.state, spec.template_tenant().unwrap_or(tenant), spec)?;
     cx.state.check_calendar(tenant, spec)?;
     check_volumes(cx, tenant, spec)?;
+    if let Some(job) = existing
+        && cx.state.tables.header.feature_level > level::BASE
+    {
+        cx.state.check_pending_events(job, spec)?;
+    }
 
     let starts_automatically = (spec.schedule.is_some() || spec.after.is_some()) && !spec.is_template();
     if starts_automatically && let Some(error) = job_spec::params_error(&spec.params, &Values::new()) {

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use berth_types::encoding::level;
 use berth_types::id::{JobHandle, RunId};
 use berth_types::job_spec::{Control, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult};
 use berth_types::model::{
@@ -32,6 +33,8 @@ use crate::{State, hooks, store};
 
 /// Maximum number of jobs to visit when following dependencies between jobs.
 const VISITED_JOBS_MAX: usize = 1_000;
+/// Maximum number of downstream jobs whose own downstream jobs are searched for. One job alone can have thousands.
+const DESCENDANTS_MAX: usize = 10_000;
 /// Maximum number of jobs to visit when following only one upstream job of each.
 const CHAIN_MAX: usize = 32;
 /// Number of a date's outcomes with other values that are searched for one that a user has requested.
@@ -292,7 +295,8 @@ pub(super) fn is_readable(state: &State, job: JobHandle, date: Timestamp) -> boo
 pub fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
     let mut found = BTreeSet::new();
     let mut pending = vec![job];
-    while found.len() < VISITED_JOBS_MAX
+    let is_base_level = state.tables.header.feature_level == level::BASE;
+    while found.len() < (if is_base_level { VISITED_JOBS_MAX } else { DESCENDANTS_MAX })
         && let Some(job) = pending.pop()
     {
         for downstream in state.downstream_of(job) {
@@ -310,7 +314,7 @@ pub(crate) fn are_tasks_done(state: &State, job: JobHandle, date: Timestamp, tas
 }
 
 /// Returns true if these tasks of an outcome's run have succeeded, or the whole run if `tasks` is empty.
-pub(super) fn has_succeeded(state: &State, outcome: &Outcome, tasks: &[String]) -> bool {
+pub(crate) fn has_succeeded(state: &State, outcome: &Outcome, tasks: &[String]) -> bool {
     let OutcomeKind::Run(id) = outcome.kind else { return false };
     if tasks.is_empty() {
         return outcome.succeeded;

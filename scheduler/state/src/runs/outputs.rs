@@ -15,10 +15,11 @@ use std::collections::BTreeMap;
 use std::{iter, slice};
 
 use berth_types::blob::Digest;
-use berth_types::encoding::hash;
+use berth_types::encoding::{hash, level};
 use berth_types::id::TaskHandle;
 use berth_types::job_spec::{Count, StepResult, json};
-use berth_types::model::{OutputPage, Outputs, Step, StepState};
+use berth_types::model::{OutputPage, Outputs, Step, StepState, Task, TaskState};
+use berth_types::reason::{EndReason, SkipReason};
 
 use crate::State;
 
@@ -53,6 +54,12 @@ pub enum Error {
          put a space before the `[` if the list is one item"
     )]
     JsonList { task: String, key: String },
+    #[error(
+        "the outputs of task `{task}` are unknown, because it was marked as succeeded; rerun it with `berth run retry \
+         RUN --from '{task}'`{}",
+        if *.may_supply { ", or mark it again with `--with-output KEY=VALUE`, and retry the run" } else { "" }
+    )]
+    Unknown { task: String, may_supply: bool },
 }
 
 /// The location of a value in the blob store.
@@ -177,6 +184,7 @@ impl<'a> StepOutput<'a> {
 
     /// Returns the size of an array that has one task per value.
     pub(crate) fn array_size(self) -> Result<usize, Error> {
+        check_known(self.state, self.step, None)?;
         self.check_key()?;
 
         // Other schedulers fan out over JSON lists, so this is far more often an error than a single item.
@@ -207,6 +215,7 @@ impl<'a> StepOutput<'a> {
     pub(crate) fn segments(self, selection: Selection) -> Result<Segments<'a>, Error> {
         let segment = match selection {
             Selection::All => {
+                check_known(self.state, self.step, None)?;
                 self.check_key()?;
                 // A task that is not an array must have written the key unless it was skipped. Otherwise a forgotten
                 // value would turn a path such as `/data/${...}` into its parent directory.
@@ -264,6 +273,8 @@ impl<'a> StepOutput<'a> {
 
     /// Finds the value that has this index among the values of all tasks.
     pub(crate) fn position(self, index: u32) -> Result<Position, Error> {
+        check_known(self.state, self.step, None)?;
+
         let index = index as usize;
         let key = LazyCell::new(|| ValueBlock::fingerprint(self.key));
         let count = |first: TaskHandle, size: u32| {
@@ -328,6 +339,8 @@ impl<'a> StepOutput<'a> {
             return Ok(segment);
         }
 
+        check_known(self.state, self.step, Some(index))?;
+
         let task = self.task_name(index);
         let key = self.key.to_owned();
         match self.state.item_result(self.step, index) {
@@ -351,10 +364,60 @@ impl<'a> StepOutput<'a> {
     }
 }
 
+/// Fails if the task with this index, or without one any task of the step, counts as succeeded although nobody knows
+/// what it has written. Leaving such a task out would pass a part of a list for all of it.
+pub(super) fn check_known(state: &State, step: &Step, index: Option<u32>) -> Result<(), Error> {
+    if state.tables.header.feature_level == level::BASE {
+        return Ok(());
+    }
+
+    let spec = state.task_spec(step);
+    let is_array = spec.count != Count::Single;
+    if has_unknown_result(state, step) && !index.is_some_and(|index| has_succeeded_itself(state, step, index))
+    {
+        return Err(Error::Unknown { task: spec.name.clone(), may_supply: !is_array && step.opened > 0 });
+    }
+
+    let indexes =
+        index.map_or(0..step.size, |index| index.min(step.size)..index.saturating_add(1).min(step.size));
+    let tasks = step.task(indexes.start)..step.task(indexes.end);
+    let Some(unknown) = state.index.unknown_outputs().range(tasks).next() else { return Ok(()) };
+
+    // The indexes of a step that has a mark of its own cannot be named.
+    let has_index = is_array && step.mark.is_none();
+    let index = unknown.0 - step.first_task.0;
+    let task = if has_index { format!("{}[{index}]", spec.name) } else { spec.name.clone() };
+    Err(Error::Unknown { task, may_supply: has_index || !is_array })
+}
+
+/// Returns true if a step was marked as succeeded as a whole, which stands for work whose outputs are not recorded.
+fn has_unknown_result(state: &State, step: &Step) -> bool {
+    if step.mark.is_none()
+        || step.state != StepState::Succeeded
+        || step.skip_reason == Some(SkipReason::NoItems)
+    {
+        return false;
+    }
+
+    let is_supplied = state.task_spec(step).count == Count::Single && state.outputs_of(step).next().is_some();
+    !is_supplied && (step.failed > 0 || step.succeeded == 0)
+}
+
+fn has_succeeded_itself(state: &State, step: &Step, index: u32) -> bool {
+    // A task without a full record has succeeded and was compacted.
+    let is_success = |task: &Task| task.state == TaskState::Ended(EndReason::Succeeded);
+    index < step.opened && state.tables.tasks().get(step.task(index)).is_none_or(is_success)
+}
+
 /// Maximum length of a value that names a task, in bytes.
 const NAME_VALUE_BYTES_MAX: usize = 200;
 
 impl State {
+    /// Returns true if a task counts as succeeded because of a mark, and nobody knows what it has written.
+    pub fn has_unknown_outputs(&self, step: &Step, index: u32) -> bool {
+        check_known(self, step, Some(index)).is_err()
+    }
+
     /// Returns the list item that a mapped task stands for, if it is suitable as a name and cheap to find.
     pub fn task_value<'a>(&'a self, step: &'a Step, index: u32) -> Option<String> {
         let value = match &self.task_spec(step).count {

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use berth_types::id::{AttemptHandle, JobHandle, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::job_spec::NotificationTrigger;
 use berth_types::model::{
-    FailureStreak, Job, Mark, ParamsKey, RunState, Stall, StepState, TargetWindow, TaskState, Timer, WorkItem,
+    FailureStreak, Job, Mark, Outputs, ParamsKey, RunState, Stall, StepState, TargetWindow, TaskState, Timer,
+    WorkItem,
 };
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
@@ -19,6 +20,7 @@ use super::history::ATTEMPT_BYTES;
 use super::images::discard_attempt_image;
 use super::outcomes::record::record_stale;
 use super::retention::delete_attempt;
+use super::retry::assume_outputs;
 use super::run::spend_on_steps;
 use super::run::step::{close_step, unblock_downstream};
 use super::tables;
@@ -114,7 +116,7 @@ pub(crate) fn set_target(cx: &mut Change<'_>, handle: RunHandle, target: TargetW
     tables::runs::update(cx.state, handle, |run| run.target = Some(Arc::new(target)));
 }
 
-/// Marks a step whose result was not recovered as succeeded, without outputs. Its downstream steps have
+/// Marks a step whose result was not recovered as succeeded, with unknown outputs. Its downstream steps have
 /// already started, so rerunning it could destroy their results.
 pub(crate) fn assume_succeeded(cx: &mut Change<'_>, handle: StepHandle, downstream: &str) {
     let note = format!("result not recovered, but downstream task `{downstream}` had already started");
@@ -123,6 +125,8 @@ pub(crate) fn assume_succeeded(cx: &mut Change<'_>, handle: StepHandle, downstre
     let open: Vec<TaskHandle> = cx.state.index.open_tasks_of(cx.state.step(handle)).collect();
     cx.spend_saturating(open.len());
     for handle in open {
+        assume_outputs(cx, handle, Outputs { unknown: true, ..Outputs::default() });
+
         let task = cx.state.task(handle);
         if cx.state.live_control_attempt(handle).is_some() {
             end_control_task(cx, handle, EndReason::Succeeded);
@@ -143,6 +147,7 @@ pub(crate) fn assume_succeeded(cx: &mut Change<'_>, handle: StepHandle, downstre
             step.blocked = 0;
             step.set_to_retry(0, 0);
         });
+        tables::remote_cancels::remove(cx.state, &handle);
         close_step(cx, handle, StepState::Succeeded);
     }
 

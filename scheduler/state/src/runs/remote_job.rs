@@ -1,7 +1,7 @@
 //! The life cycle of a remote job, which a `remote` task runs in another system (`docs/design/row-transfers.md`).
 //!
-//! The job can outlive the attempt that submitted it, and only an attempt can reach the service. The servers store
-//! nothing about it. They derive its [`Phase`] from how the task's attempts have ended, and decide three things:
+//! The job can outlive the attempt that submitted it, and only an attempt can reach the service. The servers
+//! derive its [`Phase`] from how the task's attempts have ended, and decide three things:
 //!
 //! | Phase         | The next attempt                    | Retried without `retry` | If the task has ended |
 //! |---------------|-------------------------------------|-------------------------|-----------------------|
@@ -14,13 +14,23 @@
 //! | `Forgotten`   | submits with a new key              | no                      |                       |
 //!
 //! A timeout is never retried without `retry`, whatever the phase. A forgotten job needs a `retry` that names it.
+//!
+//! A step that is stopped may have tasks whose job is open, such as those that were in a backoff. Before the step ends,
+//! each of them gets one more attempt, which only cancels the job. `remote_cancels` has the step's deadline for that.
 
-use berth_types::id::{AttemptHandle, RunId, TenantHandle};
-use berth_types::job_spec::{FailureKind, ProgramSpec, TaskSpec};
-use berth_types::model::{Attempt, AttemptState, RemoteJobState, Step, Task, TaskState};
+use berth_types::command::event::StateEvent;
+use berth_types::encoding::level;
+use berth_types::id::{AttemptHandle, RunHandle, RunId, StepHandle, TenantHandle};
+use berth_types::job_spec::{CLEANUP_TIMEOUT, FailureKind, ProgramSpec, TaskSpec};
+use berth_types::model::transition::Phased;
+use berth_types::model::{Attempt, AttemptState, RemoteJobState, Step, StepState, Task, TaskState, Timer};
 use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 
-use crate::State;
+use super::run::stop::stop_reason;
+use super::tables;
+use crate::store::Change;
+use crate::{State, Tables};
 
 // The exit codes of `berth-transfer` (`executors/transfer/src/error.rs`).
 const JOB_FAILED: i32 = 1;
@@ -168,7 +178,119 @@ pub(super) fn allows_retry(state: &State, spec: &TaskSpec, task: &Task, reason: 
     }
 }
 
+/// Requeues the tasks of a stopped step whose jobs may be running, once all its tasks have finished. Returns true if
+/// there are any, so that the step cannot end yet.
+pub(super) fn cancel_open_jobs(cx: &mut Change<'_>, handle: StepHandle) -> bool {
+    let step = cx.state.step(handle).clone();
+    if !is_remote(cx.state, &step) || cx.state.tables.header.feature_level == level::BASE {
+        return false;
+    }
+    if let Some(until) = tables::remote_cancels::remove(cx.state, &handle) {
+        cx.disarm(until, Timer::Cancel(step.run));
+        return false;
+    }
+    if step.failed == 0 {
+        return false;
+    }
+
+    // A task that has failed by itself keeps its job, to which a retry of the run reattaches.
+    let is_stopped = stop_reason(cx, &step).is_some();
+    let open = (0..step.opened).filter_map(|index| {
+        let task = cx.state.tables.tasks().get(step.task(index))?;
+        let TaskState::Ended(reason) = &task.state else { return None };
+        let is_open = (is_stopped || *reason == EndReason::UpstreamFailed)
+            && cx.state.running_remote_job(task).is_some();
+        is_open.then(|| (step.task(index), reason.clone()))
+    });
+    let open = Vec::from_iter(open);
+    cx.spend_on_reads(step.opened as usize);
+    if open.is_empty() {
+        return false;
+    }
+
+    let until =
+        cx.now + cx.state.spec(cx.state.run(step.run).spec).cleanup_timeout.unwrap_or(CLEANUP_TIMEOUT);
+    tables::remote_cancels::insert(cx.state, handle, until);
+    cx.arm(until, Timer::Cancel(step.run));
+
+    cx.spend_saturating(open.len());
+    for (task, reason) in open {
+        tables::steps::update(cx.state, handle, |step| step.remove_result(&reason));
+        tables::tasks::update(cx.state, task, |task| task.state.transition_to(TaskState::Ready));
+        cx.emit(StateEvent::TaskReady(task));
+    }
+    cx.state.index.requeue(&cx.state.tables, handle);
+    true
+}
+
+/// Lets the open steps of a run that is being killed end without cancelling their jobs.
+pub(super) fn give_up_jobs(cx: &mut Change<'_>, run: RunHandle) {
+    if cx.state.tables.header.feature_level == level::BASE {
+        return;
+    }
+
+    for handle in cx.state.run(run).step_handles() {
+        let step = cx.state.step(handle);
+        if step.state != StepState::Open || !is_remote(cx.state, step) {
+            continue;
+        }
+
+        let now = cx.now;
+        if let Some(until) = tables::remote_cancels::insert(cx.state, handle, now) {
+            cx.disarm(until, Timer::Cancel(run));
+        }
+        cx.arm(now, Timer::Cancel(run));
+    }
+}
+
+/// Returns true if a step is cancelling its jobs, and has time left for that.
+pub(super) fn may_cancel_jobs(cx: &Change<'_>, step: &Step) -> bool {
+    cancel_deadline(&cx.state.tables, step).is_some_and(|until| until > cx.now)
+}
+
+pub(super) fn cancel_deadline(tables: &Tables, step: &Step) -> Option<Timestamp> {
+    if tables.remote_cancels().is_empty() {
+        return None;
+    }
+    tables.remote_cancels().get(&tables.runs().get(step.run)?.step(step.position)).copied()
+}
+
+/// Returns the reason with which the tasks of a step end after they have cancelled their jobs.
+pub(super) fn reason_after_cancel(cx: &Change<'_>, step: &Step) -> EndReason {
+    // Apart from the end of the run, only `fail_fast` stops a task between two attempts.
+    stop_reason(cx, step).unwrap_or(EndReason::UpstreamFailed)
+}
+
+/// Returns the state of a task whose attempt was to cancel its job, and has ended for `reason`.
+pub(super) fn state_after_cancel(cx: &Change<'_>, step: &Step, reason: EndReason) -> TaskState {
+    match reason {
+        // The job has finished before it could be cancelled.
+        EndReason::Succeeded => TaskState::Ended(reason),
+        EndReason::NodeLost | EndReason::Preempted if may_cancel_jobs(cx, step) => TaskState::Ready,
+        _ => TaskState::Ended(reason_after_cancel(cx, step)),
+    }
+}
+
+/// Returns the key of a job that may be running, and that starting a step over would submit a second time.
+pub(super) fn job_in_the_way(state: &State, step: &Step) -> Option<String> {
+    // After a restore, retries that have already happened are replayed.
+    let is_checked = state.tables.header.feature_level > level::BASE && !state.is_frozen();
+    if !is_checked || step.failed == 0 || !is_remote(state, step) {
+        return None;
+    }
+    (0..step.opened).find_map(|index| state.abandoned_remote_job(step, index))
+}
+
+fn is_remote(state: &State, step: &Step) -> bool {
+    matches!(state.task_spec(step).program, ProgramSpec::Remote(_))
+}
+
 impl State {
+    /// Returns true if a step has been stopped, and its remaining attempts only cancel remote jobs.
+    pub fn cancels_remote_jobs(&self, step: &Step) -> bool {
+        cancel_deadline(&self.tables, step).is_some()
+    }
+
     /// Returns the key of a remote job that may still be running although the task at `index` has ended.
     pub fn abandoned_remote_job(&self, step: &Step, index: u32) -> Option<String> {
         if index >= step.opened {
@@ -203,7 +325,7 @@ impl State {
     /// Returns the key of a task's remote job, if it has one that may be running.
     fn running_remote_job(&self, task: &Task) -> Option<String> {
         let step = self.step(task.step);
-        if !matches!(self.task_spec(step).program, ProgramSpec::Remote(_)) {
+        if !is_remote(self, step) {
             return None;
         }
 

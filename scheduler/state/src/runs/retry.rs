@@ -30,10 +30,11 @@ use std::sync::Arc;
 use berth_types::command::RetryRun;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
+use berth_types::encoding::level;
 use berth_types::id::{RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::model::transition::Phased;
 use berth_types::model::{
-    BlockedOn, Outcome, OutcomeKind, Run, RunCause, RunRetries, RunState, RunWait, Step, StepState,
+    BlockedOn, Outcome, OutcomeKind, Outputs, Run, RunCause, RunRetries, RunState, RunWait, Step, StepState,
     StepTimes, TaskState, Timer,
 };
 use berth_types::reason::EndReason;
@@ -425,6 +426,26 @@ fn remove_earlier_outputs(cx: &mut Change<'_>, run: RunHandle, handle: StepHandl
         recount_details(cx, run);
     }
     earlier_output(cx, handle).is_none()
+}
+
+/// Replaces the outputs of a task whose success is not that of an attempt. Its run may have finished.
+pub(super) fn assume_outputs(cx: &mut Change<'_>, task: TaskHandle, outputs: Outputs) {
+    if cx.state.tables.header.feature_level == level::BASE {
+        return;
+    }
+
+    let run = cx.state.step(cx.state.task(task).step).run;
+    remove_outputs(cx, run, task);
+
+    let record = cx.state.run(run);
+    if RunEnd::of(record).is_none() {
+        cx.state.index.charge(cx.state.job(record.job).tenant, outputs.memory());
+    }
+    tables::runs::update(cx.state, run, |run| {
+        run.output_bytes = run.output_bytes.saturating_add(outputs.bytes());
+        run.output_memory += outputs.memory();
+    });
+    tables::outputs::insert(cx.state, task, Arc::new(outputs));
 }
 
 fn remove_outputs(cx: &mut Change<'_>, run: RunHandle, task: TaskHandle) {

@@ -99,6 +99,7 @@ pub(crate) fn rewind_runs(cx: &mut Change<'_>, shift: Shift) {
         }
     });
 
+    tables::remote_cancels::rewrite(cx.state, |until| *until = shift.deadline(*until));
     tables::steps::rewrite(cx.state, |step| {
         for at in step.times.iter_mut() {
             shift.move_event(at);

@@ -290,6 +290,10 @@ pub(crate) fn sweep_step(cx: &mut Change<'_>, handle: StepHandle, reason: &EndRe
         StepState::Open => {}
     }
 
+    // The end of the last task can requeue others to cancel their remote jobs, and those must stay.
+    let was_cancelling = cx.state.cancels_remote_jobs(&step);
+    let has_requeued = |cx: &Change<'_>| !was_cancelling && cx.state.cancels_remote_jobs(&step);
+
     // Iterate lazily, to avoid visiting tasks that are beyond this Raft log entry's work budget.
     let mut from = step.task(0);
     while let Some(task) = cx.state.index.next_open_task(&step, from) {
@@ -300,6 +304,9 @@ pub(crate) fn sweep_step(cx: &mut Change<'_>, handle: StepHandle, reason: &EndRe
                     return false;
                 }
                 end_task(cx, task, reason.clone());
+                if has_requeued(cx) {
+                    return true;
+                }
             }
 
             // A live task without an attempt is a control task, such as an approval or a child run.

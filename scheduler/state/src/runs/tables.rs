@@ -148,6 +148,8 @@ tables! {
         /// The number of values in each block of tasks, so that a mapped task finds its value without a scan.
         index pub(crate) value_counts: Counter<ValueBlock> =
             |&task, written| ValueBlock::counts(task, written);
+        /// The tasks that count as succeeded, although their outputs are unknown.
+        index pub(crate) unknown_outputs: OrdSet<TaskHandle> = |&task, written| written.unknown.then_some(task);
     },
     /// Resource usage of finished attempts, if known.
     17: usages: ColdTable<AttemptHandle, Usage>,
@@ -202,6 +204,8 @@ tables! {
     67: run_images: ColdTable<RunHandle, Arc<ImagePins>>,
     /// The image of each container attempt, also once its task has been compacted. It is charged in the same way.
     68: attempt_images: ColdTable<AttemptHandle, AttemptImage>,
+    /// The open steps that have been stopped and are cancelling their remote jobs, with the time at which they give up.
+    81: remote_cancels: ColdTable<StepHandle, Timestamp>,
 
     joins {
         /// Downstream jobs, keyed by upstream job name.

@@ -397,6 +397,10 @@ fn next_task_state(
 ) -> TaskState {
     let step = cx.state.step(cx.state.task(handle).step);
 
+    if cx.state.cancels_remote_jobs(step) {
+        return remote_job::state_after_cancel(cx, step, reason);
+    }
+
     // A service within a run is "released" and stopped once no task needs it. The reason for the stop is then
     // its result, whatever its exit code.
     if (step.released || (reason.is_success() && step.was_ready))

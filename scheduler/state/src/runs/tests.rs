@@ -8,6 +8,7 @@ mod images;
 pub(crate) mod job_control;
 mod jobs;
 mod kept_results;
+mod marked_outputs;
 mod params;
 mod queue;
 mod remote_jobs;

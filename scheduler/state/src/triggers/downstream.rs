@@ -25,12 +25,13 @@ use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{JoinPolicy, Overlap, UpstreamJobs, UpstreamResult, Values};
 use berth_types::model::{
-    DownstreamRequest, Interval, JoinInput, LatestJoin, Outcome, OutcomeKind, OutcomeRef, ParamsKey,
-    PendingJoin, RootCause, Run, RunCause, RunState, RunWait, Step, WorkItem,
+    DownstreamRequest, Followed, Interval, JoinInput, LatestJoin, Outcome, OutcomeKind, OutcomeRef,
+    ParamsKey, PendingJoin, RootCause, Run, RunCause, RunState, RunWait, Step, WorkItem,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
+use super::followers::Followers;
 use super::tables;
 use crate::runs::{DAY_MARGIN, DateStatus, Joined, RunRequest, Timezone, run_id};
 use crate::store::Change;
@@ -80,10 +81,17 @@ impl DateJoin {
 
 /// Propagates a run's result to the downstream jobs of its job.
 pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason: &EndReason) {
+    let Run { job, logical_date, no_downstream, .. } = *cx.state.run(handle);
+    wake_downstream(cx, job, logical_date..=logical_date);
+    if !no_downstream {
+        pass_run_result(cx, handle, reason, JobHandle(0));
+    }
+}
+
+pub(super) fn pass_run_result(cx: &mut Change<'_>, handle: RunHandle, reason: &EndReason, from: JobHandle) {
     let run = cx.state.run(handle);
     let job = run.job;
     let logical_date = run.logical_date;
-    let no_downstream = run.no_downstream;
     let ad_hoc = runs::is_ad_hoc(cx.state, run);
     let is_variant = runs::is_dated_variant(cx.state, run);
 
@@ -94,13 +102,8 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
     let absent =
         |downstream| PendingJoin { job: downstream, upstream: job, time: logical_date, input: absence };
 
-    wake_downstream(cx, job, logical_date..=logical_date);
-    if no_downstream {
-        return;
-    }
-
-    let downstream_jobs: Vec<JobHandle> = cx.state.triggered_by(job).collect();
-    for downstream in downstream_jobs {
+    let mut followers = Followers::new(Followed::Run(handle), cx.state.triggered_by(job), from);
+    while let Some(downstream) = followers.next(cx) {
         let spec = Arc::clone(cx.state.spec(cx.state.job(downstream).spec));
         let Some(after) = &spec.after else { continue };
         let tasks = after.tasks_of(&cx.state.job(job).name);
@@ -143,12 +146,22 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
 
 /// Propagates the success of a step to the downstream jobs for which it was the last required task.
 pub(crate) fn trigger_task_dependents(cx: &mut Change<'_>, step: StepHandle) {
+    pass_step_result(cx, step, JobHandle(0));
+}
+
+pub(super) fn pass_step_result(cx: &mut Change<'_>, step: StepHandle, from: JobHandle) {
     let Step { run: handle, position, .. } = *cx.state.step(step);
     let Run { job, logical_date, no_downstream, .. } = *cx.state.run(handle);
 
+    let mut reads = 0;
+    let has_tasks = |downstream: &JobHandle| !runs::required_tasks(cx.state, job, *downstream).is_empty();
+    let dependents = cx.state.downstream_of(job).inspect(|_| reads += 1).filter(has_tasks);
+    let mut followers = Followers::new(Followed::Step(step), dependents, from);
+    cx.spend_on_reads(reads);
+
     let mut is_required = false;
-    for downstream in cx.state.downstream_of(job).collect::<Vec<_>>() {
-        cx.spend_on_reads(1 + runs::required_tasks(cx.state, job, downstream).len());
+    while let Some(downstream) = followers.next(cx) {
+        cx.spend_on_reads(runs::required_tasks(cx.state, job, downstream).len());
         let run = cx.state.run(handle);
         let tasks = runs::required_tasks(cx.state, job, downstream);
         let depends_on_step =
@@ -493,6 +506,11 @@ pub(crate) fn resolve_join(
     let Some(position) = after.jobs.iter().position(|other| Some(other) == name) else { return };
     if after.join == JoinPolicy::Window {
         return;
+    }
+
+    if let JoinInput::Withdrawn { key, had_succeeded } = pending.input {
+        let result = OutcomeRef { job: pending.upstream, date: pending.time, key };
+        return super::withdrawal::outdate_readers(cx, job, result, date, had_succeeded);
     }
 
     let JoinInput::Succeeded { run, outdates } = pending.input else {
@@ -855,6 +873,10 @@ pub(crate) fn skip_downstream_jobs_later(cx: &mut Change<'_>, job: JobHandle, lo
 
 /// Skips a logical date in all downstream jobs, because `job` had no run for it.
 pub(crate) fn skip_downstream_jobs(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp) {
+    pass_skip(cx, job, logical_date, JobHandle(0));
+}
+
+pub(super) fn pass_skip(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, from: JobHandle) {
     if cx.state.tables.jobs().get(job).is_none() {
         return;
     }
@@ -863,7 +885,9 @@ pub(crate) fn skip_downstream_jobs(cx: &mut Change<'_>, job: JobHandle, logical_
     cx.spend_on_reads(downstream_jobs.len());
     let ad_hoc = cx.state.tables.outcomes().get(&(job, logical_date)).is_some_and(|outcome| outcome.ad_hoc);
 
-    for downstream in downstream_jobs {
+    let skip = Followed::Skip { job, date: logical_date };
+    let mut followers = Followers::new(skip, downstream_jobs.into_iter(), from);
+    while let Some(downstream) = followers.next(cx) {
         let spec = Arc::clone(cx.state.spec(cx.state.job(downstream).spec));
         if let Some(after) = spec.after.as_ref().filter(|after| after.on == UpstreamResult::Succeeded) {
             let join =

@@ -5,9 +5,11 @@ pub(super) mod commands;
 
 use std::ops::Range;
 
+use berth_types::command::reply::Rejection;
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{Events, PARAM_BYTES_MAX, POLLER_SUFFIXES};
+use berth_types::job_spec::{Events, JobSpec, PARAM_BYTES_MAX, POLLER_SUFFIXES};
 use berth_types::model::{EventQueue, TriggerEvent};
+use berth_types::name::pluralize;
 use berth_types::time::Timestamp;
 
 use crate::{State, hooks, runs};
@@ -86,6 +88,24 @@ impl State {
             (last.received + events.quiet).min(first.received + events.max_wait)
         };
         Some(Batch { numbers, due, window_end })
+    }
+
+    /// Checks that applying `spec` to a job leaves none of its events without a run.
+    ///
+    /// # Errors
+    /// Fails if the spec has no `events`, and some are pending.
+    pub fn check_pending_events(&self, job: JobHandle, spec: &JobSpec) -> Result<(), Rejection> {
+        let waiting = self.event_queue(job).map_or(0..0, |queue| queue.waiting());
+        if waiting.is_empty() || spec.events.is_some() {
+            return Ok(());
+        }
+
+        let name = &self.job(job).name;
+        let events = pluralize(waiting.end - waiting.start, "pending event");
+        Err(Rejection::Invalid(format!(
+            "cannot remove `events` from job `{name}`: it has {events}; `berth event list {name}` shows what keeps \
+             a run from starting, and deleting the job discards its events"
+        )))
     }
 
     pub fn event_queue_blocker(&self, handle: JobHandle) -> Option<BlockReason> {

@@ -143,6 +143,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
                 task: "load".into(),
                 succeeded: true,
                 note: "ok".into(),
+                outputs: Vec::new(),
             }),
         ),
     ];

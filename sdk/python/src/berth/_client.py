@@ -362,9 +362,8 @@ class AsyncClient:
     ) -> AsyncGenerator[Run, None]:
         """Yields the active runs of a job or of the tenant, and then each run whose `status` changes.
 
-        Never ends. If the servers no longer have the changes that it missed, it logs a warning. It still
-        yields the end of each run that it has yielded, possibly twice, but omits runs that began and ended
-        in the gap.
+        Never ends. If the servers no longer have the changes that it missed, it lists the runs again, and
+        yields those that have finished meanwhile. The end of a run can then be yielded twice.
 
         `all_tenants` covers every tenant that the token can see, including those that are created later.
         """
@@ -381,7 +380,7 @@ class AsyncClient:
     async def outputs(self, run: Run | str, task: str) -> dict[str, list[str]]:
         """Returns a task's outputs by key. For an array, the values are in index order."""
         outputs: dict[str, list[str]] = {}
-        for item in await self.tasks(run, task):
+        for item in _results.with_known_outputs(await self.tasks(run, task)):
             for key, values in item.outputs.items():
                 outputs.setdefault(key, []).extend(values)
         return outputs
@@ -443,10 +442,26 @@ class AsyncClient:
             warnings.warn_explicit(warning, UserWarning, reply.run, 0)
 
     async def mark_task(
-        self, run: Run | str, task: str, *, succeeded: bool, note: str, idempotency_key: str | None = None
+        self,
+        run: Run | str,
+        task: str,
+        *,
+        succeeded: bool,
+        note: str,
+        outputs: dict[str, list[str]] | None = None,
+        idempotency_key: str | None = None,
     ) -> None:
-        """Marks a task of a finished run as succeeded or failed, and resumes its downstream tasks."""
-        request = runs_pb2.MarkTaskRequest(run=_id(run), task=task, succeeded=succeeded, note=note)
+        """Marks a task of a finished run as succeeded or failed, and resumes its downstream tasks.
+
+        `outputs` has the values of each key. Without it, tasks that read the marked one's outputs fail.
+        """
+        if any(isinstance(values, str) for values in (outputs or {}).values()):
+            raise TypeError("each key of `outputs` needs a list of values")
+
+        lines = [f"{key}={value}" for key, values in (outputs or {}).items() for value in values or [""]]
+        request = runs_pb2.MarkTaskRequest(
+            run=_id(run), task=task, succeeded=succeeded, note=note, outputs=lines
+        )
         with _writing(idempotency_key):
             await self._write(stubs.Runs.MarkTask, request, idempotency_key)
 

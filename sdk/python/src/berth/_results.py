@@ -26,8 +26,17 @@ async def tasks(pool: Pool, run: str, name: str | None) -> list[Task]:
     return found
 
 
+def with_known_outputs(writers: list[Task]) -> list[Task]:
+    """Returns `writers`, unless combining their outputs would leave out those of a marked task."""
+    for task in writers:
+        if task.view.outputs_unknown:
+            name = f"{task.name}[{task.index}]" if task.view.array else task.name
+            raise Invalid(f"the outputs of task `{name}` are unknown, because it was marked as succeeded")
+    return writers
+
+
 async def output_file(pool: Pool, tenant: str, writers: list[Task], key: str, index: int | None) -> bytes:
-    values = [(task, value) for task in writers for value in task.outputs.get(key, [])]
+    values = [(task, value) for task in with_known_outputs(writers) for value in task.outputs.get(key, [])]
     if not values:
         raise NotFound(f"the task has no output `{key}`")
     if index is None and len(values) > 1:
@@ -54,7 +63,7 @@ async def result(pool: Pool, run: Run, name: str, allow_pickle: bool) -> Any:
         raise NotFound(f"`{name}` has no result: its value could not be stored, and its log has the reason")
 
     lines = [line for view in views if RESULT in view.outputs for line in view.outputs[RESULT].values]
-    if len(lines) != (step.succeeded if step.array else 1):
+    if len(lines) != (step.succeeded if step.array else 1) or any(view.outputs_unknown for view in views):
         raise missing
 
     try:

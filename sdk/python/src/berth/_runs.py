@@ -72,6 +72,9 @@ async def watch_all(pool: Pool, tenant: str, job: str) -> AsyncGenerator[Run, No
     # The position of each run's latest snapshot. A reconnect restarts the snapshots at a new position.
     snapshot_positions: dict[str, object] = {}
     in_snapshots = True
+    has_gap = False
+    # Lists the runs whose end may not have been yielded.
+    unseen = wire.ListRunsRequest(tenant=tenant, job=job)
 
     async def refresh(run_ids: list[str]) -> list[Run]:
         found = []
@@ -83,6 +86,19 @@ async def watch_all(pool: Pool, tenant: str, job: str) -> AsyncGenerator[Run, No
                 del active[run_id]
         return found
 
+    async def ended_in_gap(mark: wire.Mark) -> list[Run]:
+        # Those that end after the mark follow as events.
+        until = mark.time.ToMilliseconds()
+        listing = wire.ListRunsRequest()
+        listing.CopyFrom(unseen)
+        views = [view async for page in pool.pages(stubs.Runs.List, listing) for view in page.runs]
+        ended = [
+            view for view in views if view.HasField("ended_at") and view.ended_at.ToMilliseconds() <= until
+        ]
+        return [
+            Run.from_view(view) for view in sorted(ended, key=lambda view: view.ended_at.ToMilliseconds())
+        ]
+
     async with aclosing(pool.stream(stubs.Runs.Watch, request)) as changes:
         async for change in changes:
             if change.HasField("mark"):
@@ -92,21 +108,28 @@ async def watch_all(pool: Pool, tenant: str, job: str) -> AsyncGenerator[Run, No
 
             runs: list[Run] = []
             if change.HasField("gap"):
-                _log.warning("the watch missed some changes; it omits runs that began and ended meanwhile")
-                in_snapshots = True
+                in_snapshots = has_gap = True
             elif change.HasField("snapshot"):
                 snapshot_positions[change.snapshot.run.id] = change.snapshot.as_of
                 runs = [Run.from_view(change.snapshot.run)]
             elif change.HasField("mark") and in_snapshots:
                 # Only active runs have snapshots, so the others have finished.
                 absent = [run_id for run_id in active if snapshot_positions.get(run_id) != change.mark.as_of]
-                runs = await refresh(absent)
+                runs = await ended_in_gap(change.mark) if has_gap and unseen.HasField("since") else []
+                listed = {run.id for run in runs}
+                runs += await refresh([run_id for run_id in absent if run_id not in listed])
                 snapshot_positions.clear()
-                in_snapshots = False
+                in_snapshots = has_gap = False
             elif change.event.HasField("run_view"):
                 runs = [Run.from_view(change.event.run_view)]
             elif active.get(change.event.run) == "waiting":
                 runs = await refresh([change.event.run])
+
+            # Runs finish in the order of the cluster's time.
+            if change.mark.HasField("time"):
+                unseen.since.CopyFrom(change.mark.time)
+            elif change.event.kind == wire.RunEvent.KIND_RUN_ENDED and change.event.HasField("time"):
+                unseen.since.CopyFrom(change.event.time)
 
             # In all other cases, the event for the run's end is still to come.
             reports_end = change.HasField("mark") or change.event.kind == wire.RunEvent.KIND_RUN_ENDED

@@ -2,9 +2,15 @@
 
 use berth_api::v1::jobs_client::JobsClient;
 use berth_api::v1::{JobSpec, JobTriggers, ParseRequest, ValidateRequest};
+use prost::Message as _;
 
 use crate::client::{Client, call};
 use crate::error::{Error, Violation};
+
+/// The largest message that a server accepts.
+const REQUEST_BYTES_MAX: usize = 4 << 20;
+/// An upper bound for the tag and the length that precede a spec in a request.
+const FIELD_BYTES: usize = 8;
 
 /// The result of validating a spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,10 +48,43 @@ impl Client {
         spec: &JobSpec,
         batch: &[JobTriggers],
     ) -> Result<Validation, Error> {
-        let request =
-            ValidateRequest { spec: Some(spec.clone()), stale_ok: self.stale_ok(), batch: batch.to_vec() };
+        let request = ValidateRequest {
+            spec: Some(spec.clone()),
+            stale_ok: self.stale_ok(),
+            batch: batch.to_vec(),
+            preceding: Vec::new(),
+        };
         let reply = self.read(call!(JobsClient::validate, request)).await?;
         let violations = reply.violations.into_iter().map(Violation::from).collect();
         Ok(Validation { violations, changes: reply.changes })
+    }
+
+    /// Checks that specs which are valid one by one can all be applied in this order, without changing anything.
+    /// Returns the position of the first that would be rejected, and the reason. Only as many are checked as fit into
+    /// one request of 4 MiB.
+    pub async fn validate_together(
+        &self,
+        mut specs: Vec<JobSpec>,
+    ) -> Result<Option<(usize, Violation)>, Error> {
+        let mut bytes = 0;
+        specs.retain(|spec| {
+            bytes += spec.encoded_len() + FIELD_BYTES;
+            bytes <= REQUEST_BYTES_MAX
+        });
+        if specs.len() < 2 {
+            return Ok(None);
+        }
+
+        let request = ValidateRequest {
+            spec: specs.pop(),
+            stale_ok: self.stale_ok(),
+            batch: Vec::new(),
+            preceding: specs,
+        };
+        let reply = self.read(call!(JobsClient::validate, request)).await?;
+        Ok(reply
+            .violations
+            .into_iter()
+            .find_map(|found| Some((found.path.parse().ok()?, Violation::from(found)))))
     }
 }

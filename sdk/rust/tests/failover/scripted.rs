@@ -296,7 +296,7 @@ fn id(index: u64) -> Option<EventId> {
 
 /// Says that the watch is complete up to this log index.
 pub(crate) fn mark(index: u64) -> WatchRunsReply {
-    WatchRunsReply { message: Some(Message::Mark(Mark { as_of: id(index) })) }
+    WatchRunsReply { message: Some(Message::Mark(Mark { as_of: id(index), time: None })) }
 }
 
 /// Says that the events after this log index are no longer available.

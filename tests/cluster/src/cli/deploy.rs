@@ -264,15 +264,41 @@ fn deployment_never_discards_pending_events_silently() {
         berth(cluster, "job rollback load 1", exit::OK, &[])?;
         berth(cluster, "job apply jobs --source shop", exit::OK, &[])?;
 
-        // The paused job queues an event. A rollback to version 1, which takes no events, and pruning are
-        // refused. An explicit apply succeeds, but reports the event.
+        // The paused job queues an event. Pruning it is refused, and so is a spec without events, such as version 1.
         berth(cluster, "job pause load", exit::OK, &[])?;
         berth(cluster, "event emit order", exit::OK, &[])?;
         berth(cluster, "job rollback load 1", exit::INVALID_SPEC, &["1 pending event"])?;
 
         fs::remove_file(cluster.path().join("jobs/load.yaml"))?;
         berth(cluster, "job apply jobs --source shop --prune", exit::CONFLICT, &["1 pending event"])?;
-        berth(cluster, "job apply plain.yaml", exit::OK, &["1 pending event"])?;
+        berth(cluster, "job apply plain.yaml", exit::INVALID_SPEC, &["1 pending event"])?;
+        Ok(())
+    });
+}
+
+#[test]
+fn directory_is_applied_whole_or_not_at_all() {
+    with_cluster(1, async |cluster| {
+        write(cluster, "jobs/ingest.yaml", &spec("ingest", ""))?;
+        for at in 0..70 {
+            write(cluster, &format!("jobs/r{at}.yaml"), &spec(&format!("r{at}"), "after: [ingest]"))?;
+        }
+
+        // Each of these is valid on its own. The second has the name of the first one's poller.
+        write(cluster, "jobs/x.yaml", &spec("x", "events: { files: /in/ }"))?;
+        write(cluster, "jobs/y.yaml", &spec("x-files", ""))?;
+        for command in ["validate", "apply"] {
+            berth(
+                cluster,
+                &format!("job {command} jobs"),
+                exit::INVALID_SPEC,
+                &["together with the others"],
+            )?;
+        }
+        berth(cluster, "job show ingest", exit::NOT_FOUND, &[])?;
+
+        fs::remove_file(cluster.path().join("jobs/y.yaml"))?;
+        berth(cluster, "job apply jobs", exit::OK, &["r69: registered"])?;
         Ok(())
     });
 }

@@ -181,7 +181,7 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
 }
 
 #[test]
-fn timeout_cancels_the_job_once_and_a_job_that_is_left_running_is_named() {
+fn timeout_cancels_the_job_once_and_so_does_cancelling_between_two_attempts() {
     with_cluster(0, async |cluster| {
         let service = FakeLivy::default();
         let address = service.start().await?;
@@ -209,7 +209,7 @@ tasks:
         let jobs = service.livy().jobs.clone();
         ensure!(matches!(jobs[..], [(_, "killed")]), "{jobs:?}");
 
-        // No attempt is alive when the run is cancelled, so nothing can reach the service.
+        // No attempt is alive when the run is cancelled, so another one has to reach the service.
         write_job("left", "retry: { max_attempts: 2, backoff: { initial: 1h } }")?;
         let polled = service.livy().polled;
         check_output(&secure.local(&["job", "run", "left.yaml"])?, exit::OK, &[])?;
@@ -223,10 +223,11 @@ tasks:
         })
         .await?;
 
-        let remedy = format!("DELETE /batches/{}", service.livy().jobs[1].0);
-        let warning = ["may still be running", remedy.as_str()];
-        check_output(&secure.local(&["run", "cancel", "left"])?, exit::OK, &warning)?;
-        check_output(&secure.local(&["run", "show", "left"])?, exit::OK, &warning)?;
+        check_output(&secure.local(&["run", "cancel", "left"])?, exit::OK, &[])?;
+        until("the job to be cancelled", TIMEOUT, async || {
+            Ok(matches!(service.livy().jobs[..], [_, (_, "killed")]).then_some(()))
+        })
+        .await?;
         Ok(())
     });
 }

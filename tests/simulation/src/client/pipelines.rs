@@ -232,7 +232,13 @@ impl Pipelines {
             commands.push(if !matches!(latest.state, RunState::Ended { .. }) {
                 Command::KillRun { run }
             } else if self.random.chance(500) {
-                Command::MarkTask(MarkTask { run, task, succeeded: true, note: String::new() })
+                Command::MarkTask(MarkTask {
+                    run,
+                    task,
+                    succeeded: true,
+                    note: String::new(),
+                    outputs: Vec::new(),
+                })
             } else {
                 Command::RetryRun(RetryRun {
                     run,

@@ -1,7 +1,7 @@
 //! `berth job apply`: registers the jobs that files and directories define.
 //!
-//! All specs are validated before any is applied. They are then submitted one at a time in dependency order,
-//! so a failure leaves the earlier ones applied.
+//! All specs are validated, alone and together, and their files are uploaded before any is applied. They are then
+//! submitted one at a time in dependency order, so an outage leaves the earlier ones applied.
 //!
 //! A job that comes from a directory argument (a `Checkout`) records its repository and file as its *source*.
 //! That is how `--prune` finds *orphans*, the jobs that the directory once defined but no longer does. It
@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use super::checkout::Checkout;
 use super::files::SpecFiles;
 use super::prune::{self, Orphan};
+use super::specs::upload_all;
 use super::{registered_spec, versions};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -75,6 +76,9 @@ impl Apply {
             Box::pin(compare_sources(session, &client, &checkouts, &mut specs, &mut validations)).await?;
         let has_changes = !orphans.is_empty() || validations.iter().any(|validation| validation.changes);
 
+        if !self.plan {
+            Box::pin(upload_all(&client, &mut specs)).await?;
+        }
         let mut jobs = self.apply_all(session, &client, specs, &validations, &checkouts).await?;
         let (pruned, failures) = self.prune(session, &client, &orphans).await?;
         for job in &kept {

@@ -6,7 +6,8 @@
 //!
 //! The whole batch is validated before any of it is submitted, but the servers check each spec against the
 //! jobs that are registered now. Complaints that the batch itself will resolve, such as a missing upstream
-//! job that is about to be created, are therefore filtered out here.
+//! job that is about to be created, are therefore filtered out here. A last request then tries all changed specs in
+//! order, which finds the limits that they exceed only together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -244,12 +245,43 @@ impl Batch {
 
         if failures.is_empty() {
             results.extend(last.into_iter().rev());
-            return Ok(results);
+            let changed = results.iter().map(|(spec, validation)| (spec, validation.changes));
+            let Some((position, violation)) = find_rejected(client, changed).await? else {
+                return Ok(results);
+            };
+
+            let (spec, _) = results.swap_remove(position);
+            failures.push(Failure::rejected_spec(spec_file::report(spec.parsed, &[violation])));
         }
 
         let message = format!("{} of {total} specs are invalid; none were applied", failures.len());
         Err(Failure::several(failures, total, message))
     }
+}
+
+/// Returns the position of the first spec that would be rejected if all were applied in this order, and the reason.
+/// Each spec comes with whether it changes its job.
+pub(super) async fn find_rejected<'a>(
+    client: &Client,
+    specs: impl Iterator<Item = (&'a Spec, bool)>,
+) -> Result<Option<(usize, Violation)>, Error> {
+    let changed = specs.enumerate().filter(|(_, (_, changes))| *changes);
+    let (positions, specs): (Vec<usize>, Vec<_>) =
+        changed.map(|(position, (spec, _))| (position, job_spec::to_proto(&spec.parsed.job))).unzip();
+
+    let rejected = Box::pin(client.validate_together(specs)).await?;
+    Ok(rejected
+        .and_then(|(at, found)| Some((*positions.get(at)?, Violation { path: "name".into(), ..found }))))
+}
+
+/// Stores the files of all specs, so that a lack of space for them is found before the first job is registered.
+pub(super) async fn upload_all(client: &Client, specs: &mut [Spec]) -> Result<(), Error> {
+    for spec in specs {
+        if let Some(upload) = spec.upload.take() {
+            client.upload(&spec.parsed.job.tenant, &upload).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns true if `job` lists `upstream` in its `after`.

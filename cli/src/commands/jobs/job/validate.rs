@@ -10,7 +10,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::files::SpecFiles;
-use super::specs::{Batch, BatchTriggers};
+use super::specs::{Batch, BatchTriggers, find_rejected};
 use crate::commands::jobs::job::largest_node;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -52,10 +52,21 @@ impl Validate {
 
         let batch = BatchTriggers::of(&specs);
         let mut pinner = Pinner::default();
+        let mut checked = Vec::new();
+        for mut spec in specs {
+            match validator.check(session, &mut spec, &batch, &mut pinner).await {
+                Ok(validation) => checked.push((spec, validation)),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        if failures.is_empty() {
+            validator.check_together(session, &mut checked).await;
+        }
+
         let mut valid = Vec::new();
-        for spec in specs {
-            match validator.check(session, spec, &batch, &mut pinner).await {
-                Ok(validation) => valid.push(validation),
+        for (spec, validation) in checked {
+            match validator.report(session, spec, validation) {
+                Ok(json) => valid.push(json),
                 Err(failure) => failures.push(failure),
             }
         }
@@ -72,18 +83,18 @@ impl Validate {
 }
 
 impl Validator {
-    /// Validates a spec and prints the verdict. Returns the same information as JSON.
+    /// Validates a spec on its own. Returns `None` if the cluster was not asked.
     async fn check(
         &mut self,
         session: &Session,
-        mut spec: Spec,
+        spec: &mut Spec,
         batch: &BatchTriggers,
         pinner: &mut Pinner,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Option<Validation>, Failure> {
         if let Validator::Cluster(client) = self {
             // Resolve the dependencies of Python tasks, as applying would. Only an invalid spec is an error
             // here, because `validate_remotely` handles an unreachable cluster.
-            let pinned = Box::pin(pinner.pin(client, &mut spec)).await;
+            let pinned = Box::pin(pinner.pin(client, spec)).await;
             if let Err(failure) = pinned
                 && failure.exit() == Exit::InvalidSpec
             {
@@ -91,8 +102,41 @@ impl Validator {
             }
         }
 
+        Ok(self.validate_remotely(session, spec, batch).await)
+    }
+
+    /// If all specs are valid on their own, adds an error to the first that cannot be applied together with the others.
+    async fn check_together(&self, session: &Session, checked: &mut [(Spec, Option<Validation>)]) {
+        let Validator::Cluster(client) = self else { return };
+        let mut violations = checked.iter().flat_map(|(_, found)| found).flat_map(|found| &found.violations);
+        if violations.any(|violation| !violation.warning) {
+            return;
+        }
+
+        let specs =
+            checked.iter().map(|(spec, found)| (spec, found.as_ref().is_some_and(|found| found.changes)));
+        match find_rejected(client, specs).await {
+            Ok(Some((position, violation))) => {
+                if let Some(validation) = &mut checked[position].1 {
+                    validation.violations.push(violation);
+                }
+            }
+            Ok(None) => {}
+            Err(error) => {
+                let reason = Failure::from(error).summary();
+                session.output.warn(&format!("cannot validate the specs together: {reason}"));
+            }
+        }
+    }
+
+    /// Prints the verdict on a spec. Returns the same information as JSON.
+    fn report(
+        &self,
+        session: &Session,
+        spec: Spec,
+        validation: Option<Validation>,
+    ) -> Result<Value, Failure> {
         let warnings = spec.print_project_warnings(session.output);
-        let validation = self.validate_remotely(session, &spec, batch).await;
         let checked = validation.is_some();
         let Validation { violations, changes } =
             validation.unwrap_or(Validation { violations: Vec::new(), changes: false });

@@ -112,6 +112,10 @@ pub(crate) struct Mark {
     /// Reason for the change, shown with the task
     #[arg(long, value_name = "TEXT")]
     note: String,
+    /// Output of the succeeded task; repeat it for more values, or write `KEY=` for none [default: tasks that read
+    /// its outputs fail]
+    #[arg(long = "with-output", value_name = "KEY=VALUE")]
+    outputs: Vec<String>,
     /// Idempotency key, to safely retry a request whose outcome is unknown (error E904)
     #[arg(long = "idempotency-key", value_name = "KEY")]
     key: Option<IdempotencyKey>,
@@ -128,9 +132,17 @@ enum MarkResult {
 impl Mark {
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let succeeded = self.result == MarkResult::Succeeded;
+        if !succeeded && !self.outputs.is_empty() {
+            return Err(Failure::usage("--with-output requires the result `succeeded`"));
+        }
+
         let run = self.run.find(client).await?.id;
         let task = with_index(client, &run, &self.task).await?;
-        let id = client.mark_task(&run, &task, succeeded, &self.note, self.key).await?;
+        let id = if self.outputs.is_empty() {
+            client.mark_task(&run, &task, succeeded, &self.note, self.key).await?
+        } else {
+            client.mark_task_with_outputs(&run, &task, &self.outputs, &self.note, self.key).await?
+        };
 
         let next = match self.result {
             MarkResult::Succeeded => {

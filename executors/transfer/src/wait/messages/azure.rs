@@ -5,6 +5,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use berth_transfer_spec::event;
 
 use super::{Batch, Messages};
 use crate::error::{Error, Rejections};
@@ -41,7 +42,7 @@ pub(super) fn poll(poller: &mut Messages, dir: &Path) -> Result<Batch<Vec<Receip
     poller.checkpoint = None;
 
     let mut batch = Batch { events: Vec::new(), state: Vec::new() };
-    let mut bytes = 0;
+    let mut bytes = poller.former_bytes();
     let mut poisoned = Rejections::default();
     for _ in 0..REQUESTS_MAX {
         let messages = queue.receive()?;
@@ -92,13 +93,10 @@ fn data_of(text: &str, is_base64: bool, connection: &Connection) -> Result<Strin
     } else {
         text.to_owned()
     };
-    let data = text.replace(['\n', '\r', '\t'], " ");
+    let data = event::to_line(&text).map_err(|error| error.to_string())?;
 
     if data.is_empty() || data.len() > DATA_BYTES_MAX {
         return Err(format!("has {} bytes, but an event has 1 to {DATA_BYTES_MAX}", data.len()));
-    }
-    if data.contains(char::is_control) {
-        return Err("contains a control character".to_owned());
     }
     if connection.appears_in(&data) {
         return Err("contains a setting or the secret of the connection".to_owned());

@@ -52,8 +52,8 @@ fn advance(reported: Option<Position>, end: Position) -> Result<Batch<Position>,
     let truncated = ranges.iter().find(|(_, range)| range.end < range.start);
     if let Some((partition, Range { start, end })) = truncated {
         return Err(format!(
-            "partition {partition} was reported up to offset {start}, but now ends at {end}; to start over, apply the \
-             job without `events`, and then with them"
+            "partition {partition} was reported up to offset {start}, but now ends at {end}; to start over, delete the \
+             job, and apply it again"
         ));
     }
 

@@ -182,6 +182,22 @@ fn job_that_an_earlier_attempt_was_cancelling_counts_as_cancelled_unless_it_succ
 }
 
 #[test]
+fn attempt_of_a_stopped_task_cancels_the_job_and_submits_none() -> Result<()> {
+    for exists in [true, false] {
+        let (jobs, url) = Jobs::start()?;
+        if exists {
+            jobs.lock().push(Job { name: KEY.to_owned(), state: "running" });
+        }
+        let task = task(&url, &[("submit", "/submit/slow"), ("find", "/named/{key}")])?;
+        task.set("cancels", "true")?;
+        task.run()?.expect(exit::STOPPED, "cancelled job")?;
+        ensure!(jobs.submissions() == usize::from(exists));
+        ensure!(!exists || jobs.lock()[5].state == "killed");
+    }
+    Ok(())
+}
+
+#[test]
 fn stop_cancels_job() -> Result<()> {
     let (jobs, url) = Jobs::start()?;
     let task = task(&url, &[("submit", "/submit/slow"), ("find", "/named/{key}")])?;

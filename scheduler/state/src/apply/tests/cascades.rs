@@ -7,6 +7,7 @@
 //! load.
 
 mod fairness;
+mod followers;
 mod joins;
 mod lineage;
 mod templates;
@@ -41,6 +42,7 @@ const MINUTE: Millis = Millis(60_000);
 struct Metered {
     cluster: Cluster,
     node: NodeHandle,
+    accesses_max: usize,
 }
 
 impl Metered {
@@ -52,7 +54,7 @@ impl Metered {
             cluster.execute(Command::apply_tenant(tenant));
         }
         cluster.state.limits.transitions = TRANSITIONS;
-        Metered { cluster, node }
+        Metered { cluster, node, accesses_max: ACCESSES_MAX }
     }
 
     /// Applies a command that only prepares a test, whatever it costs. Returns the reply and the cost.
@@ -80,7 +82,7 @@ impl Metered {
     #[track_caller]
     fn execute(&mut self, command: Command) -> Reply {
         let (reply, accesses) = self.prepare(command);
-        assert!(accesses <= ACCESSES_MAX, "entry {} took {accesses} table accesses", self.cluster.index);
+        assert!(accesses <= self.accesses_max, "entry {} took {accesses} table accesses", self.cluster.index);
         reply
     }
 

@@ -356,7 +356,13 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             let runs: Vec<_> = cluster.state.tables().runs().iter().map(|(_, run)| run.id).collect();
             let run = choose(&runs, usize::from(*run))?;
             let task = ["a", "b", "c", "d", "e"][usize::from(*task)].to_owned();
-            Command::MarkTask(MarkTask { run, task, succeeded: *succeeded, note: String::new() })
+            Command::MarkTask(MarkTask {
+                run,
+                task,
+                succeeded: *succeeded,
+                note: String::new(),
+                outputs: Vec::new(),
+            })
         }
         Step::Register { node, journal } => Command::RegisterNode(Registration {
             journal: JournalId(u128::from(*node) * 2 + u128::from(*journal)),

@@ -19,7 +19,7 @@ use berth_types::time::window::format::to_template;
 
 use super::start::auto_rebuilds;
 use crate::lineage::edges::has_lost_input;
-use crate::lineage::{ALL_WINDOWS, rebuilds_in, rebuilds_of, rebuilds_of_dataset, tables};
+use crate::lineage::{ALL_WINDOWS, rebuilds_in, rebuilds_of, rebuilds_of_dataset, runs_for, tables};
 use crate::notifications;
 use crate::store::Change;
 
@@ -31,7 +31,14 @@ pub(super) fn notify_stale(cx: &mut Change<'_>, window: Window) {
     let has_failed =
         cx.state.tables.stale().get(&window).is_some_and(|stale| stale.cause == StaleCause::Failed);
     let is_rebuilt = auto_rebuilds(cx, window.dataset) && !has_failed && !has_lost_input(cx.state, window);
-    if is_rebuilt || rebuilds_of(cx.state, window).next().is_some() {
+
+    // A run that starts after a late file has arrived reads it.
+    let late = cx.state.tables.stale().get(&window).filter(|stale| stale.cause == StaleCause::LateFile);
+    let mut starts =
+        runs_for(cx.state, window).filter_map(|run| Some(cx.state.run(run).target.as_ref()?.started));
+    let is_pending = late.is_some_and(|late| starts.any(|started| started.is_none_or(|at| at > late.since)));
+    drop(starts);
+    if is_rebuilt || is_pending || rebuilds_of(cx.state, window).next().is_some() {
         return;
     }
 

@@ -306,7 +306,7 @@ fn replay_marks(cx: &mut Change<'_>, step: &Step, recovered: &RecoveredAttempt) 
         }
 
         let note = format!("downstream task `{}` had already started", recovered.labels.task);
-        let _ = runs::mark_task(cx, &MarkTask { run, task, succeeded: true, note });
+        let _ = runs::mark_task(cx, &MarkTask { run, task, succeeded: true, note, outputs: Vec::new() });
     }
 }
 

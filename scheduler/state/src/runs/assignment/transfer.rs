@@ -304,6 +304,8 @@ impl LaunchContext<'_> {
             inherited: open.is_some(),
             submitted: open.as_ref().is_some_and(OpenJob::is_submitted),
             cancelling: open.as_ref().is_some_and(OpenJob::is_cancelling),
+            // An older node rejects this field. That leaves the job as it is, whereas reattaching could submit it.
+            cancels: self.state.cancels_remote_jobs(self.step),
         };
         let document = Document::Remote(document::Remote { options, attempt });
 

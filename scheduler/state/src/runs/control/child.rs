@@ -26,6 +26,7 @@ use super::{run_of_task, with_waiting_ancestors};
 use crate::State;
 use crate::runs::admission::provides;
 use crate::runs::outcomes::Timezone;
+use crate::runs::outputs::check_known;
 use crate::runs::run::kill::kill_attempts_of;
 use crate::runs::run::stop::{Termination, terminate_run};
 use crate::runs::run::{RunRequest, check_waiting_runs, request_run_with_id, run_id, spend_on_steps};
@@ -142,6 +143,8 @@ fn child_outputs(cx: &mut Change<'_>, task: TaskHandle, child: RunId) -> Result<
     let error = |cause: &str| format!("cannot take the outputs of task `{source}` from run {child}: {cause}");
     let run = state.run(state.run_with_id(child).ok_or_else(|| error("they have expired"))?);
     let (position, _) = state.spec(run.spec).task(&source).ok_or_else(|| error("it has no such task"))?;
+
+    check_known(state, state.step(run.step(position)), None).map_err(|cause| error(&cause.to_string()))?;
 
     let mut merged = Outputs::default();
     let mut bytes = 0;

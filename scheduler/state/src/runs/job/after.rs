@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::command::reply::Rejection;
+use berth_types::encoding::level;
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{AFTER_MAX, JobSpec, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult};
 use berth_types::model::Job;
@@ -15,6 +16,8 @@ use crate::State;
 use crate::runs::outcomes::{date_sources, required_tasks};
 use crate::store::Change;
 
+/// Maximum number of jobs that list one job in `after`.
+const DOWNSTREAM_JOBS_MAX: usize = 2_000;
 /// Maximum number of dependencies that are followed in search of a cycle.
 const DEPENDENCIES_SEARCHED_MAX: usize = 100_000;
 /// Maximum number of jobs listed in an error message.
@@ -214,8 +217,13 @@ fn find_upstream_error(
     }
 
     let others = state.downstream_of(handle).filter(|other| state.job(*other).name != spec.name);
-    if others.count() >= AFTER_MAX {
-        return Some(format!("job `{upstream}` already has the maximum of {AFTER_MAX} downstream jobs"));
+    let (limit, remedy) = if state.tables.header.feature_level == level::BASE {
+        (AFTER_MAX, "`berth operator upgrade finalize` raises the limit")
+    } else {
+        (DOWNSTREAM_JOBS_MAX, "let some of them follow a job in between")
+    };
+    if others.count() >= limit {
+        return Some(format!("job `{upstream}` would have more than {limit} downstream jobs; {remedy}"));
     }
     None
 }

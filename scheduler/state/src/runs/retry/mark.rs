@@ -18,13 +18,13 @@ use std::sync::Arc;
 use berth_types::command::MarkTask;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::StepHandle;
-use berth_types::job_spec::{StepResult, TaskRole, TaskSpec};
-use berth_types::model::{Mark, Run, Step, StepState, TaskState};
+use berth_types::job_spec::{Count, StepResult, TaskRole, TaskSpec};
+use berth_types::model::{Mark, Outputs, RUN_OUTPUT_BYTES_MAX, Run, RunState, Step, StepState, TaskState};
 use berth_types::reason::{EndReason, SkipReason};
 
 use super::plan::{ItemScan, Plan, StepAction, reject};
 use super::versions::Versions;
-use super::{Initiator, discard_result, plan, restart_run, retryable_run};
+use super::{Initiator, assume_outputs, discard_result, plan, restart_run, retryable_run};
 use crate::runs::groups::{exits_of, group_result, has_failed_fast, limiting_exit};
 use crate::runs::outcomes::deciding_step;
 use crate::runs::results::{
@@ -32,8 +32,8 @@ use crate::runs::results::{
 };
 use crate::runs::run::step::end_run_if_done;
 use crate::runs::tables;
-use crate::store::Change;
-use crate::{State, hooks};
+use crate::store::{Change, SharedResource};
+use crate::{State, hooks, store};
 
 /// The steps whose results a mark has changed, by position.
 type Changes = BTreeMap<u16, Changed>;
@@ -60,6 +60,7 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
     let (position, item) = plan::find_task(cx.state, &run, &request.task)?;
     let step = run.step(position);
     check_markable(cx, &run, cx.state.step(step), item, request)?;
+    let supplied = supplied_outputs(cx.state, &run, cx.state.step(step), item, request)?;
 
     let message = format!("marked by {}: {}", cx.actor, request.note);
     let reason = if request.succeeded { EndReason::Succeeded } else { EndReason::Failed(message.into()) };
@@ -78,6 +79,16 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
             }
             None => mark_step(cx, step, reason, mark),
         }
+
+        // A step's own mark shows that its outputs are unknown, but only the latest marks of items are retained.
+        let is_unknown = request.succeeded && item.is_some();
+        let outputs =
+            supplied.or_else(|| is_unknown.then(|| Outputs { unknown: true, ..Outputs::default() }));
+        if let Some(outputs) = outputs {
+            let task = cx.state.step(step).task(item.unwrap_or(0));
+            assume_outputs(cx, task, outputs);
+        }
+
         let actions = revise_downstream(cx, &run, position, item, &halted)?;
         Plan::complete(cx.state, &run, &Versions::new(cx.state, &run, false)?, actions)
     })?;
@@ -88,7 +99,52 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
         hooks::trigger_task_dependents(cx, changed);
     }
     end_run_if_done(cx, step);
+
+    if !request.succeeded {
+        let had_succeeded = matches!(run.state, RunState::Ended { reason: EndReason::Succeeded, .. });
+        hooks::withdraw_result(cx, handle, had_succeeded);
+    }
     Ok(Reply::Done)
+}
+
+/// Parses the outputs that come with a mark, if there are any, and checks that the run can store them.
+fn supplied_outputs(
+    state: &State,
+    run: &Run,
+    step: &Step,
+    item: Option<u32>,
+    request: &MarkTask,
+) -> Result<Option<Outputs>, Rejection> {
+    if request.outputs.is_empty() {
+        return Ok(None);
+    }
+
+    let name = &request.task;
+    if !request.succeeded {
+        return Err(reject(run, "a task that is marked as failed has no outputs"));
+    }
+    if item.is_none() && state.task_spec(step).count != Count::Single {
+        return Err(reject(run, &format!("outputs belong to one index; name it, as in `{name}[0]`")));
+    }
+    if state.tables.tasks().get(step.task(item.unwrap_or(0))).is_none() || step.opened == 0 {
+        return Err(reject(run, &format!("`{name}` has no attempt to hold outputs; retry the run instead")));
+    }
+
+    // Only a node can store files and large lists.
+    let is_inline = |line: &String| {
+        line.split_once('=').is_some_and(|(key, _)| !key.contains('<')) && !line.contains(['\n', '\r'])
+    };
+    if !request.outputs.iter().all(is_inline) {
+        return Err(reject(run, "an output must be one line of the form `KEY=VALUE`"));
+    }
+    let outputs =
+        Outputs::parse(request.outputs.join("\n").as_bytes()).map_err(|cause| reject(run, &cause))?;
+
+    if run.output_bytes.saturating_add(outputs.bytes()) > RUN_OUTPUT_BYTES_MAX {
+        return Err(reject(run, &format!("its outputs would exceed {RUN_OUTPUT_BYTES_MAX} bytes")));
+    }
+    store::check_share(state, state.job(run.job).tenant, SharedResource::Memory, outputs.memory())?;
+    Ok(Some(outputs))
 }
 
 /// Rejects a mark of a group or an unfinished task, and one that changes nothing, bypasses an approval, or
@@ -121,7 +177,9 @@ fn check_markable(
             _ => return Err(plan::still_running(run, name)),
         },
     };
-    if has_that_result {
+    let supplies_outputs =
+        !request.outputs.is_empty() && cx.state.has_unknown_outputs(step, item.unwrap_or(0));
+    if has_that_result && !supplies_outputs {
         let result = if request.succeeded { "succeeded" } else { "failed" };
         return Err(Rejection::Invalid(format!("task `{name}` has already {result}")));
     }

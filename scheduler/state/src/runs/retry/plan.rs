@@ -38,6 +38,7 @@ use super::kept::still_kept;
 use super::setup;
 use super::versions::Versions;
 use crate::runs::groups::{exits_of, limiting_exit, own_group};
+use crate::runs::remote_job;
 use crate::runs::results::{checked_step, decide_again, item_upstream_steps, upstream_steps};
 use crate::{State, hooks};
 
@@ -126,6 +127,7 @@ impl Plan {
         let tasks = &versions.spec().tasks;
         let setup = setup::plan(state, run, tasks, &mut actions)?;
         check_steps_have_finished(state, run, tasks, &actions)?;
+        check_remote_jobs_have_ended(state, run, &actions)?;
 
         let is_live = run.state == RunState::Active;
         if is_live && let Some(at) = setup.first() {
@@ -208,6 +210,25 @@ fn check_steps_have_finished(
         if must_finish_first {
             return Err(still_running(run, &tasks[usize::from(position)].name));
         }
+    }
+    Ok(())
+}
+
+/// Rejects starting a step over while one of its remote jobs may be running, because the new job would run beside it.
+fn check_remote_jobs_have_ended(state: &State, run: &Run, actions: &[StepAction]) -> Result<(), Rejection> {
+    let steps = run.step_handles().map(|step| state.step(step)).zip(actions);
+    for (step, _) in steps.filter(|(_, action)| **action == StepAction::Reset) {
+        let Some(key) = remote_job::job_in_the_way(state, step) else { continue };
+        let remedy = if step.mark.is_some() {
+            "stop it in its service, and start a new run".to_owned()
+        } else {
+            format!("`berth run retry {}` reattaches to it, and can be cancelled to stop it", run.id)
+        };
+
+        let name = &state.task_spec(step).name;
+        let cause =
+            format!("task `{name}` would submit a second job while {key} may still be running; {remedy}");
+        return Err(reject(run, &cause));
     }
     Ok(())
 }

@@ -148,7 +148,7 @@ pub(super) fn release_members(cx: &mut Change<'_>, exit: StepHandle, index: Opti
 /// Ends a task that is ready if `fail_fast` has stopped its item. Returns true if it did.
 pub(in crate::runs) fn halt_ready_task(cx: &mut Change<'_>, handle: StepHandle, task: TaskHandle) -> bool {
     let step = cx.state.step(handle);
-    if !cx.state.task_spec(step).flow.is_per_item() {
+    if !cx.state.task_spec(step).flow.is_per_item() || cx.state.cancels_remote_jobs(step) {
         return false;
     }
 

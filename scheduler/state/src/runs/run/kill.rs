@@ -8,8 +8,8 @@ use berth_types::reason::EndReason;
 
 use super::cancel_run_with_id;
 use crate::runs::control::lifecycle::{may_stop_control_task, stop_control_task};
-use crate::runs::tables;
 use crate::runs::task::{may_stop, stop_attempt};
+use crate::runs::{remote_job, tables};
 use crate::store::Change;
 
 /// Cancels a run without its `finally` tasks and kills its attempts, including those that are stopping.
@@ -23,12 +23,14 @@ pub(crate) fn kill_run(cx: &mut Change<'_>, id: RunId) -> Result<Reply, Rejectio
 
 /// Kills the attempts of a cancelled run. A timer resumes the work that exceeds the log entry's budget.
 pub(crate) fn kill_attempts_of(cx: &mut Change<'_>, handle: RunHandle) {
-    let state = &*cx.state;
-    let Some(run) = state.tables.runs().get(handle) else { return };
+    let Some(run) = cx.state.tables.runs().get(handle) else { return };
     // The run may have finished and been retried since the timer was set.
     let RunState::Cancelling { runs_finally: false, .. } = run.state else { return };
     let Some(reason) = run.state.cancel_reason() else { return };
 
+    remote_job::give_up_jobs(cx, handle);
+    let state = &*cx.state;
+    let run = state.run(handle);
     let tasks = run.step_handles().flat_map(|step| state.index.open_tasks_of(state.step(step)));
     let live = tasks.filter(|task| state.task(*task).state == TaskState::Live);
     let remaining = live.filter(|task| match state.task(*task).latest_attempt() {

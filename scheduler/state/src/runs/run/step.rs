@@ -33,7 +33,7 @@ use crate::runs::results::{
 use crate::runs::retry::setup::{continue_setup, is_repeated_setup};
 use crate::runs::task::gang::arm_gang_timeout;
 use crate::runs::task::placement::check_step_size;
-use crate::runs::{assignment, tables};
+use crate::runs::{assignment, remote_job, tables};
 use crate::store::Change;
 use crate::{State, hooks};
 
@@ -230,7 +230,9 @@ pub(super) fn close_if_done(cx: &mut Change<'_>, handle: StepHandle) {
         return;
     }
 
-    close_step(cx, handle, step.final_state());
+    if !remote_job::cancel_open_jobs(cx, handle) {
+        close_step(cx, handle, cx.state.step(handle).final_state());
+    }
 }
 
 /// Finishes a step, updates its downstream steps, and finishes the run if this was its last step.

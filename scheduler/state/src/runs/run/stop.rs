@@ -24,7 +24,7 @@ use super::timeout::is_timed_out;
 use super::{cancel_run, spend_on_steps, sweep_step};
 use crate::runs::admission::admit::{dispatch_later, set_run_state};
 use crate::runs::results::upstream_steps;
-use crate::runs::tables;
+use crate::runs::{remote_job, tables};
 use crate::store::Change;
 use crate::{State, hooks};
 
@@ -178,11 +178,14 @@ fn sweep_steps(cx: &mut Change<'_>, handle: RunHandle) -> bool {
         // members have stopped, so that the `finally` tasks after the group do not start too early.
         let awaits_members = cx.state.task_spec(step).is_exit() && step.waits_for > 0;
         let keeps_waiting = step.state == StepState::Waiting && (awaits_members || cx.state.may_run(step));
-        if step.is_ended() || keeps_waiting {
+        if step.is_ended() || keeps_waiting || remote_job::may_cancel_jobs(cx, step) {
             continue;
         }
 
-        let Some(reason) = stop_reason(cx, step) else {
+        let gives_up = cx.state.cancels_remote_jobs(step);
+        let reason =
+            if gives_up { Some(remote_job::reason_after_cancel(cx, step)) } else { stop_reason(cx, step) };
+        let Some(reason) = reason else {
             arm_cleanup_timeout(cx, handle);
             continue;
         };

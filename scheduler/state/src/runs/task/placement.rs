@@ -31,7 +31,7 @@ use crate::runs::run::flow::halt_ready_task;
 use crate::runs::run::stop::stop_reason;
 use crate::runs::semaphores::shortages;
 use crate::runs::volumes::claim_volumes;
-use crate::runs::{assignment, metering, tables};
+use crate::runs::{assignment, metering, remote_job, tables};
 use crate::store::{Change, QuotaTree};
 use crate::{cluster, hooks};
 
@@ -243,7 +243,12 @@ pub(in crate::runs) fn check_ready(
     };
 
     // Tasks that were never placed have no record, so only the step and run show whether they have ended.
-    let open = step.state == StepState::Open && cx.state.may_run(step) && stop_reason(cx, step).is_none();
+    let may_start = if cx.state.cancels_remote_jobs(step) {
+        remote_job::may_cancel_jobs(cx, step) && cx.state.tables.tasks().get(handle).is_some()
+    } else {
+        cx.state.may_run(step) && stop_reason(cx, step).is_none()
+    };
+    let open = step.state == StepState::Open && may_start;
     if open && waits && cx.state.placeable(step) > 0 { Ok(()) } else { Err(Rejection::NotReady) }
 }
 

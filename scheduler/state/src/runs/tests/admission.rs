@@ -20,6 +20,7 @@ mod facts;
 mod fine_dependencies;
 mod joins;
 mod model;
+mod withdrawal;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{BackfillRequest, BatchAction, Command, Emit, PauseRequest, RetryRun, Submit};

@@ -113,7 +113,13 @@ fn marked_array_counts_as_one_task() {
     scenario.end(0, 1, BAD);
     let run = scenario.cluster.state.run(scenario.run).id;
     let task = "array".to_owned();
-    scenario.cluster.execute(Command::MarkTask(MarkTask { run, task, succeeded: true, note: String::new() }));
+    scenario.cluster.execute(Command::MarkTask(MarkTask {
+        run,
+        task,
+        succeeded: true,
+        note: String::new(),
+        outputs: Vec::new(),
+    }));
     assert_eq!(scenario.states(), [Succeeded, Open]);
 }
 

@@ -162,6 +162,7 @@ impl Scenario {
             task: task.into(),
             succeeded,
             note: "by hand".into(),
+            outputs: Vec::new(),
         }))
     }
 
@@ -396,6 +397,7 @@ fn marking_an_array_as_succeeded_resumes_its_stopped_items() {
         task: "a".into(),
         succeeded: true,
         note: String::new(),
+        outputs: Vec::new(),
     }));
     run.finish(1, 1, OK, "");
     assert_eq!(run.result(), Some(OK));

@@ -4,9 +4,12 @@ use berth_types::assignment::FileSource;
 use berth_types::assignment::document::{Document, RemoteAttempt};
 use berth_types::command::reply::Reply;
 use berth_types::command::{AttemptUpdate, Command, DrainRequest, RetryRun};
+use berth_types::encoding::level;
 use berth_types::fixtures::{test_job, test_node, test_options, test_task};
 use berth_types::id::RunHandle;
-use berth_types::job_spec::{Count, ExecutorKind, FailureKind, ProgramSpec, Remote, Retry, TaskSpec};
+use berth_types::job_spec::{
+    CLEANUP_TIMEOUT, Count, ExecutorKind, FailureKind, JobSpec, ProgramSpec, Remote, Retry, TaskSpec,
+};
 use berth_types::model::RemoteJobState::{Cancelled, Cancelling, Submitted};
 use berth_types::model::{AttemptState, Progress, RemoteJobState, TaskState};
 use berth_types::reason::EndReason::{
@@ -40,6 +43,10 @@ struct Scenario {
 
 impl Scenario {
     fn new(retry: Retry, count: Count) -> Scenario {
+        Scenario::with_timeout(retry, count, None)
+    }
+
+    fn with_timeout(retry: Retry, count: Count, timeout: Option<Millis>) -> Scenario {
         let mut node = test_node("n1");
         let executor = node.facts.executors[&ExecutorKind::Fake].clone();
         node.facts.executors.insert(ExecutorKind::Transfer, executor);
@@ -49,8 +56,8 @@ impl Scenario {
 
         let program =
             ProgramSpec::Remote(Remote { settings: test_options(r#"{"submit": "https://h/{key}"}"#) });
-        let run =
-            cluster.run(test_job("spark", vec![TaskSpec { program, retry, count, ..test_task("a", &[]) }]));
+        let job = test_job("spark", vec![TaskSpec { program, retry, count, ..test_task("a", &[]) }]);
+        let run = cluster.run(JobSpec { timeout, ..job });
         Scenario { cluster, run, is_drained: false }
     }
 
@@ -98,10 +105,26 @@ impl Scenario {
         self.cluster.advance_all();
     }
 
-    fn retry(&mut self) {
+    fn kill(&mut self) {
         let run = self.cluster.state.run(self.run).id;
-        let retry = RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
-        assert_eq!(self.cluster.execute(Command::RetryRun(retry)), Reply::Done);
+        self.cluster.execute(Command::KillRun { run });
+        self.cluster.advance_all();
+    }
+
+    fn wait(&mut self, duration: Millis) {
+        self.cluster.sleep(duration);
+        self.cluster.advance_all();
+    }
+
+    fn retry(&mut self) {
+        assert_eq!(self.retry_from(&[]), Reply::Done);
+    }
+
+    fn retry_from(&mut self, tasks: &[&str]) -> Reply {
+        let run = self.cluster.state.run(self.run).id;
+        let from = tasks.iter().map(|&task| task.to_owned()).collect();
+        let retry = RetryRun { run, from, current: false, downstream: false, repair: None };
+        self.cluster.execute(Command::RetryRun(retry))
     }
 }
 
@@ -170,7 +193,7 @@ fn forgotten_job_is_submitted_again_only_on_request() {
 }
 
 #[test]
-fn cancelling_during_a_backoff_names_the_jobs_that_were_left_running() {
+fn cancelling_during_a_backoff_cancels_the_open_jobs() {
     let mut scenario = Scenario::new(Remote::default_retry(), Count::Fixed(3));
     scenario.attempt(0, EndReason::Succeeded, Some(Submitted));
     let left = scenario.attempt(1, FailedSignal(9), Some(Submitted));
@@ -182,14 +205,57 @@ fn cancelling_during_a_backoff_names_the_jobs_that_were_left_running() {
     assert_eq!(Vec::from_iter(state.remote_jobs_of(tenant)), [left.key.as_str()]);
 
     scenario.cancel();
-    assert_eq!([0, 1, 2].map(|index| scenario.abandoned(index)), [None, Some(left.key), None]);
+    scenario.cluster.restore();
+    let node = scenario.cluster.state.node_named("n1").unwrap();
+    assert_eq!(scenario.cluster.place(scenario.cluster.task(scenario.run, 0, 2), node), None);
+
+    // The attempt that cancels the job is repeated if its node is lost.
+    for (reason, job) in [(NodeLost, None), (FailedExit(75), Some(Cancelled))] {
+        assert_eq!(scenario.cluster.result_of(scenario.run), None);
+        let attempt = scenario.attempt(1, reason, job);
+        assert!(attempt.cancels && attempt.key == left.key, "{attempt:?}");
+    }
+    assert!(matches!(scenario.cluster.result_of(scenario.run), Some(EndReason::Cancelled(_))));
+    assert_eq!([0, 1, 2].map(|index| scenario.abandoned(index)), [None, None, None]);
+
+    assert_eq!(scenario.retry_from(&["a"]), Reply::Done);
+    assert!(!scenario.attempt(0, EndReason::Succeeded, Some(Submitted)).cancels);
+}
+
+#[test]
+fn timeout_of_the_run_cancels_the_open_job() {
+    let retry = Retry { initial: Millis::from_secs(3_600), max: Millis::from_secs(3_600), ..own_policy() };
+    let mut scenario = Scenario::with_timeout(retry, Count::Single, Some(Millis::from_secs(60)));
+    scenario.attempt(0, FailedSignal(9), Some(Submitted));
+    scenario.wait(Millis::from_secs(60));
+
+    assert!(scenario.attempt(0, FailedExit(75), Some(Cancelled)).cancels);
+    assert_eq!(scenario.cluster.result_of(scenario.run), Some(TimedOut));
+    assert_eq!(scenario.abandoned(0), None);
+}
+
+#[test]
+fn run_ends_and_names_the_job_if_it_cannot_be_cancelled() {
+    let endings: [fn(&mut Scenario); 3] = [
+        Scenario::kill,
+        |scenario| scenario.wait(CLEANUP_TIMEOUT),
+        |scenario| drop(scenario.attempt(0, FailedExit(69), None)),
+    ];
+    for end in endings {
+        let mut scenario = Scenario::new(Remote::default_retry(), Count::Single);
+        let first = scenario.attempt(0, FailedSignal(9), Some(Submitted));
+        scenario.cancel();
+        end(&mut scenario);
+        assert!(matches!(scenario.cluster.result_of(scenario.run), Some(EndReason::Cancelled(_))));
+        assert_eq!(scenario.abandoned(0), Some(first.key));
+    }
 }
 
 #[test]
 fn retrying_the_run_reattaches_to_a_job_that_was_left_running() {
     let mut scenario = Scenario::new(Remote::default_retry(), Count::Single);
     let first = scenario.attempt(0, FailedSignal(9), Some(Submitted));
-    scenario.cancel();
+    scenario.kill();
     assert_eq!(scenario.abandoned(0), Some(first.key.clone()));
 
     scenario.retry();
@@ -216,15 +282,26 @@ fn job_that_replaces_a_cancelled_one_is_not_taken_for_cancelled() {
 }
 
 #[test]
-fn rerunning_a_task_keeps_naming_the_job_that_it_left_running() {
+fn task_is_not_started_over_until_its_job_has_ended() {
     let mut scenario = Scenario::new(Remote::default_retry(), Count::Single);
+    let first = scenario.attempt(0, TimedOut, Some(Submitted));
+    let Reply::Rejected(rejection) = scenario.retry_from(&["a"]) else { panic!() };
+    assert!(rejection.to_string().contains(&first.key), "{rejection}");
+
+    scenario.retry();
+    assert_eq!(scenario.attempt(0, FailedExit(1), Some(Submitted)).key, first.key);
+    assert_eq!(scenario.retry_from(&["a"]), Reply::Done);
+    assert_ne!(scenario.attempt(0, EndReason::Succeeded, Some(Submitted)).key, first.key);
+}
+
+#[test]
+fn rerunning_a_task_before_finalize_keeps_naming_the_job_that_it_left_running() {
+    let mut scenario = Scenario::new(Remote::default_retry(), Count::Single);
+    scenario.cluster.state.tables.header.feature_level = level::BASE;
     let first = scenario.attempt(0, FailedSignal(9), Some(Submitted));
     scenario.cancel();
 
-    let run = scenario.cluster.state.run(scenario.run).id;
-    let retry = RetryRun { run, from: vec!["a".into()], current: false, downstream: false, repair: None };
-    assert_eq!(scenario.cluster.execute(Command::RetryRun(retry)), Reply::Done);
-    scenario.cluster.advance_all();
+    assert_eq!(scenario.retry_from(&["a"]), Reply::Done);
     assert_ne!(scenario.attempt(0, EndReason::Succeeded, Some(Submitted)).key, first.key);
 
     let state = &scenario.cluster.state;

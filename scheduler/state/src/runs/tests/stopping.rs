@@ -317,7 +317,13 @@ fn finally_runs_again_after_cancelled_run_is_resumed() {
 
         let run = fixture.cluster.state.run(fixture.run).id;
         if marks {
-            let mark = MarkTask { run, task: "work".into(), succeeded: true, note: String::new() };
+            let mark = MarkTask {
+                run,
+                task: "work".into(),
+                succeeded: true,
+                note: String::new(),
+                outputs: Vec::new(),
+            };
             fixture.cluster.execute(Command::MarkTask(mark));
         } else {
             let retry = RetryRun { run, from: vec![], current: false, downstream: false, repair: None };

@@ -193,7 +193,13 @@ fn marking_task_succeeded_resumes_downstream() {
     end(&mut cluster, run, 0, node, BAD);
     let id = cluster.state.run(run).id;
     let mark = |task: &str, succeeded| {
-        Command::MarkTask(MarkTask { run: id, task: task.into(), succeeded, note: "checked".into() })
+        Command::MarkTask(MarkTask {
+            run: id,
+            task: task.into(),
+            succeeded,
+            note: "checked".into(),
+            outputs: Vec::new(),
+        })
     };
     assert_eq!(cluster.execute(mark("a", true)), Reply::Done);
     assert_eq!(states(&cluster, run), [Succeeded, Open, Waiting]);
@@ -227,7 +233,13 @@ fn marking_last_failure_succeeded_makes_run_succeed() {
     end(&mut cluster, run, 0, node, BAD);
     let id = cluster.state.run(run).id;
     let note = String::new();
-    cluster.execute(Command::MarkTask(MarkTask { run: id, task: "a".into(), succeeded: true, note }));
+    cluster.execute(Command::MarkTask(MarkTask {
+        run: id,
+        task: "a".into(),
+        succeeded: true,
+        note,
+        outputs: Vec::new(),
+    }));
     assert_eq!(cluster.result_of(run), Some(OK));
 }
 
@@ -258,7 +270,13 @@ fn mark_resumes_cancelled_run() {
     let note = String::new();
     cluster.execute(Command::CancelRun { run: id, skip_finally: false });
     cluster.end(attempt, EndReason::FailedSignal(15));
-    cluster.execute(Command::MarkTask(MarkTask { run: id, task: "a".into(), succeeded: true, note }));
+    cluster.execute(Command::MarkTask(MarkTask {
+        run: id,
+        task: "a".into(),
+        succeeded: true,
+        note,
+        outputs: Vec::new(),
+    }));
     assert_eq!(states(&cluster, run), [Succeeded, Open]);
 }
 

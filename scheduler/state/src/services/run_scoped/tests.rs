@@ -189,6 +189,7 @@ impl Pipeline {
             task: task.to_owned(),
             succeeded,
             note: String::new(),
+            outputs: Vec::new(),
         }));
     }
 }

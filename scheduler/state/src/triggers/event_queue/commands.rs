@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Emit, Submit};
+use berth_types::encoding::level;
 use berth_types::id::{JobHandle, RunHandle, RunId, TenantHandle};
 use berth_types::job_spec::{EVENTS_PARAM, JobSpec, POLLER_SUFFIXES};
 use berth_types::model::{
@@ -29,7 +30,7 @@ use super::{events_of, known_files, owner_of_poller, poller_of};
 use crate::runs::{RunRequest, run_id};
 use crate::store::{Change, SharedResource};
 use crate::triggers::tables;
-use crate::{runs, store};
+use crate::{hooks, runs, store};
 
 /// Limit on a tenant's pending events, as a multiple of the per-job limit, so that one stopped job cannot
 /// block the others.
@@ -219,7 +220,9 @@ pub(crate) fn start_event_run(cx: &mut Change<'_>, job: JobHandle) {
 
     let lines: Vec<&str> = events().map(|event| event.data.as_str()).collect();
     let params = [(EVENTS_PARAM.to_owned(), lines.join("\n"))].into();
+    let files = Vec::from_iter(events().map(|event| (event.data.clone(), event.at)));
     runs::request_run(cx, job, RunRequest { params, ..request });
+    hooks::files_arrived(cx, job, &files);
 
     mark_consumed(cx, job, batch.numbers.start..batch.numbers.end - later, id);
     recheck_event_queue(cx, job);
@@ -241,7 +244,7 @@ pub(crate) fn check_not_poller(cx: &Change<'_>, spec: &JobSpec) -> Result<(), Re
     }
 }
 
-/// Creates or removes a job's event queue and poller to match its new spec. If the spec has
+/// Creates a job's event queue, and creates or removes its poller, to match its new spec. If the spec has
 /// `events`, this can fail after modifying the state, so the caller must roll back.
 pub(crate) fn sync_event_queue(cx: &mut Change<'_>, spec: &JobSpec) -> Result<(), Rejection> {
     let job = runs::resolve_job(cx, &spec.tenant, &spec.name)?;
@@ -255,7 +258,9 @@ pub(crate) fn sync_event_queue(cx: &mut Change<'_>, spec: &JobSpec) -> Result<()
     let events = if spec.is_template() { None } else { spec.events.as_ref() };
     match (events, queue) {
         (None, None) => return Ok(()),
-        (None, Some(_)) => remove_event_queue(cx, job),
+        (None, Some(_)) if cx.state.tables.header.feature_level == level::BASE => remove_event_queue(cx, job),
+        // The job remembers what it has received, in case it gets `events` back.
+        (None, Some(_)) => {}
         (Some(_), None) => {
             tables::event_queues::insert(cx.state, (tenant, job), EventQueue::default());
         }
@@ -298,7 +303,9 @@ pub(crate) fn remove_poller(cx: &mut Change<'_>, job: JobHandle) {
     if let Some(poller) = poller_of(cx.state, job) {
         runs::disable_job(cx, poller);
         runs::remove_job(cx, poller);
-        tables::poller_checkpoints::remove(cx.state, &job);
+        if cx.state.tables.header.feature_level == level::BASE {
+            tables::poller_checkpoints::remove(cx.state, &job);
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use berth_types::assignment::document::{Document, Wait};
 use berth_types::assignment::{FileSource, Intent};
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, Emit, PauseRequest};
-use berth_types::fixtures::{test_job, test_node, test_task};
+use berth_types::fixtures::{test_job, test_node, test_task, timestamp};
 use berth_types::id::RunHandle;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Data, Events, ExecutorKind, Input, JobSpec, Queue, Uri};
@@ -19,6 +19,7 @@ use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use berth_types::time::window::Size;
 
+use crate::lineage::{ALL_WINDOWS, window_name};
 use crate::recovery::tests::original::OriginalCluster;
 use crate::runs::assignment;
 use crate::store::SharedResource;
@@ -140,9 +141,10 @@ fn input_uri_selects_run_window() {
         cluster.emit(file);
     }
     cluster.wait(Millis(2000));
-    let windows = cluster.active().into_iter().map(|run| {
-        crate::lineage::window_name(&cluster.state, cluster.state.run(run).target.as_ref().unwrap().window)
-    });
+    let windows = cluster
+        .active()
+        .into_iter()
+        .map(|run| window_name(&cluster.state, cluster.state.run(run).target.as_ref().unwrap().window));
     assert_eq!(Vec::from_iter(windows), ["default/load 2026-03-01", "default/load 2026-03-07"]);
 }
 
@@ -205,11 +207,114 @@ fn queue_poller_accepts_messages_once_and_only_with_their_checkpoint() {
     assert!(used(&cluster) > before + 40_000);
     cluster.restore();
 
-    // Switching to files replaces the poller, and frees its checkpoint.
+    // Switching to files replaces the poller. The checkpoint stays until the job is deleted.
     cluster.execute(submit(unlimited(|events| events.files = Some(Template::literal("/in/"))), None));
-    assert!(used(&cluster) < before + 40_000);
+    assert!(used(&cluster) > before + 40_000);
     let exists = |name| cluster.state.job_named(tenant, name).is_some();
     assert!(exists("load-files") && !exists("load-queue"));
+
+    cluster.execute(Command::StopJob { tenant: "default".into(), job: "load".into() });
+    assert_eq!(
+        cluster.execute(Command::DeleteJob { tenant: "default".into(), job: "load".into() }),
+        Reply::Done
+    );
+    assert!(cluster.state.tables.poller_checkpoints().is_empty());
+}
+
+#[test]
+fn spec_without_events_is_rejected_while_some_are_pending() {
+    let mut cluster = Cluster::new();
+    let plain = || submit(JobSpec { events: None, ..job(|_| {}) }, None);
+    let pause = |pause| Command::PauseJob { tenant: "default".into(), job: "load".into(), pause };
+    cluster.execute(submit(job(|_| {}), None));
+    cluster.execute(pause(Some(PauseRequest { note: String::new(), until: None })));
+    cluster.emit("1");
+
+    let Reply::Rejected(rejection) = cluster.execute(plain()) else { panic!() };
+    assert!(rejection.to_string().contains("1 pending event"), "{rejection}");
+
+    cluster.execute(pause(None));
+    assert_eq!(cluster.batches(), ["1"]);
+    assert!(matches!(cluster.execute(plain()), Reply::Submitted { .. }));
+    assert!(matches!(cluster.emit("2"), Reply::Rejected(_)));
+}
+
+#[test]
+fn job_that_gets_its_events_back_remembers_what_it_has_received() {
+    let remove_and_restore = |cluster: &mut Cluster, spec: &JobSpec| {
+        for spec in [JobSpec { events: None, ..spec.clone() }, spec.clone()] {
+            assert!(matches!(cluster.execute(submit(spec, None)), Reply::Submitted { changed: true, .. }));
+            cluster.restore();
+        }
+    };
+
+    let spec = unlimited(|events| events.files = Some(Template::literal("/in/")));
+    let (mut cluster, list) = polling(spec.clone());
+    list(&mut cluster, "file=a /in/1\n");
+    cluster.emit("2");
+    remove_and_restore(&mut cluster, &spec);
+    assert_eq!(list(&mut cluster, "file=a /in/1\n").attempt.known_files, [0xa]);
+    cluster.emit("2");
+    assert_eq!(cluster.batches(), ["/in/1", "2"]);
+
+    let queue = Queue { location: Template::literal("kafka://acme/orders"), base64: false };
+    let spec = unlimited(|events| events.queue = Some(queue));
+    let (mut cluster, poll) = polling(spec.clone());
+    poll(&mut cluster, "message=1 a\ncheckpoint=one\n");
+    remove_and_restore(&mut cluster, &spec);
+    assert_eq!(poll(&mut cluster, "").attempt.checkpoint.as_deref(), Some("one"));
+}
+
+#[test]
+fn late_file_leaves_no_window_that_reads_it_fresh() {
+    for rebuilds in [false, true] {
+        let mut cluster = Cluster::new();
+        cluster.now = timestamp("2026-03-10T00:00:00Z");
+        let node = cluster.node("n");
+        let input = Input {
+            lookback: 2,
+            ..Input::new(Uri(Template::parse("/in/${window:%Y-%m-%d}/*.csv").unwrap()))
+        };
+        let data = Data {
+            size: Size::Day,
+            timezone: String::new(),
+            inputs: vec![input],
+            outputs: Vec::new(),
+            rebuilds,
+        };
+        cluster.execute(submit(JobSpec { data: Some(data), ..job(|_| {}) }, None));
+        let dataset = cluster.state.tables.datasets().iter().next().map(|(dataset, _)| *dataset).unwrap();
+
+        let day = |cluster: &Cluster, window| {
+            window_name(&cluster.state, window).replace("default/load 2026-03-0", "")
+        };
+        let stale = |cluster: &Cluster| {
+            Vec::from_iter(cluster.state.stale_in(dataset, ALL_WINDOWS).map(|window| day(cluster, window)))
+        };
+        let build = |cluster: &mut Cluster| {
+            let mut built = Vec::new();
+            while let Some(&run) = cluster.active().first() {
+                built.push(day(cluster, cluster.state.run(run).target.as_ref().unwrap().window));
+                let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+                cluster.end(attempt, EndReason::Succeeded);
+                cluster.wait(SECOND);
+            }
+            built
+        };
+
+        // Files that arrive in order make nothing stale.
+        (1..=5).for_each(|day| drop(cluster.emit(&format!("/in/2026-03-0{day}/a.csv"))));
+        assert_eq!(build(&mut cluster), ["1", "2", "3", "4", "5"]);
+        assert!(stale(&cluster).is_empty());
+
+        cluster.emit("/in/2026-03-02/late.csv");
+        assert_eq!(stale(&cluster), ["2", "3", "4"]);
+        let built = build(&mut cluster);
+        assert_eq!(
+            [built, stale(&cluster)].map(|days| days.concat()),
+            if rebuilds { ["234", ""] } else { ["2", "34"] }
+        );
+    }
 }
 
 #[test]
@@ -277,7 +382,7 @@ fn input_wildcard_matches_part_of_name() {
         cluster.execute(submit(JobSpec { data: Some(data), ..job(|_| {}) }, None));
         cluster.emit(file);
         let window = cluster.state.run(cluster.active()[0]).target.as_ref().unwrap().window;
-        assert_eq!(crate::lineage::window_name(&cluster.state, window), "default/load 2026-03-01", "{input}");
+        assert_eq!(window_name(&cluster.state, window), "default/load 2026-03-01", "{input}");
     }
 }
 

@@ -114,7 +114,7 @@ async fn expensive_validations_do_not_stall_other_tenants() {
     let mut flood = JoinSet::new();
     for _ in 0..100 {
         let mut viewer = viewer.clone();
-        let request = v1::ValidateRequest { spec: Some(spec.clone()), stale_ok: true, batch: Vec::new() };
+        let request = v1::ValidateRequest { spec: Some(spec.clone()), stale_ok: true, ..Default::default() };
         flood.spawn(async move { while viewer.validate(request.clone()).await.is_ok() {} });
     }
     let work = async {

@@ -42,6 +42,10 @@ impl ApplyServices {
         let takeovers =
             Box::pin(compare_sources(session, &client, &checkouts, &mut specs, &mut validations)).await?;
 
+        if !self.plan {
+            Box::pin(super::upload_all(&client, &mut specs)).await?;
+        }
+
         // Services may need each other to become ready, so all are submitted before any is awaited.
         let mut documents = Vec::new();
         let mut updates = Vec::new();

@@ -20,7 +20,8 @@ use crate::testing::lake::{DAYS, Lake, data_job, with_data};
 fn lake() -> (Metered, JobHandle) {
     let mut cluster = Lake::with([]).cluster;
     cluster.state.limits.transitions = TRANSITIONS;
-    let mut metered = Metered { node: cluster.state.node_named("n").unwrap(), cluster };
+    let mut metered =
+        Metered { node: cluster.state.node_named("n").unwrap(), cluster, accesses_max: ACCESSES_MAX };
     let raw = metered.register(data_job("a/raw", DAYS, &[]));
     (metered, raw)
 }

@@ -102,6 +102,7 @@ fn rerun_withdraws_a_task_and_a_mark_supplies_it() {
         task: "prices".into(),
         succeeded: true,
         note: "ok".into(),
+        outputs: Vec::new(),
     }));
     assert_eq!(jobs.running("one"), [1]);
 }
