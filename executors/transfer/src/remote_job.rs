@@ -180,6 +180,16 @@ impl RemoteJob {
     /// Cancels the job that an earlier attempt may have left running.
     fn cancel_earlier_job(&self) -> Result<Finished, Error> {
         write_to_log(&format!("the task was stopped; cancelling the job with the key {}", self.key));
+
+        // Without a lookup, only a submission would tell the ID, and that could start a job that never existed.
+        if !self.api.can_find() && !self.is_submitted && !self.is_cancelling {
+            let message = format!(
+                "cannot tell whether the job with the key {} was submitted, because the task has no `find`",
+                self.key
+            );
+            return Err(Error::new(Kind::Unavailable, message));
+        }
+
         match self.find_earlier_job()? {
             Some(id) => self.cancel(&id),
             None if self.is_submitted => Err(forgotten(&self.key)),

@@ -96,7 +96,7 @@ impl State {
     /// Fails if the spec has no `events`, and some are pending.
     pub fn check_pending_events(&self, job: JobHandle, spec: &JobSpec) -> Result<(), Rejection> {
         let waiting = self.event_queue(job).map_or(0..0, |queue| queue.waiting());
-        if waiting.is_empty() || spec.events.is_some() {
+        if waiting.is_empty() || (spec.events.is_some() && !spec.is_template()) {
             return Ok(());
         }
 
