@@ -70,7 +70,14 @@ fn released_specs_keep_their_meaning() {
         // A later build may print more fields.
         let mut lines = current.lines();
         let mut released = parsed.iter().flat_map(|spec| spec.lines());
-        if let Some(lost) = released.find(|released| !lines.any(|line| line == *released)) {
+
+        // CHANGELOG.md has the upgrade step for the default `overlap`, which is now `buffer_all` in many jobs.
+        let is_kept = |line: &str, released: &str| {
+            line == released
+                || (!text.contains("overlap")
+                    && line == released.replace("overlap: skip", "overlap: buffer_all"))
+        };
+        if let Some(lost) = released.find(|released| !lines.any(|line| is_kept(line, released))) {
             errors.push(format!("{page}: `{lost}` is not in\n{current}"));
         }
     }

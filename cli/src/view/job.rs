@@ -234,7 +234,7 @@ fn state(job: &JobView) -> String {
         (false, _) => "stopped".to_owned(),
         (true, Some(_)) => "paused".to_owned(),
         (true, None) if job.is_template => "template".to_owned(),
-        (true, None) if job.triggers_inactive => "not applied".to_owned(),
+        (true, None) if job.triggers_inactive && job.health.is_none() => "not applied".to_owned(),
         (true, None) => {
             job.health.as_ref().map_or_else(|| "enabled".to_owned(), |health| health.status().to_string())
         }

@@ -67,7 +67,7 @@ fn summary(run: &RunView, now_ms: u64) -> String {
     };
 
     let params: Vec<String> = run.params.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let stale = if run.stale { "an upstream job has since been rerun for this logical date" } else { "" };
+    let stale = if run.stale { "a result that it has read has since been replaced or withdrawn" } else { "" };
     let created_ms = time::timestamp_ms(run.created_at);
 
     // The servers carry out a mark as a retry, and count it as one.

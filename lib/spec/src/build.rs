@@ -16,6 +16,7 @@ pub(crate) mod service;
 
 use std::collections::BTreeSet;
 
+use berth_calendar::ScheduleCache;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CatchUp, Container, Control, ControlFlow, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, JobSpec,
@@ -65,7 +66,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         None => None,
     };
 
-    Some(JobSpec {
+    let spec = JobSpec {
         service: None,
         tenant: fields.tenant.value()?.0.clone(),
         tenancy: fields.for_each_tenant.value().map(|tenancy| tenancy.0.clone()).unwrap_or_default(),
@@ -93,7 +94,10 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         deadline: fields.deadline.value().map(|deadline| deadline.0),
         upload: None,
         concurrency_limit: concurrency.and_then(|concurrency| concurrency.limit?.0),
-    })
+    };
+
+    let has_overlap = concurrency.and_then(written_overlap).is_some();
+    Some(if has_overlap { spec } else { spec.with_default_overlap(&mut ScheduleCache::default()) })
 }
 
 /// Builds the tasks in the graph's order, each with its preconditions and postconditions.
@@ -142,6 +146,10 @@ fn param(name: &str, fields: &ParamFields) -> Option<Param> {
     })
 }
 
+fn written_overlap(concurrency: ConcurrencyShape) -> Option<Overlap> {
+    if concurrency.is_unlimited() { Some(Overlap::AllowAll) } else { concurrency.overlap }
+}
+
 /// Builds the schedule. `needs_every_date` means that a missed run would leave a gap, because the job
 /// processes time windows or depends on its previous run. That changes the default of `catch_up`.
 fn schedule(
@@ -156,14 +164,9 @@ fn schedule(
         catch_up.value.0
     };
 
-    let when = fields.to_partial().when;
-    let default = Overlap::default_for(catch_up.missed, &when);
     Some(Schedule {
-        when,
-        overlap: match concurrency {
-            Some(concurrency) if concurrency.is_unlimited() => Overlap::AllowAll,
-            _ => concurrency.and_then(|concurrency| concurrency.overlap).unwrap_or(default),
-        },
+        when: fields.to_partial().when,
+        overlap: concurrency.and_then(written_overlap).unwrap_or(Overlap::Skip),
         catch_up,
         jitter: fields.jitter.value()?.0,
         count: fields.count.value().and_then(|count| u32::try_from(count.0).ok()),

@@ -242,7 +242,8 @@ object! {
         optional limit: RunCount, aka "max", aka "max_active_runs";
         /// What happens to a scheduled time that is due while `limit` runs are in progress, not counting backfills and
         /// repairs. `skip` skips it. `buffer_one` queues one run, and `buffer_all` every run. `cancel_other` cancels the
-        /// earlier runs. The default is `skip`, or `buffer_all` with `catch_up: all` or a `roll` to another day.
+        /// earlier runs. The default is `buffer_all` if the job runs at most daily, if each time has its own window or date
+        /// value, and with `catch_up: all`. Otherwise it is `skip`.
         optional overlap: OverlapWord, aka "policy";
     }
 }

@@ -38,7 +38,7 @@ pub use condition::{ConditionResult, Verdict};
 pub use control::{ControlInput, ControlStart, DecideApproval};
 pub use data::{BatchAction, Emit, RepairRequest, ResolvedData, WindowSelector};
 pub use envelope::{Envelope, Origin};
-pub use fire::{Fire, FireDecision, FoundInterval, IntervalSubject, StallReport};
+pub use fire::{EnteredDate, Fire, FireDecision, FoundInterval, IntervalSubject, LedgerEntry, StallReport};
 pub use identity::{IdentityChange, NodeJoin, ReencryptedValue};
 pub use image::ImageReport;
 pub use mask::UpdateMask;
@@ -510,6 +510,8 @@ pub struct Submit {
     /// The time zone offsets and store addresses for the spec's inputs and outputs. `None` if it declares
     /// none.
     pub facts: Option<ResolvedData>,
+    /// Whether `spec` is an earlier version of the job, whose defaults may be those of an earlier release.
+    pub is_rollback: bool,
 }
 
 canonical!(Submit {
@@ -524,7 +526,8 @@ canonical!(Submit {
     9: ad_hoc,
     10: source,
     11: note,
-    12: facts
+    12: facts,
+    13: is_rollback since 2,
 });
 
 /// A request to run a job for past logical dates.

@@ -20,6 +20,7 @@ pub mod limits;
 mod metadata;
 mod notify;
 mod option_tree;
+mod overlap;
 mod params;
 mod placement;
 mod plain_text;

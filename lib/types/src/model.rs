@@ -8,6 +8,7 @@ mod control;
 mod identity;
 mod image;
 mod job;
+mod ledger;
 mod lineage;
 mod node;
 mod notification;
@@ -44,6 +45,7 @@ pub use job::{
     PendingJoin, SpecRecord, Stopping, Superseded, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX,
     TemplateLink, TriggerEvent,
 };
+pub use ledger::{DueDate, Ledger, OutcomeSpan, OwedRange};
 pub use lineage::{
     Cost, DataVersion, Dataset, DatasetInput, DatasetOutput, DatasetRevision, Materialization,
     PARALLEL_DEFAULT, Rebuild, RebuildState, RevisionId, Stale, StaleCause, TargetWindow, TenantScope,

@@ -83,7 +83,7 @@ pub enum SkipReason {
     CatchUp,
     /// The cluster had reached its limit of active runs.
     Full,
-    /// The schedule was changed, or the job was stopped, before the scheduled time was processed.
+    /// The job's triggers were changed, or the job was stopped, before the date had a run.
     Superseded,
     /// An upstream job did not succeed for this logical date, or a task's trigger rule was not met.
     Upstream,
@@ -105,6 +105,8 @@ pub enum SkipReason {
     NotApproved,
     /// A user has given up on a date that could not run.
     Dismissed,
+    /// No upstream job has run for the date, for example because they were paused.
+    NotTriggered,
 }
 
 canonical!(enum SkipReason {
@@ -122,6 +124,7 @@ canonical!(enum SkipReason {
     12: NotApproved,
     13: Promotion,
     14: Dismissed,
+    15: NotTriggered since 2,
 });
 
 impl SkipReason {
@@ -142,6 +145,7 @@ impl SkipReason {
             SkipReason::Promotion => "promotion",
             SkipReason::NotApproved => "not_approved",
             SkipReason::Dismissed => "dismissed",
+            SkipReason::NotTriggered => "not_triggered",
         }
     }
 }

@@ -52,6 +52,12 @@ impl Timestamp {
         Some(instant.to_zoned_datetime(zone.clone()))
     }
 
+    /// Returns the number of whole months since the beginning of the year 0, in UTC.
+    pub fn months(self) -> u64 {
+        let (year, month, _) = civil_from_days(self.0 / DAY_MS);
+        12 * year + month - 1
+    }
+
     /// Formats the timestamp as RFC 3339 in UTC, such as `2025-11-02T06:00:00Z`. Milliseconds are omitted if
     /// zero.
     pub fn rfc3339(self) -> String {

@@ -142,7 +142,7 @@ choice!(Roll: Skip, Next, Previous);
 choice!(RolloutState: Rolling, Canary, Done, Reverting, Reverted, Paused);
 choice!(Size as WindowSize: Minute, Hour, Day, Month);
 choice!(SkipReason: Overlap, CatchUp, Full, Superseded, Upstream, Paused, AlreadySucceeded,
-    Condition, ExitCode, Timeout, NoItems, Promotion, NotApproved, Dismissed);
+    Condition, ExitCode, Timeout, NoItems, Promotion, NotApproved, Dismissed, NotTriggered);
 choice!(StopScope: All, Main);
 choice!(StopSignal as StopSignal: Term = Sigterm, Int = Sigint, Hup = Sighup, Quit = Sigquit, Usr1 = Sigusr1,
     Usr2 = Sigusr2, Winch = Sigwinch);

@@ -12,6 +12,7 @@ mod service;
 mod task;
 mod tenancy;
 
+use berth_calendar::ScheduleCache;
 use berth_types::encoding::{level, stored};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
@@ -59,7 +60,9 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
 
     let has_schedule = spec.schedule.is_some();
     let needs_every_date = spec.data.is_some() || spec.depends_on_past;
-    Ok(JobSpec {
+    let has_overlap =
+        spec.schedule.as_ref().is_some_and(|schedule| schedule.overlap() != v1::Overlap::Unspecified);
+    let spec = JobSpec {
         service: spec
             .service
             .map(|service| service::from_proto(service, tasks.first()))
@@ -98,7 +101,8 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
         upload: Some(spec.upload).filter(|name| !name.is_empty()),
         concurrency_limit: spec.concurrency_limit,
         depends_on_past: spec.depends_on_past,
-    })
+    };
+    Ok(if has_overlap { spec } else { spec.with_default_overlap(&mut ScheduleCache::default()) })
 }
 
 fn check_feature_level(needed: u32) -> Result<(), Error> {

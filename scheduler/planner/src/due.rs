@@ -4,7 +4,7 @@
 //!
 //! Each schedule has a cursor at the last time that was run or skipped. A `Fire` lists the decisions for the
 //! times after it, and applies only if the cursor has not moved meanwhile. One decision runs one time, or
-//! skips a range of consecutive times.
+//! skips a range of consecutive times. For a job that inherits its dates, a `Fire` moves the cursor of its ledger.
 //!
 //! A command is limited both in decisions and in calendar evaluations, which measure the cost of finding the
 //! times. Both limits are divided between tenants, so that one tenant's backlog cannot delay the others.
@@ -13,13 +13,15 @@
 mod awaited;
 pub mod control;
 mod decisions;
+mod handover;
 mod intervals;
+pub(crate) mod ledger;
 pub(crate) mod period;
 #[cfg(test)]
 mod tests;
 pub mod timetable;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 
 use berth_state::State;
@@ -34,7 +36,9 @@ use berth_types::reason::SkipReason;
 use berth_types::time::Timestamp;
 
 use self::decisions::Evaluator;
+use self::timetable::LimitedCalendar;
 
+pub use self::handover::{Handover, handover, next_times};
 pub use self::intervals::intervals;
 
 /// Maximum number of run-or-skip decisions per schedule in one command. The next command continues with the
@@ -54,7 +58,7 @@ const OVERDRAFTS_MAX: usize = 4;
 /// and no more than fit in one command; the remaining times stay due. Also computes the first scheduled time
 /// of each new schedule. Top-level tenants get equal shares of the decisions and of the calendar evaluations.
 pub fn fires(state: &State, calendar: &mut dyn Calendar, now: Timestamp, max: usize) -> Vec<Fire> {
-    let turns = shortest_first(state, jobs_due(state, now), |job| state.owner_of_job(job));
+    let turns = shortest_first(state, jobs_due(state, now), |due| state.owner_of_job(due.job()));
     let mut fires = Vec::new();
     let mut left = max.min(TRANSITIONS_MAX);
     let mut evaluated = 0;
@@ -68,25 +72,44 @@ pub fn fires(state: &State, calendar: &mut dyn Calendar, now: Timestamp, max: us
         let mut evaluator = Evaluator::new(calendar, now, evaluations);
         let own = fires_of(state, &mut evaluator, &turn.items, now, left.div_ceil(turn.parts_left));
 
-        // A fire without decisions still moves a cursor, so it counts as one.
-        left = left.saturating_sub(own.iter().map(|fire| fire.decisions.len().max(1)).sum());
+        left = left.saturating_sub(own.iter().map(size_of_fire).sum());
         evaluated += evaluator.spent().min(EVALUATIONS_MAX);
         fires.extend(own);
     }
     fires
 }
 
+/// Returns the number of decisions that a command counts as. Even one without any moves a cursor.
+fn size_of_fire(fire: &Fire) -> usize {
+    let entered =
+        fire.entry.as_ref().map_or(0, |entry| entry.dates.len() + entry.dropped.len() + entry.joins.len());
+    (fire.decisions.len() + entered).max(1)
+}
+
 /// Makes up to `max` decisions for these jobs.
 fn fires_of(
     state: &State,
     evaluator: &mut Evaluator<'_>,
-    jobs: &[JobHandle],
+    jobs: &[Due],
     now: Timestamp,
     max: usize,
 ) -> Vec<Fire> {
     let mut fires = Vec::new();
     let mut left = max;
-    for &handle in jobs {
+    let mut visited = BTreeSet::new();
+    for &due in jobs {
+        let Due::Schedule(handle) = due else {
+            if left == 0 || evaluator.is_exhausted() {
+                break;
+            }
+            let Some(job) = ledger::first_to_enter(state, due.job(), now, &mut visited) else { continue };
+            let entry = evaluator
+                .charge(|calendar| ledger::entry(state, &mut LimitedCalendar::for_run(calendar), job, now));
+            left = left.saturating_sub(entry.as_ref().map_or(0, size_of_fire));
+            fires.extend(entry);
+            continue;
+        };
+
         let job = state.job(handle);
         for schedule in &job.superseded {
             let owner = state.schedule_owner(job.tenant, &job.name, &schedule.when);
@@ -101,7 +124,7 @@ fn fires_of(
             break;
         }
         if let Some(fire) = fire(state, evaluator, handle, job, left.min(DECISIONS_MAX)) {
-            left = left.saturating_sub(fire.decisions.len().max(1));
+            left = left.saturating_sub(size_of_fire(&fire));
             fires.push(fire);
         }
     }
@@ -151,8 +174,32 @@ fn shortest_first<T: Copy>(
     turns
 }
 
-fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + '_ {
-    timers_due(state, now).filter_map(|timer| if let Timer::Fire(job) = timer { Some(job) } else { None })
+/// A job whose cursor has to move.
+#[derive(Debug, Clone, Copy)]
+enum Due {
+    Schedule(JobHandle),
+    Ledger(JobHandle),
+}
+
+impl Due {
+    fn job(self) -> JobHandle {
+        let (Due::Schedule(job) | Due::Ledger(job)) = self;
+        job
+    }
+}
+
+fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = Due> + '_ {
+    let timers = timers_due(state, now).filter_map(|timer| match timer {
+        Timer::Fire(job) => Some(Due::Schedule(job)),
+        Timer::Ledger(job) => Some(Due::Ledger(job)),
+        _ => None,
+    });
+
+    // Once an upgrade is finalized, the first entry of each job migrates its open dates.
+    let migrated = state.index().jobs_without_ledger();
+    let migrated =
+        (!migrated.is_empty() && !state.is_at_level_1()).then(|| migrated.iter().copied().map(Due::Ledger));
+    timers.chain(migrated.into_iter().flatten())
 }
 
 /// Makes up to `max` decisions for a job's current schedule. Returns `None` if there is nothing to propose.
@@ -170,13 +217,24 @@ fn fire(
         return None;
     }
 
-    let (decisions, next) = evaluator.decide(schedule, owner, cursor, job.updated, max);
-    if decisions.is_empty() && next == cursor.next {
+    let mut made_up = Vec::new();
+    if cursor.next == Some(cursor.last) {
+        made_up =
+            evaluator.charge(|calendar| handover::made_up(state, calendar, handle, &schedule.when, cursor));
+    }
+
+    let timetable = handover::timetable_after_edit(state, handle, &schedule.when, cursor);
+    let (decisions, next) = evaluator.decide(schedule, owner, cursor, job.updated, timetable.as_ref(), max);
+    if decisions.is_empty() && made_up.is_empty() && next == cursor.next {
         return None;
     }
 
-    let fire = Fire { job: handle, generation: cursor.generation, expected: cursor.last, decisions, next };
-    Some(end_skip_before_runs(state, evaluator, &schedule.when, owner, fire))
+    let fire = Fire { decisions, ..Fire::new(handle, cursor.generation, cursor.last, next) };
+    let mut fire = end_skip_before_runs(state, evaluator, &schedule.when, owner, fire);
+    if !made_up.is_empty() {
+        fire.decisions.splice(..0, made_up);
+    }
+    Some(fire)
 }
 
 /// Shortens a range of skipped times so that it ends at a time without a run, and leaves the rest to the next command.
@@ -219,7 +277,7 @@ fn fire_superseded(
     schedule: &Superseded,
     now: Timestamp,
 ) -> Fire {
-    let Superseded { generation, when, last: expected, until } = schedule;
+    let Superseded { generation, when, last: expected, until, .. } = schedule;
     let (skipped, next) = evaluator.count(when, owner, *expected, *until);
     let decision = skipped.map(|(logical_date, count)| {
         let runs = count == 1 && logical_date + MISFIRE_GRACE >= now;
@@ -228,11 +286,5 @@ fn fire_superseded(
         FireDecision { logical_date, skip, count, moved_to }
     });
 
-    Fire {
-        job,
-        generation: *generation,
-        expected: *expected,
-        decisions: decision.into_iter().collect(),
-        next,
-    }
+    Fire { decisions: decision.into_iter().collect(), ..Fire::new(job, *generation, *expected, next) }
 }

@@ -1,7 +1,7 @@
 //! A job's health: whether each of its due dates can proceed without a person (`docs/design/notifications.md#stalls`).
 //!
 //! This is the one explainer of why a date waits. It looks at the dates that are due and have not run, and follows what
-//! each waits for to the root (`trace.rs`, `findings.rs`). It also looks for runs that wait for each other
+//! each waits for to the root (`owed.rs`, `trace.rs`, `findings.rs`). It also looks for runs that wait for each other
 //! (`wait_graph.rs`, `deadlock.rs`), and for what keeps the job from running at all (`stoppage.rs`, `schedule.rs`).
 //! Each root cause that only a person can remove is a [`Diagnosis`], which `wording.rs` puts into words.
 //!
@@ -13,6 +13,7 @@ mod deadlock;
 mod diagnosis;
 mod findings;
 mod notes;
+mod owed;
 mod schedule;
 mod stoppage;
 mod trace;
@@ -30,7 +31,7 @@ use berth_types::encoding::hash;
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, Overlap, UpstreamResult};
 use berth_types::model::{Stall, StallKind, StalledDate, Step};
-use berth_types::time::{Millis, Timestamp};
+use berth_types::time::Timestamp;
 
 use self::trace::Trace;
 use crate::due::timetable::LimitedCalendar;
@@ -49,8 +50,6 @@ const STALLS_MAX: usize = 100;
 const STALLS_MIN: usize = 4;
 /// Maximum number of stalls that a job's health describes.
 const DESCRIBED_MAX: usize = 5;
-/// For this long after an edit, `apply` warns about the due days that it has removed, and another edit can restore them.
-const RECENT_EDIT: Millis = Millis::from_secs(60);
 
 /// Explains why no node or limit can admit a step's ready tasks, with the remedy. Only the planner can tell.
 pub type Obstacle = fn(&State, &Step, Timestamp) -> Option<String>;

@@ -29,7 +29,6 @@ use berth_state::services::with_current_scale;
 use berth_state::{State, assignment};
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, PauseRequest, Submit};
-use berth_types::encoding::level;
 use berth_types::id::JobHandle;
 use berth_types::job_spec::JobSpec;
 use tonic::{Request, Response, Status};
@@ -304,8 +303,7 @@ impl Jobs for Api {
 /// Records in a submitted spec what its unquoted variables mean. Until an upgrade is finalized, it could still run on a
 /// release that takes their values for code, and so counts as one of that release.
 fn for_feature_level(state: &State, spec: JobSpec) -> JobSpec {
-    let values_are_text =
-        state.tables().header.feature_level > level::BASE && assignment::has_unquoted_values(&spec);
+    let values_are_text = !state.is_at_level_1() && assignment::has_unquoted_values(&spec);
     JobSpec { values_are_text, ..spec }
 }
 
@@ -383,6 +381,7 @@ async fn submit(
         ad_hoc: false,
         force: request.force,
         no_downstream: request.no_downstream,
+        is_rollback: values_are_text.is_some() && !admitted.server.log.latest().state.is_at_level_1(),
     };
 
     let mut date_notes = Vec::new();

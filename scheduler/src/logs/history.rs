@@ -188,7 +188,7 @@ fn from_event(state: &State, event: StateEvent, vault: Option<&Vault>) -> Option
         }
         StateEvent::AttemptEnded { attempt, .. } => from_attempt_result(state, attempt, vault)?,
         StateEvent::FireDecided { job, logical_date } => {
-            let OutcomeKind::Skipped(reason) = tables.outcomes().get(&(job, logical_date))?.kind else {
+            let OutcomeKind::Skipped(reason) = state.outcome(job, logical_date)?.kind else {
                 return None;
             };
             let text = format!("schedule skipped {}: {}", logical_date.rfc3339(), reason.as_str());

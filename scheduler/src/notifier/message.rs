@@ -143,6 +143,13 @@ impl Message<'_> {
         let subject = self.subject();
 
         match &self.notification.event {
+            // The upstream jobs lack the date, so a run would wait for them.
+            NotificationEvent::NeverStarted {
+                logical_date, skipped: Some(SkipReason::Superseded), ..
+            } => vec![
+                format!("berth job history {subject}"),
+                format!("berth job run {subject} --as-of {} --force", logical_date.rfc3339()),
+            ],
             NotificationEvent::NeverStarted { logical_date, .. } => vec![
                 format!("berth job history {subject}"),
                 format!("berth job run {subject} --as-of {}", logical_date.rfc3339()),
@@ -244,7 +251,8 @@ fn describe_skip(reason: SkipReason) -> &'static str {
             "the cluster had reached its limit of active runs, or a join had too many combinations"
         }
         SkipReason::Upstream => "an upstream job did not succeed",
-        SkipReason::Superseded => "the schedule was changed",
+        SkipReason::Superseded => "an edit of the job, or of one that it follows, has taken the date away",
+        SkipReason::NotTriggered => "no upstream job has run for it",
         SkipReason::Dismissed => "a user dismissed the date",
         SkipReason::Paused => "the job was paused",
         SkipReason::AlreadySucceeded => "another run had already succeeded",

@@ -20,7 +20,6 @@ use berth_state::apply::after::{find_after_error, find_broken_callers, find_remo
 use berth_state::quota::Quota;
 use berth_state::{State, assignment};
 use berth_types::code::Code;
-use berth_types::encoding::level;
 use berth_types::id::TenantHandle;
 use berth_types::job_spec::CALLED_BY_PATH;
 use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, JobTriggers, Permission, ProgramSpec, TaskSpec};
@@ -89,7 +88,7 @@ pub(crate) fn check_start(state: &State, tenant: &str, job: &str) -> Option<Erro
     let spec = state.spec(state.job(job).spec);
 
     // At higher levels, `apply` fails just that task.
-    if state.tables().header.feature_level == level::BASE
+    if state.is_at_level_1()
         && let Some(unexpanded) = spec.tasks.iter().find_map(TaskSpec::unexpanded_constraint)
     {
         return Some(detail(ErrorCode::NeverFits, assignment::Error::Unexpanded(unexpanded).to_string()));

@@ -6,8 +6,9 @@ use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail, MemberRelease};
 use berth_raft::driver::ProposeError;
 use berth_state::State;
-use berth_types::command::{Command, Envelope};
+use berth_types::command::{Command, Envelope, Submit};
 use berth_types::encoding::level;
+use berth_types::job_spec::JobSpec;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -66,12 +67,30 @@ impl Log {
 /// Rejects a client's command if any part of it needs a higher feature level than the cluster has.
 pub(super) fn check_command(state: &State, command: &Command) -> Option<ErrorDetail> {
     let level = state.tables().header.feature_level;
+    if state.is_at_level_1() && edits_inherited_dates(state, command) {
+        let message = "cannot change the `after` of a job without a schedule until the upgrade is finalized, because a day \
+            could be lost; once all servers run the new release, ask an operator to run `berth operator upgrade finalize`";
+        return Some(detail(ErrorCode::Invalid, message.to_owned()));
+    }
+
     let needed = level::required_for(command).filter(|needed| *needed > level)?;
     let message = format!(
         "this request needs feature level {needed}, but the cluster is at {level}; once all servers \
          run the new release, ask an operator to run `berth operator upgrade finalize`"
     );
     Some(detail(ErrorCode::Invalid, message))
+}
+
+/// Returns true if a command changes the upstream jobs from which a job with triggers takes its dates. That needs a ledger.
+fn edits_inherited_dates(state: &State, command: &Command) -> bool {
+    let Command::Submit(Submit { tenant, job, spec: Some(new), .. }) = command else { return false };
+    let job = state.tenant_named(tenant).and_then(|tenant| state.job_named(tenant, job));
+    let Some(job) = job.map(|job| state.job(job)).filter(|job| !job.draft) else { return false };
+
+    let old = state.spec(job.spec);
+    let inherits = |spec: &JobSpec| spec.schedule.is_none() && spec.after.is_some();
+    let had_triggers = old.schedule.is_some() || old.after.is_some();
+    had_triggers && (inherits(old) || inherits(new)) && new.after != old.after
 }
 
 /// Encodes a log entry, omitting fields that need a higher feature level than the cluster has. Enum variants

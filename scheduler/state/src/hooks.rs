@@ -116,6 +116,7 @@ pub(crate) fn pause_ended(cx: &mut Change<'_>, job: JobHandle, at: Timestamp) {
 
 /// A job is no longer paused or stopped.
 pub(crate) fn job_resumed(cx: &mut Change<'_>, job: JobHandle) {
+    runs::resume_owed_dates(cx, job);
     if let Some(dataset) = cx.state.dataset_of(job) {
         lineage::recheck_dataset(cx, dataset);
     }

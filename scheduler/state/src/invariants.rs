@@ -7,7 +7,7 @@ use crate::notifications::outbox_is_bounded;
 use crate::runs::{check_run_transition, check_runs, cursors_are_monotonic, transitions_are_legal};
 use crate::services::check_services;
 use crate::store::{Check, ensure};
-use crate::{State, lineage, services};
+use crate::{State, lineage, runs, services};
 
 pub use crate::store::Violation;
 
@@ -16,6 +16,7 @@ pub fn check(state: &State) -> Check {
     index_matches_tables(state)?;
     check_cluster(state)?;
     check_runs(state)?;
+    runs::check_ledgers(state)?;
     outbox_is_bounded(state)?;
     lineage::data_waits_have_blockers(state)?;
     check_services(state)?;
@@ -41,6 +42,7 @@ pub fn check_transition(before: &State, after: &State) -> Check {
 
     epochs_and_reports_are_monotonic(before, after)?;
     cursors_are_monotonic(before, after)?;
+    runs::due_dates_keep_their_identity(before, after)?;
     transitions_are_legal(before, after)
 }
 

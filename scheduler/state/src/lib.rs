@@ -47,11 +47,12 @@ pub use triggers::{event_queue, timers};
 #[cfg(test)]
 extern crate self as berth_state;
 #[cfg(test)]
-use planner::{due, health, resume};
+use planner::{backfill, due, health, resume};
 #[cfg(test)]
 #[path = "../../planner/src"]
 #[allow(dead_code, unreachable_pub, unused_imports, reason = "the tests use only a part of the planner")]
 mod planner {
+    pub mod backfill;
     pub mod due;
     pub mod health;
     pub mod resume;

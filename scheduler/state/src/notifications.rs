@@ -290,7 +290,7 @@ fn missed_deadline(
     let deadline = state.spec(record.spec).deadline?;
 
     // A backfill may have covered this scheduled time in the meantime.
-    let OutcomeKind::Skipped(reason) = state.tables.outcomes().get(&(job, logical_date))?.kind else {
+    let OutcomeKind::Skipped(reason) = state.outcome(job, logical_date)?.kind else {
         return None;
     };
 
@@ -322,7 +322,8 @@ fn is_missed(kind: OutcomeKind) -> bool {
             SkipReason::Paused
             | SkipReason::Superseded
             | SkipReason::AlreadySucceeded
-            | SkipReason::Dismissed,
+            | SkipReason::Dismissed
+            | SkipReason::NotTriggered,
         )
         | OutcomeKind::Run(_) => false,
     }

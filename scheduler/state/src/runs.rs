@@ -13,6 +13,7 @@ mod images;
 mod index;
 mod invariants;
 pub(crate) mod job;
+mod ledger;
 pub mod metering;
 pub mod outcomes;
 pub mod outputs;
@@ -37,18 +38,18 @@ mod volumes;
 pub use self::admission::admit::ALL_DATES;
 pub use self::admission::needs::{Need, unmet_needs};
 pub use self::admission::past::{depends_on_past, unmet_past};
-pub use self::admission::upstream_by_timetable;
+pub use self::admission::{provides, upstream_by_timetable};
 pub use self::affinity::{Affinity, Location};
 pub use self::assignment::DateFormatter;
 pub use self::control::awaited::{TOO_MANY_TIMES, awaited_needs};
 pub use self::history::Details;
 pub use self::index::{NodeAllocation, QueueKey};
+pub use self::ledger::is_owed_skip;
 pub use self::outcomes::join::{inherited_from, unmet_input, values_of};
 pub use self::outcomes::{
-    DAY_MARGIN, DateStatus, Timezone, ancestors, closes_date, date_sources, dates_with_other_values,
-    descendants, has_had_result, has_timetable, inherited_open_dates, jobs_waiting_for, joins_by_timetable,
-    open_dates, outcome_for, requested_variant, required_tasks, run_of_interval, run_that_fixes_timezone,
-    status_of, timezone_of, window_of,
+    DAY_MARGIN, DateStatus, Timezone, ancestors, closes_date, date_sources, descendants, has_had_result,
+    has_timetable, inherited_open_dates, jobs_waiting_for, joins_by_timetable, open_dates, outcome_for,
+    required_tasks, runs_of_period, status_of, timezone_of, window_of,
 };
 pub use self::run::params::value_reads;
 pub use self::semaphores::lasting_shortage;
@@ -59,7 +60,7 @@ pub(crate) use self::admission::admit::{
     admit, apply_overlap_policy, dispatch_queue, end_jitter, fill_free_slots, readmit, retime,
     set_run_interval, start_run, wake_runs, wake_runs_from,
 };
-pub(crate) use self::admission::{WAITING_MAX, busy_cost, has_too_many_waiting, is_busy, provides};
+pub(crate) use self::admission::{WAITING_MAX, busy_cost, has_too_many_waiting, is_busy};
 pub(crate) use self::affinity::volume_owners;
 pub(crate) use self::charges::{check_finished_runs, check_room_for_run_of, postpone_if_full};
 pub(crate) use self::control::approval::decide_approval;
@@ -78,10 +79,12 @@ pub(crate) use self::job::control::{
     delete_job, end_pause, pause_job, purge_deleted_job, remove_job, resolve_job,
 };
 pub(crate) use self::job::{continue_stopping, disable_job, register_and_start, stop_job, submit};
-pub(crate) use self::outcomes::join::{Joined, join_by_date, latest_join_key};
-pub(crate) use self::outcomes::record::{
-    close_date, open_date, open_date_with, record_skip, record_skipped_outcome,
+pub(crate) use self::ledger::{
+    awaits_entry, check_ledgers, close_date, drop_date, due_dates_keep_their_identity, hold_request,
+    insert_due_date, open_date, open_date_with, release_date, resume_owed_dates, update_ledger,
 };
+pub(crate) use self::outcomes::join::{Joined, join_by_date, latest_join_key};
+pub(crate) use self::outcomes::record::{record_skip, record_skipped_outcome};
 pub(crate) use self::outcomes::{
     are_tasks_done, deciding_step, has_succeeded, has_task_succeeded, is_ad_hoc, is_dated_variant,
     is_variant, params_key,

@@ -6,6 +6,8 @@ mod calendar;
 mod downstream;
 pub mod event_queue;
 mod followers;
+mod ledger;
+mod level1;
 mod schedule;
 mod tables;
 #[cfg(test)]
@@ -19,16 +21,16 @@ use berth_types::command::{FoundInterval, IntervalSubject};
 use crate::runs;
 use crate::store::{Change, Shift};
 
-pub use self::downstream::{KEPT_DATES_MAX, pending_joins_of};
+pub use self::downstream::pending_joins_of;
 pub use self::schedule::has_fired;
 
 pub(crate) use self::backfill::{backfill, stop_backfills, track_backfill_run};
 pub(crate) use self::batch::{add_batch, advance_batch, control_batch, erase_batch};
 pub(crate) use self::calendar::{delete_calendar, erase_calendar, reschedule, set_calendar};
 pub(crate) use self::downstream::{
-    DateJoin, create_downstream_run, forget_join, rejoin_current_day, remap_join, resume_join,
-    revoke_unused_successes, skip_downstream_jobs, skip_downstream_jobs_later, trigger_downstream,
-    trigger_task_dependents, wake_downstream, wake_gap_readers,
+    DateJoin, create_downstream_run, forget_join, remap_join, resume_join, revoke_unused_successes,
+    skip_downstream_jobs, skip_downstream_jobs_later, trigger_downstream, trigger_task_dependents,
+    wake_downstream, wake_gap_readers,
 };
 pub(crate) use self::event_queue::commands::{
     check_not_poller, emit_trigger_event, enqueue_polled_events, recheck_event_queue, remove_event_queue,
@@ -36,6 +38,7 @@ pub(crate) use self::event_queue::commands::{
 };
 pub(crate) use self::event_queue::{known_files, owner_of_poller, poller_checkpoint, poller_of};
 pub(crate) use self::followers::continue_following;
+pub(crate) use self::level1::rejoin_current_day;
 pub(crate) use self::schedule::{begin_schedule, end_schedule, fire_all};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 pub(crate) use self::withdrawal::{withdraw, withdraw_result};

@@ -148,7 +148,8 @@ async fn explain_run(
 
     let is_waiting = !why.steps.is_empty() || !disconnected.is_empty();
     let state = if let Some(reason) = &run.reason {
-        format!(" has finished: {}", escape(&labels::reason(Some(reason))))
+        let stale = if run.stale { ", but is stale; repeat it with `berth run retry --from`" } else { "" };
+        format!(" has finished: {}{stale}", escape(&labels::reason(Some(reason))))
     } else if is_waiting {
         String::new()
     } else if let Some(task) = task_arg {

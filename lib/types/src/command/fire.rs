@@ -1,6 +1,8 @@
+use std::sync::Arc;
+
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, RunHandle, TaskHandle};
-use crate::model::{Interval, PendingJoin, Stall, StalledDate};
+use crate::model::{DueDate, Interval, PendingJoin, Stall, StalledDate};
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
 
@@ -14,12 +16,75 @@ pub struct Fire {
     /// The command is a no-op if the cursor has moved since the decisions were made.
     pub expected: Timestamp,
     /// The decisions, oldest first. All of their scheduled times are after `expected`.
+    /// Those up to `expected` run times that are still owed: an edit has moved them into the past, or their start is still
+    /// ahead at the end of a pause.
     pub decisions: Vec<FireDecision>,
     /// When the next scheduled time after the last decision is due, if there is one.
     pub next: Option<Timestamp>,
+    /// Set for a job that inherits its dates. `generation`, `expected` and `next` then refer to its
+    /// [`crate::model::Ledger`], and there are no decisions.
+    pub entry: Option<Arc<LedgerEntry>>,
 }
 
-canonical!(Fire { 1: job, 2: generation, 3: expected, 4: decisions, 5: next });
+canonical!(Fire { 1: job, 2: generation, 3: expected, 4: decisions, 5: next, 6: entry since 2 });
+
+impl Fire {
+    /// Returns a command that only moves a cursor from `expected`.
+    pub fn new(job: JobHandle, generation: u64, expected: Timestamp, next: Option<Timestamp>) -> Fire {
+        Fire { job, generation, expected, decisions: Vec::new(), next, entry: None }
+    }
+}
+
+/// What the leader has found in the timetables of a job's upstream jobs. See [`crate::model::Ledger`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LedgerEntry {
+    /// The job's [`crate::model::Job::retimed`]. Another value makes the entry outdated.
+    pub retimed: Timestamp,
+    pub is_active: bool,
+    /// Set if a new span begins after this time.
+    pub since: Option<Timestamp>,
+    /// The new end of the last span.
+    pub until: Timestamp,
+    pub next_day: Option<Timestamp>,
+    /// Set if there was more than fits in one entry.
+    pub is_partial: bool,
+    /// Set if the rest has to wait until then.
+    pub retry_at: Option<Timestamp>,
+    pub dates: Vec<EnteredDate>,
+    /// The entered dates that an edit has taken away.
+    pub dropped: Vec<Timestamp>,
+    /// The open dates from before the ledger that stand for one of `dates`, or for none.
+    pub replaced: Vec<Timestamp>,
+    /// The results that the upstream jobs already have for the dates.
+    pub joins: Vec<PendingJoin>,
+    /// The owed dates that a schedule has taken over, and that start now.
+    pub starts: Vec<Timestamp>,
+}
+
+canonical!(LedgerEntry {
+    1: retimed,
+    2: is_active,
+    3: since,
+    4: until,
+    5: next_day,
+    6: is_partial,
+    7: dates,
+    8: dropped,
+    9: replaced,
+    10: joins,
+    11: starts,
+    12: retry_at,
+});
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EnteredDate {
+    pub logical_date: Timestamp,
+    pub record: DueDate,
+    /// Set if the date was owed before the ledger had it, so that a pause does not skip it.
+    pub was_owed: bool,
+}
+
+canonical!(EnteredDate { 1: logical_date, 2: record, 3: was_owed });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FireDecision {
@@ -73,7 +138,8 @@ pub struct StallReport {
     pub stalls: Vec<Stall>,
     /// The IDs of the stalls that are over.
     pub resolved: Vec<u64>,
-    /// The open dates for which nothing is owed any more, because an edit has moved or removed their days.
+    /// The open dates for which nothing is owed any more, because no upstream job has run for them or an edit has removed
+    /// their days. The first date of a [`crate::model::OwedRange`] stands for all of it.
     pub obsolete: Vec<StalledDate>,
 }
 

@@ -190,6 +190,45 @@ impl Schedule {
 }
 
 impl Recurrence {
+    /// The number of a schedule's times that show whether it is daily, and on which days it runs.
+    pub const SAMPLED_TIMES: usize = 8;
+    /// The same for a schedule whose days can differ from each other, as with a second time on the first of each month.
+    const SAMPLED_TIMES_IF_IRREGULAR: usize = 33;
+    /// The calendar evaluations after which a sample takes no further time.
+    const SAMPLE_EVALUATIONS_MAX: u64 = 100_000;
+
+    /// Returns the first few days with a time after `since`, each as its start in UTC, or `None` if one has several. A
+    /// schedule is *daily* if none has, so weekly and monthly ones are too.
+    pub fn daily_days(
+        &self,
+        calendar: &mut dyn Calendar,
+        owner: ScheduleOwner<'_>,
+        since: Timestamp,
+    ) -> Option<Vec<Timestamp>> {
+        const DAY_MS: u64 = 24 * 3_600_000;
+
+        // A cron expression has the same times on each of its days.
+        let is_regular =
+            matches!(self.patterns[..], [Pattern::Cron(_) | Pattern::Quartz(_)]) && self.except.is_empty();
+        let count = if is_regular { Self::SAMPLED_TIMES } else { Self::SAMPLED_TIMES_IF_IRREGULAR };
+        let limit = calendar.evaluations() + Self::SAMPLE_EVALUATIONS_MAX;
+
+        let mut after = since;
+        let mut days = Vec::new();
+        while days.len() < count
+            && calendar.evaluations() < limit
+            && let Some(time) = calendar.next_after(self, owner, after).filter(|time| *time > after)
+        {
+            let day = Timestamp(calendar.wall_clock(&self.timezone, time).0 / DAY_MS * DAY_MS);
+            if days.last() == Some(&day) {
+                return None;
+            }
+            days.push(day);
+            after = time;
+        }
+        Some(days)
+    }
+
     /// Creates a recurrence with one pattern and no time zone.
     pub fn new(pattern: Pattern) -> Recurrence {
         Recurrence {
@@ -275,12 +314,6 @@ impl Dst {
 }
 
 impl Overlap {
-    /// Returns the policy of a schedule that sets none. Runs that are caught up, or that have moved to the same
-    /// business day, are due together, and must not displace each other.
-    pub fn default_for(missed: Missed, when: &Recurrence) -> Overlap {
-        if missed == Missed::All || when.moves_times() { Overlap::BufferAll } else { Overlap::Skip }
-    }
-
     /// Returns the name used in specs and CLI output.
     pub fn as_str(self) -> &'static str {
         match self {

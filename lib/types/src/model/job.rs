@@ -74,6 +74,9 @@ pub struct Job {
     pub evicted_until: Option<Timestamp>,
     /// When an edit last changed the times of this job or of a job upstream of it, or zero. It only ever increases.
     pub retimed: Timestamp,
+    /// Set if the job was last applied at feature level 2, and not rolled back. Otherwise, `overlap: skip` in a daily job may
+    /// be a former default.
+    pub has_chosen_overlap: bool,
 }
 
 canonical!(Job {
@@ -101,6 +104,7 @@ canonical!(Job {
     22: draft,
     23: template,
     24: retimed,
+    25: has_chosen_overlap since 2,
 });
 
 impl Job {
@@ -200,9 +204,11 @@ pub struct Superseded {
     pub last: Timestamp,
     /// When the schedule ended.
     pub until: Timestamp,
+    /// Whether its remaining times use up the `count` of the job's current schedule.
+    pub shares_count: bool,
 }
 
-canonical!(Superseded { 1: generation, 2: when, 3: last, 4: until });
+canonical!(Superseded { 1: generation, 2: when, 3: last, 4: until, 5: shares_count since 2 });
 
 /// What happened for one logical date of a job: either it has a run, whatever started it, or it was skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -272,6 +278,9 @@ impl ParamsKey {
 }
 
 impl Outcome {
+    /// Stands for a finished run in an [`crate::model::OutcomeSpan`], which keeps no IDs.
+    pub const EARLIER_RUN: RunId = RunId(0);
+
     /// Creates the outcome of a single scheduled time that was just fired or skipped.
     pub fn new(kind: OutcomeKind) -> Outcome {
         Outcome {

@@ -130,7 +130,7 @@ pub struct Interval {
     /// With `join: window`, the job's previous scheduled time, after which the run's period begins.
     pub from: Timestamp,
     /// The times of each upstream job, by position in `after`. Empty if the upstream jobs have no common period.
-    /// Cleared when the run starts.
+    /// Once the run has started, only the first and the last of each remain.
     pub times: Vec<Vec<Timestamp>>,
     /// Set if there were more than [`Interval::TIMES_MAX`] scheduled times, or if finding them was too expensive.
     pub overflowed: bool,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, RunId};
 use crate::job_spec::Values;
-use crate::model::ParamsKey;
+use crate::model::{DownstreamRequest, ParamsKey};
 use crate::time::Timestamp;
 
 /// One cause, and the dates of one job that it holds up.
@@ -57,9 +57,11 @@ pub struct OpenDate {
     pub since: Timestamp,
     /// The values that its run would inherit, or `None` for the defaults.
     pub values: Option<Arc<Values>>,
+    /// The request for its run, if that has come while the job was paused or stopped.
+    pub held: Option<Arc<DownstreamRequest>>,
 }
 
-canonical!(OpenDate { 1: since, 2: values });
+canonical!(OpenDate { 1: since, 2: values, 3: held since 2 });
 
 /// The root of a stall, which all jobs that it holds up have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

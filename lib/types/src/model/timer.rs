@@ -77,6 +77,8 @@ pub enum Timer {
     StopTenant { tenant: TenantHandle, from: JobHandle, is_idle: bool },
     /// Removes the records of a deleted tenant whose work has stopped.
     EraseTenant(TenantHandle),
+    /// A job's ledger needs an entry. Like `Fire`, only the leader's command clears it.
+    Ledger(JobHandle),
 }
 
 canonical!(enum Timer {
@@ -112,4 +114,12 @@ canonical!(enum Timer {
     30: Health(attempt),
     31: StopTenant { 1: tenant, 2: from, 3: is_idle },
     32: EraseTenant(tenant),
+    33: Ledger(job) since 2,
 });
+
+impl Timer {
+    /// Returns true if the timer needs a calendar, so that only a [`crate::command::Command::Fire`] can handle it.
+    pub fn needs_calendar(self) -> bool {
+        matches!(self, Timer::Fire(_) | Timer::Ledger(_))
+    }
+}

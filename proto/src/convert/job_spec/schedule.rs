@@ -13,7 +13,7 @@ use crate::convert::time::{
 use crate::convert::{Error, ProtoEnum};
 use crate::v1;
 
-/// Converts a schedule without checking its patterns or limits. The defaults are those of a job that has
+/// Converts a schedule without checking its patterns or limits. The defaults are those of a frequent job that has
 /// neither `data` nor `depends_on_past`.
 ///
 /// # Errors
@@ -27,8 +27,7 @@ pub(super) fn for_job(schedule: v1::Schedule, needs_every_date: bool) -> Result<
     let catch_up = schedule.catch_up.unwrap_or_default();
     let missed = Missed::from_optional(catch_up.missed, "catch_up.missed")?
         .unwrap_or(Missed::default_for(needs_every_date));
-    let overlap =
-        Overlap::from_optional(schedule.overlap, "overlap")?.unwrap_or(Overlap::default_for(missed, &when));
+    let overlap = Overlap::from_optional(schedule.overlap, "overlap")?.unwrap_or(Overlap::Skip);
 
     Ok(Schedule {
         when,

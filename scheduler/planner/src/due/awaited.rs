@@ -1,13 +1,13 @@
 //! Finds the logical dates that a `wait_for_run` task waits for, from the day or the time that it gives.
 
 use berth_state::State;
-use berth_state::runs::{DateStatus, TOO_MANY_TIMES, check_runnable, date_sources};
+use berth_state::runs::{TOO_MANY_TIMES, check_runnable, date_sources};
 use berth_types::command::ControlInput;
 use berth_types::job_spec::template::Variable;
 use berth_types::job_spec::{AwaitedRun, Calendar, Control};
 use berth_types::model::{AwaitedTimes, Interval, Step};
 use berth_types::reason::{EndReason, REASON_TEXT_MAX};
-use berth_types::time::{DayOrTime, Timestamp};
+use berth_types::time::DayOrTime;
 
 use super::period;
 use super::timetable::LimitedCalendar;
@@ -26,7 +26,7 @@ pub(super) fn resolve(
         Some(ControlInput::Failed(reason.truncate_text(REASON_TEXT_MAX)))
     };
 
-    let given = match &input {
+    let mut given = match &input {
         ControlInput::Date(date) => DayOrTime::Time(*date),
         ControlInput::Message(text) => match DayOrTime::parse(text) {
             Some(given) => given,
@@ -53,6 +53,12 @@ pub(super) fn resolve(
     }
 
     let mut calendar = LimitedCalendar::for_run(calendar);
+    if let ControlInput::Date(date) = input
+        && !run.ad_hoc
+    {
+        given = DayOrTime::Time(period::awaited_time(state, &mut calendar, run.job, job, date));
+    }
+
     let times = period::awaited_times(state, &mut calendar, job, given)?;
     if calendar.is_exhausted() || times.len() > Interval::TIMES_MAX {
         return fail(TOO_MANY_TIMES);
@@ -66,18 +72,14 @@ pub(super) fn resolve(
     }
 
     // A job's history is bounded. If a date's result may have been dropped, the task could wait forever.
-    let record = state.job(job);
-    let is_evicted = |time: &&Timestamp| {
-        Some(**time) <= record.evicted_until && state.date_status(job, **time) == DateStatus::Missing
-    };
-    if let Some(time) = times.iter().find(is_evicted) {
+    if let Some(time) = times.iter().find(|time| state.has_forgotten(job, **time)) {
         return fail(&format!(
             "{} is no longer in its history; check it, and mark this task",
             time.rfc3339()
         ));
     }
 
-    Some(ControlInput::Times(AwaitedTimes { given, times, retimed: record.retimed }))
+    Some(ControlInput::Times(AwaitedTimes { given, times, retimed: state.job(job).retimed }))
 }
 
 /// Returns true if the awaited time is the waiting run's logical date, or an offset from it.

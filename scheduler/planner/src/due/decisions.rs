@@ -19,7 +19,8 @@ use berth_types::model::Cursor;
 use berth_types::reason::SkipReason;
 use berth_types::time::Timestamp;
 
-use super::EVALUATIONS_MAX;
+use super::timetable::Timetable;
+use super::{EVALUATIONS_MAX, handover};
 
 /// Iterates over scheduled times, with an evaluation budget that is shared across schedules.
 pub(super) struct Evaluator<'a> {
@@ -71,7 +72,7 @@ impl Evaluator<'_> {
     }
 
     /// Calls the calendar and charges the evaluations that it took. A cached result counts as one.
-    fn charge<T>(&mut self, call: impl FnOnce(&mut dyn Calendar) -> T) -> T {
+    pub(super) fn charge<T>(&mut self, call: impl FnOnce(&mut dyn Calendar) -> T) -> T {
         let before = self.calendar.evaluations();
         let result = call(self.calendar);
         let evaluations = usize::try_from(self.calendar.evaluations() - before).unwrap_or(usize::MAX);
@@ -104,13 +105,15 @@ impl Evaluator<'_> {
     }
 
     /// Decides whether to run or skip a schedule's earliest due times, making at most `max` decisions. Also
-    /// returns when the next undecided time is due. `updated` is when the job was last applied.
+    /// returns when the next undecided time is due. `updated` is when the job was last applied. Times that its `edited`
+    /// timetable lacks are passed over.
     pub(super) fn decide(
         &mut self,
         schedule: &Schedule,
         owner: ScheduleOwner<'_>,
         cursor: Cursor,
         updated: Timestamp,
+        edited: Option<&Timetable<'_>>,
         max: usize,
     ) -> (Vec<FireDecision>, Option<Timestamp>) {
         let now = self.now;
@@ -132,7 +135,7 @@ impl Evaluator<'_> {
         let mut skipped = None;
         let mut runs: VecDeque<FireDecision> = VecDeque::new();
         let when = &schedule.when;
-        let mut next = self.first_undecided(when, owner, cursor);
+        let mut next = self.first_undecided(when, owner, cursor, edited);
 
         while let Some(newest) = next
             && newest.due() <= now
@@ -168,7 +171,8 @@ impl Evaluator<'_> {
             }
 
             remaining -= 1;
-            next = self.next(when, owner, newest.logical_date).map(|time| self.run_for(when, owner, time));
+            let time = self.next(when, owner, newest.logical_date);
+            next = self.first_run_from(when, owner, time, edited);
         }
 
         if remaining == 0 {
@@ -194,12 +198,30 @@ impl Evaluator<'_> {
         when: &Recurrence,
         owner: ScheduleOwner<'_>,
         cursor: Cursor,
+        edited: Option<&Timetable<'_>>,
     ) -> Option<FireDecision> {
         // The cursor holds the next due time, which is the scheduled time unless the schedule moves its times.
         let time = match cursor.next {
             Some(next) if next > cursor.last && !when.moves_times() => next,
             _ => self.next(when, owner, cursor.last)?,
         };
+        self.first_run_from(when, owner, Some(time), edited)
+    }
+
+    /// Returns the decision that runs a scheduled time, or else the first later one that repeats no period.
+    fn first_run_from(
+        &mut self,
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+        time: Option<Timestamp>,
+        edited: Option<&Timetable<'_>>,
+    ) -> Option<FireDecision> {
+        let mut time = time?;
+        while edited
+            .is_some_and(|timetable| self.charge(|calendar| handover::is_repeat(timetable, calendar, time)))
+        {
+            time = self.next(when, owner, time)?;
+        }
         Some(self.run_for(when, owner, time))
     }
 

@@ -121,18 +121,22 @@ fn interval_of_join(
         return None;
     }
 
-    let mut found = None;
-    if state.tables().jobs().get(join.upstream).is_some() {
-        found = period::date_for(state, calendar, join.job, join.upstream, join.time);
-    }
-
+    let has_upstream = state.tables().jobs().get(join.upstream).is_some();
+    let found =
+        has_upstream.then(|| period::date_for(state, calendar, join.job, join.upstream, join.time)).flatten();
     let (date, mut interval) = found.unzip();
 
-    // Jobs that are matched by day list the time even if it has no date, so that `join: latest` does not keep it.
-    let after = state.spec(state.job(join.job).spec).after.as_ref();
-    if let Some(after) = after.filter(|after| date.is_none() && after.join == JoinPolicy::Latest)
-        && period::have_same_days(state, calendar, join.job, after)?
-    {
+    // Jobs that are matched by day list the time even if it has no date, so that it is joined in no other way.
+    let is_unshared = match state.spec(state.job(join.job).spec).after.as_ref().filter(|_| date.is_none()) {
+        Some(after) if after.join == JoinPolicy::Latest => {
+            period::have_same_days(state, calendar, join.job, after)?
+        }
+        Some(_) if has_upstream && !state.is_at_level_1() => {
+            period::is_matched_by_day(state, calendar, join.job, join.upstream, join.time)
+        }
+        Some(_) | None => false,
+    };
+    if is_unshared {
         interval = Some(Interval { times: vec![vec![join.time]], ..Interval::default() });
     }
 

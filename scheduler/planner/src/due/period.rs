@@ -5,26 +5,27 @@
 //! `runs/outcomes/join.rs`.
 //!
 //! All of this needs a calendar, so only the leader and the API call it. A result is incomplete if it has exhausted the
-//! calendar, and `None` if a schedule cannot be evaluated now.
-
-use std::ops::RangeInclusive;
+//! calendar, and `None` if a schedule cannot be evaluated now or a ledger is about to get an entry.
 
 use berth_state::{State, runs};
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{Calendar, JoinPolicy, UpstreamJobs};
-use berth_types::model::Interval;
+use berth_types::job_spec::{Calendar, JoinPolicy, UpstreamJobs, UpstreamResult};
+use berth_types::model::{Interval, Outcome, OutcomeKind};
+use berth_types::reason::SkipReason;
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
-use super::timetable::{LimitedCalendar, Timetable};
+use super::ledger::{Upstream, level1};
+use super::timetable::{DAY, LimitedCalendar, Timetable};
 
-const DAY: Millis = Millis::from_secs(24 * 3600);
+/// Changes of daylight saving time move two schedules by at most this much against each other.
+const SHIFT_MAX: Millis = Millis::from_secs(3 * 3600);
 /// The longest time between two runs of a job that runs every day, with a change of daylight saving time.
 const DAILY_GAP_MAX: Millis = Millis::from_secs(26 * 3600);
 
 /// The part of an upstream job's timetable that a run stands for.
 #[derive(Debug, Clone, Copy)]
 enum Period {
-    /// The times after `from`, up to and including `until`. A run with a schedule has this period.
+    /// The dates that became due after `from`, up to and including `until`. A run with a schedule has this period.
     Span { from: Timestamp, until: Timestamp },
     /// The times of a calendar day in the upstream job's own zone. The day is given as its start in UTC.
     Day(Timestamp),
@@ -36,74 +37,101 @@ enum Period {
 fn upstream_times(
     state: &State,
     calendar: &mut LimitedCalendar<'_>,
-    upstream: JobHandle,
+    timetable: &Timetable<'_>,
     period: Period,
-) -> Option<Vec<Timestamp>> {
-    let timetable = Timetable::of(state, upstream);
-    if !timetable.is_supported(calendar) {
-        return None;
-    }
-
-    match period {
-        Period::Span { from, until } => {
-            Some(dates_in(state, calendar, upstream, &timetable, from + Millis(1)..=until))
-        }
+) -> Vec<Timestamp> {
+    let range = match period {
+        Period::Span { from, until } => from + Millis(1)..=until,
+        Period::Until(until) => return Vec::from_iter(timetable.last_before(calendar, until + Millis(1))),
         Period::Day(day) => {
             let range = timetable.span(calendar, DayOrTime::Day(day));
             if timetable.daily_day(calendar, *range.end()).is_some() {
-                return Some(timetable.dates_on(calendar, day));
+                let due = timetable.slots_on(calendar, day).into_iter().filter(|slot| slot.due.is_some());
+                return due.map(|slot| slot.date).collect();
             }
-            Some(dates_in(state, calendar, upstream, &timetable, range))
+            range
         }
-        Period::Until(until) => Some(Vec::from_iter(last_date(calendar, &timetable, until))),
+    };
+
+    let slots = timetable.due_in(calendar, range, Interval::TIMES_MAX + 1);
+    let mut times = Vec::from_iter(slots.into_iter().map(|slot| slot.date));
+
+    // A schedule with a `count` has no times beyond it.
+    if let Some(cursor) = state.job(timetable.job()).cursor
+        && let Some(remaining) = cursor.remaining
+    {
+        let fired = times.partition_point(|time| *time <= cursor.last);
+        times.truncate(fired + remaining as usize);
     }
-}
-
-fn dates_in(
-    state: &State,
-    calendar: &mut LimitedCalendar<'_>,
-    job: JobHandle,
-    timetable: &Timetable<'_>,
-    range: RangeInclusive<Timestamp>,
-) -> Vec<Timestamp> {
-    let mut times;
-    if timetable.inherits_days(calendar, *range.end()) {
-        times = timetable.inherited_dates(calendar, range.clone(), Interval::TIMES_MAX + 1);
-    } else {
-        times = timetable.times(calendar, range.clone(), Interval::TIMES_MAX + 1);
-
-        // A schedule with a `count` has no times beyond it.
-        if let Some(cursor) = state.job(job).cursor
-            && let Some(remaining) = cursor.remaining
-        {
-            let fired = times.partition_point(|time| *time <= cursor.last);
-            times.truncate(fired + remaining as usize);
-        }
-
-        // If the job was edited, wait for the dates that it really ran for, and not for past times that only its new
-        // triggers produce.
-        if times.len() <= Interval::TIMES_MAX {
-            times = timetable.with_former_times(range.clone(), times);
-        }
-    }
-
-    times.extend(timetable.lost_dates(calendar, &range));
-    times.sort_unstable();
-    times.dedup();
     times
 }
 
-fn last_date(
+/// Returns a job's timetable if it can say which dates were due until a time.
+fn settled_timetable<'a>(
+    state: &'a State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    until: Timestamp,
+) -> Option<Timetable<'a>> {
+    let timetable = Timetable::of(state, job);
+    (state.has_entered(job, until) && timetable.is_supported(calendar)).then_some(timetable)
+}
+
+/// Returns the dates that a job has on a day, including one that was never due.
+pub(super) fn dates_on(
+    state: &State,
     calendar: &mut LimitedCalendar<'_>,
     timetable: &Timetable<'_>,
-    until: Timestamp,
-) -> Option<Timestamp> {
-    let time = timetable.last_before(calendar, until + Millis(1))?;
-    if timetable.inherits_days(calendar, time) {
-        let earlier = timetable.last_before(calendar, time).unwrap_or(time) - runs::DAY_MARGIN;
-        return timetable.inherited_dates(calendar, earlier..=until, usize::MAX).pop().or(Some(time));
+    day: Timestamp,
+) -> Vec<Timestamp> {
+    let dates = Vec::from_iter(timetable.slots_on(calendar, day).into_iter().map(|slot| slot.date));
+
+    // After an edit, an upstream job can have kept a day that the schedules no longer share.
+    let record = state.job(timetable.job());
+    let may_be_kept = day < record.retimed + runs::DAY_MARGIN && state.spec(record.spec).schedule.is_none();
+    if !dates.is_empty() || !may_be_kept {
+        return dates;
     }
-    timetable.former_time(calendar, time).ok().flatten().or(Some(time))
+    Vec::from_iter(Upstream::of(state, timetable.job()).date_on(calendar, day).map(|slot| slot.date))
+}
+
+/// Returns the time that a `wait_for_run` task without a date stands for, in the run of `job` for `date`.
+pub(crate) fn awaited_time(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    other: JobHandle,
+    date: Timestamp,
+) -> Timestamp {
+    end_of_period(calendar, &Timetable::of_own_schedules(state, job), &Timetable::of(state, other), date)
+}
+
+/// Returns where a time of a job's own schedule ends its period among the dates of another job.
+///
+/// That is the time itself, unless both jobs are daily and daylight saving time has changed their order since the schedule
+/// was applied. The former order then holds, so that each run keeps reading the same day.
+fn end_of_period(
+    calendar: &mut LimitedCalendar<'_>,
+    own: &Timetable<'_>,
+    other: &Timetable<'_>,
+    time: Timestamp,
+) -> Timestamp {
+    let Some((applied, zone)) = own.daily_schedule_at(calendar, time) else { return time };
+    if other.daily_day(calendar, time).is_none() {
+        return time;
+    }
+
+    let nearby = other.due_in(calendar, time - SHIFT_MAX..=time + SHIFT_MAX, 2);
+    let as_applied = |zone: &str, time| {
+        calendar.wall_clock(zone, time).0 + applied.0 - calendar.wall_clock(zone, applied).0
+    };
+
+    let mut end = time;
+    for date in nearby.into_iter().filter(|slot| slot.due == Some(slot.date)).map(|slot| slot.date) {
+        let comes_first = as_applied(&other.inherited_zone_at(date), date) <= as_applied(zone, time);
+        end = if comes_first { end.max(date) } else { end.min(date - Millis(1)) };
+    }
+    end
 }
 
 /// Returns the times of the jobs in `after` that the run of `job` for `date` needs.
@@ -127,6 +155,30 @@ pub(crate) fn needs_of(
     Some(interval)
 }
 
+/// Returns each upstream job with each of its dates that a run of `job` for `date` needs, or `None` if that cannot be told.
+pub(crate) fn upstream_dates(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    date: Timestamp,
+) -> Option<Vec<(JobHandle, Timestamp)>> {
+    let after =
+        state.spec(state.job(job).spec).after.as_ref().filter(|after| after.on == UpstreamResult::Succeeded);
+    let Some(after) = after else { return Some(Vec::new()) };
+
+    let mut times = vec![vec![date]; after.jobs.len()];
+    if after.join == JoinPolicy::Window || runs::joins_by_timetable(state, job, after, date) {
+        times = needs_of(state, calendar, job, after, date)?.times;
+    }
+
+    let mut dates = Vec::new();
+    for (upstream, times) in upstream_jobs(state, job, after).zip(times) {
+        let upstream = upstream?;
+        dates.extend(times.into_iter().map(|time| (upstream, time)));
+    }
+    (!calendar.is_exhausted()).then_some(dates)
+}
+
 fn upstream_jobs<'a>(
     state: &'a State,
     job: JobHandle,
@@ -144,7 +196,7 @@ fn needs_of_window(
 ) -> Option<Interval> {
     // The first period is as long as any other, so ignore when the schedule begins.
     let own = Timetable::of_own_schedules(state, job).without_start();
-    if !own.is_supported(calendar) {
+    if !own.is_supported(calendar) || !state.has_entered(job, until) {
         return None;
     }
 
@@ -168,41 +220,69 @@ fn needs_of_window(
             continue;
         };
 
-        let mut times = upstream_times(state, calendar, upstream, Period::Span { from, until })?;
+        let other = settled_timetable(state, calendar, upstream, until + DAILY_GAP_MAX)?;
+        let [start, end] = [from, until].map(|time| end_of_period(calendar, &own, &other, time));
+        let mut times = upstream_times(state, calendar, &other, Period::Span { from: start, until: end });
         if times.is_empty() && is_daily {
-            times.extend(overtaken_time(state, calendar, upstream, until));
+            times.extend(overtaken_time(state, calendar, &other, end));
         }
 
-        // The previous period has ended without a day that an edit has moved into it since.
-        if let Some(date) =
-            Timetable::of(state, upstream).date_moved_before(calendar, from + Millis(1)..=until)
-        {
-            times.insert(0, date);
+        if state.outcome(job, from).is_some_and(|outcome| outcome.succeeded) {
+            times.extend(overlooked_time(state, calendar, &other, start));
         }
+        times.sort_unstable();
+        times.dedup();
         interval.times.push(times);
     }
     Some(interval)
 }
 
-/// Returns the next time of a job that runs every day, for a daily run that has moved ahead of it and would otherwise
-/// have no input. Returns `None` on a day that the job leaves out.
+/// Returns the next time of a job that runs every day, for a daily run that an edit has put ahead of it and that would
+/// otherwise have no input. Returns `None` on a day that the job leaves out.
 fn overtaken_time(
     state: &State,
     calendar: &mut LimitedCalendar<'_>,
-    upstream: JobHandle,
-    date: Timestamp,
+    other: &Timetable<'_>,
+    end: Timestamp,
 ) -> Option<Timestamp> {
-    let last = *upstream_times(state, calendar, upstream, Period::Until(date))?.first()?;
-    let until = last + DAILY_GAP_MAX;
-    if until <= date {
-        return None;
+    let mut last = other.last_before(calendar, end + Millis(1))?;
+    if state.due_date(other.job(), last).is_some_and(|record| record.due > end) {
+        last = other.last_before(calendar, last)?;
     }
-    upstream_times(state, calendar, upstream, Period::Span { from: date, until })?.first().copied()
+    upstream_times(state, calendar, other, Period::Span { from: end, until: last + DAILY_GAP_MAX })
+        .first()
+        .copied()
 }
 
-/// A job without a schedule needs the day of each daily upstream job, and its own date of any other.
+/// Returns the last date of a period that has run, if that date has not succeeded. Only a day from before a job's ledger
+/// can be one, when an edit of `after` has moved it there.
+fn overlooked_time(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    other: &Timetable<'_>,
+    end: Timestamp,
+) -> Option<Timestamp> {
+    let upstream = other.job();
+    let is_entered = state.ledger(upstream).is_some_and(|ledger| ledger.covers(end - DAILY_GAP_MAX));
+    if is_entered || !level1::may_have_moved(state, upstream, end - Millis(1)) {
+        return None;
+    }
+
+    let date =
+        other.last_before(calendar, end + Millis(1)).filter(|date| end.since(*date) < DAILY_GAP_MAX)?;
+    let is_settled =
+        |outcome: &Outcome| outcome.succeeded || outcome.kind == OutcomeKind::Skipped(SkipReason::Dismissed);
+    let is_derived = !state.ledger(upstream).is_some_and(|ledger| ledger.covers(date))
+        && !other.was_scheduled(calendar, date);
+    let is_late = state.due_date(upstream, date).is_some_and(|record| record.due > date);
+    (is_derived && !is_late && !state.outcome(upstream, date).is_some_and(is_settled)).then_some(date)
+}
+
+/// A job without a schedule needs the day of each daily upstream job, and its own date of any other. A day without a time
+/// stands for its midnight.
 ///
-/// Repeating a date from before an edit needs nothing of a daily job that lacks its day, which no regular run could supply.
+/// Repeating a date from before an edit, or requesting one of a former schedule, needs nothing of a daily job that lacks
+/// its day, which no regular run could supply.
 fn needs_of_join(
     state: &State,
     calendar: &mut LimitedCalendar<'_>,
@@ -215,17 +295,19 @@ fn needs_of_join(
         return None;
     }
     let day = own.daily_day(calendar, date);
-    let is_former = date < state.job(job).retimed && runs::has_had_result(state, job, date);
+    let is_made_up = own.was_scheduled(calendar, date) && state.unstarted_scheduled_run(job, date).is_none();
+    let is_former = date < state.job(job).retimed && (is_made_up || runs::has_had_result(state, job, date));
 
     let mut interval = Interval::default();
     for upstream in upstream_jobs(state, job, after) {
         let mut times = vec![date];
         if let (Some(day), Some(upstream)) = (day, upstream)
-            && Timetable::of(state, upstream).daily_day(calendar, date).is_some()
+            && let other = Timetable::of(state, upstream)
+            && other.daily_day(calendar, date).is_some()
         {
-            let of_day = upstream_times(state, calendar, upstream, Period::Day(day))?;
-            if !of_day.is_empty() || is_former {
-                times = of_day;
+            times = dates_on(state, calendar, &other, day);
+            if times.is_empty() && !is_former {
+                times.push(*other.span(calendar, DayOrTime::Day(day)).start());
             }
         }
         interval.times.push(times);
@@ -266,13 +348,33 @@ pub(super) fn date_for(
     let after = state.spec(state.job(job).spec).after.as_ref()?;
     let own = Timetable::of(state, job);
     let date = match Timetable::of(state, upstream).daily_day(calendar, time) {
-        Some(day) => own.dates_on(calendar, day).pop()?,
+        Some(day) => dates_on(state, calendar, &own, day).pop()?,
         None => own.times(calendar, time..=time, 1).pop()?,
     };
 
     let needs = needs_of(state, calendar, job, after, date)?;
     let position = after.jobs.iter().position(|name| *name == state.job(upstream).name)?;
     needs.times.get(position)?.contains(&time).then_some((date, needs))
+}
+
+/// Returns true if a job follows several jobs that are all daily, and a time is one of the dates of `upstream`.
+pub(super) fn is_matched_by_day(
+    state: &State,
+    calendar: &mut LimitedCalendar<'_>,
+    job: JobHandle,
+    upstream: JobHandle,
+    time: Timestamp,
+) -> bool {
+    let after = state.spec(state.job(job).spec).after.as_ref();
+    let Some(after) = after.filter(|after| after.joins_by_date() && after.jobs.len() > 1) else {
+        return false;
+    };
+
+    let is_daily = |other: Option<JobHandle>| {
+        other.is_some_and(|other| Timetable::of(state, other).daily_day(calendar, time).is_some())
+    };
+    upstream_jobs(state, job, after).all(is_daily)
+        && !Timetable::of(state, upstream).times(calendar, time..=time, 1).is_empty()
 }
 
 /// Like [`date_for`], for any job without a schedule, with one time for each upstream job. Dates that no timetable
@@ -301,11 +403,11 @@ pub(crate) fn awaited_times(
     job: JobHandle,
     given: DayOrTime,
 ) -> Option<Vec<Timestamp>> {
-    let timetable = Timetable::of(state, job);
+    let timetable = settled_timetable(state, calendar, job, Timestamp::MAX)?;
     let span = timetable.span(calendar, given);
 
     let of_day = match given {
-        DayOrTime::Day(day) => upstream_times(state, calendar, job, Period::Day(day))?,
+        DayOrTime::Day(day) => upstream_times(state, calendar, &timetable, Period::Day(day)),
         DayOrTime::Time(_) => Vec::new(),
     };
 
@@ -314,7 +416,7 @@ pub(crate) fn awaited_times(
         return Some(vec![of_day.first().copied().unwrap_or(*span.start())]);
     }
     if of_day.is_empty() {
-        return upstream_times(state, calendar, job, Period::Until(*span.end()));
+        return Some(upstream_times(state, calendar, &timetable, Period::Until(*span.end())));
     }
     Some(of_day)
 }

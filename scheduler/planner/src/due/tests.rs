@@ -34,6 +34,7 @@ fn decide(schedule: &Schedule, last: u64, now: u64, max: usize) -> (Vec<FireDeci
         owner,
         cursor(last),
         Timestamp(0),
+        None,
         max,
     )
 }
@@ -128,7 +129,8 @@ fn counted_schedule_ends_after_last_time() {
 
     // Minutes 8, 9 and 10 are due, but the schedule has only two times left.
     let cursor = Cursor { remaining: Some(2), ..cursor(7 * MINUTE) };
-    let (decisions, next) = evaluator.decide(&interval_schedule(MINUTE), owner, cursor, Timestamp(0), 100);
+    let (decisions, next) =
+        evaluator.decide(&interval_schedule(MINUTE), owner, cursor, Timestamp(0), None, 100);
     assert_eq!((decisions.len(), next), (2, None));
 }
 
@@ -156,7 +158,7 @@ proptest! {
         loop {
             let mut calendar = SimpleCalendar;
             let mut evaluator = Evaluator::new(&mut calendar, Timestamp(now), looks);
-            let (decided, next) = evaluator.decide(&schedule, owner, cursor, Timestamp(0), max);
+            let (decided, next) = evaluator.decide(&schedule, owner, cursor, Timestamp(0), None, max);
             prop_assert!(decided.len() <= max);
             if decided.is_empty() {
                 break;

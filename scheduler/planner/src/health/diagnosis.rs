@@ -8,6 +8,8 @@ use berth_types::job_spec::Values;
 use berth_types::model::{StallCause, StallKind, StalledDate};
 use berth_types::time::Timestamp;
 
+use crate::backfill::Mode;
+
 /// One cause that only a person can remove, and the dates of one job that it holds up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnosis {
@@ -32,6 +34,8 @@ pub enum Cause {
     LackingData { dataset: DatasetHandle, windows: Range<u32>, is_stale: bool },
     /// A run waits for the first link, each link for the next, and the last for the run.
     Deadlock { run: RunHandle, through: Vec<Link> },
+    /// `depends_on_past` holds a run, and the job no longer knows whether the previous date has succeeded.
+    ForgottenPast(RunHandle),
     /// Nothing can admit a run, or this task of it. Placement describes the obstacle.
     Unadmittable { run: RunHandle, task: Option<String>, obstacle: String },
     /// A task takes far longer than usual.
@@ -85,11 +89,12 @@ pub enum Remedy {
         time: Timestamp,
         values: Option<Values>,
     },
-    /// Run those of a job's times in an inclusive range that have failed or have no run.
+    /// Run a job's times in an inclusive range.
     Backfill {
         job: JobHandle,
         from: Timestamp,
         until: Timestamp,
+        mode: Mode,
     },
     Repair {
         dataset: DatasetHandle,

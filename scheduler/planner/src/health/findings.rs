@@ -16,6 +16,7 @@ use berth_types::time::Millis;
 use super::STALLS_MAX;
 use super::diagnosis::{Advice, Cause, Diagnosis, Remedy};
 use super::trace::{Gap, Trace};
+use crate::backfill::Mode;
 use crate::due::timetable::Timetable;
 
 /// Maximum number of commands in a remedy, for times that no single command covers.
@@ -100,6 +101,17 @@ impl Finding {
             return;
         }
 
+        // Nothing follows from a run that a user has requested for a date of their choice.
+        let is_requested = |date: &StalledDate| {
+            let run = date.run.and_then(|run| state.run_with_id(run));
+            run.is_some_and(|run| {
+                matches!(state.run(run).cause, RunCause::Manual(_) | RunCause::Backfill { .. })
+            })
+        };
+        if self.dates.iter().all(is_requested) {
+            return;
+        }
+
         let timetable = Timetable::of(state, job);
         for _ in 0..FURTHER_TIMES_MAX {
             let Some(time) = timetable.times(&mut trace.calendar, self.cause.last + Millis(1)..=now, 1).pop()
@@ -132,7 +144,9 @@ impl Finding {
             Cause::LackingData { dataset: first.dataset, windows, is_stale: state.is_stale(first) }
         } else {
             let needs = Vec::from_iter(gaps.into_iter().map(|gap| gap.need));
-            remedies.extend(remedies_for(state, &needs, is_enclosed));
+            let unrequested =
+                Vec::from_iter(needs.iter().filter(|need| !starts_on_resume(state, need)).cloned());
+            remedies.extend(remedies_for(state, &unrequested, is_enclosed));
 
             let oldest = dates.first().and_then(|date| state.run_with_id(date.run?));
             alternatives.extend(oldest.and_then(|run| force_for(state.run(run))));
@@ -145,6 +159,12 @@ impl Finding {
         }
         Diagnosis { job, root, cause, dates: Vec::from_iter(dates), remedies, alternatives }
     }
+}
+
+/// Returns true if the inputs for a time have arrived while its job was stopped.
+fn starts_on_resume(state: &State, need: &Need) -> bool {
+    let key = ParamsKey::of(state.spec(state.job(need.job).spec), need.values.as_ref());
+    state.tables().open_dates().get(&((need.job, need.time), key)).is_some_and(|open| open.held.is_some())
 }
 
 /// Returns the advice to force a run that waits for its upstream jobs, if a user has requested it.
@@ -164,7 +184,7 @@ pub(super) fn remedy_for(state: &State, need: &Need) -> Remedy {
 fn remedies_for(state: &State, mut needs: &[Need], is_enclosed: bool) -> Vec<Remedy> {
     // A backfill would skip a time with an empty period again, which a run that a user starts does not.
     let has_empty_period = needs.iter().any(|need| {
-        let outcome = state.tables().outcomes().get(&(need.job, need.time));
+        let outcome = state.outcome(need.job, need.time);
         outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Skipped(SkipReason::Upstream))
             && state.spec(state.job(need.job).spec).schedule.is_some()
     });
@@ -185,7 +205,9 @@ fn remedies_for(state: &State, mut needs: &[Need], is_enclosed: bool) -> Vec<Rem
             && runs::depends_on_past(state, first.job);
         if is_backfill && !prefers_retry {
             let until = rest.last().unwrap_or(first).time;
-            remedies.push(Remedy::Backfill { job: first.job, from: first.time, until });
+            let is_forgotten = needs.iter().any(|need| state.has_forgotten(need.job, need.time));
+            let mode = if is_forgotten { Mode::All } else { Mode::Failed };
+            remedies.push(Remedy::Backfill { job: first.job, from: first.time, until, mode });
             break;
         }
 

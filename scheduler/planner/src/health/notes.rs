@@ -155,7 +155,7 @@ pub fn notes_for_rerun(
         }
 
         let own_date = match after.join {
-            JoinPolicy::Window => runs::run_of_interval(state, downstream, date)?.0,
+            JoinPolicy::Window => runs::runs_of_period(state, downstream, job, date).last()?.0,
             JoinPolicy::SameRun | JoinPolicy::Latest => {
                 period::matching_dates(state, calendar, downstream, job, date).0
             }
@@ -175,7 +175,7 @@ pub fn notes_for_rerun(
 
 /// If a date has failed with other values than the defaults, which a backfill cannot give it, returns what repeats it.
 pub fn remedy_for_failed_values(state: &State, job: JobHandle, date: Timestamp) -> Option<Remedy> {
-    let outcome = state.tables().outcomes().get(&(job, date))?;
+    let outcome = state.outcome(job, date)?;
     let has_failed = matches!(runs::status_of(state, Some(outcome)), DateStatus::Failed(_));
     (has_failed && outcome.params_key != ParamsKey::DEFAULTS)
         .then(|| findings::remedy_for(state, &Need::of_date(state, job, date)))

@@ -43,8 +43,7 @@ const BURST: Millis = Millis::from_secs(3600);
 const SKIPS_MAX: usize = 4_000;
 
 fn history(state: &State, job: JobHandle) -> impl Iterator<Item = (Timestamp, &Outcome)> {
-    let outcomes = state.tables().outcomes().range((job, Timestamp(0))..=(job, Timestamp::MAX));
-    outcomes.rev().map(|((_, date), outcome)| (*date, outcome))
+    state.outcomes_back_from(job, runs::ALL_DATES)
 }
 
 /// Returns true if a job follows nothing, waits for nothing and has not lost its latest date. Most jobs are like that at
@@ -57,12 +56,14 @@ pub(super) fn is_plainly_idle(state: &State, job: JobHandle) -> bool {
         && spec.data.is_none()
         && state.index().active_runs_of(job).next().is_none()
         && runs::open_dates(state, job).next().is_none()
+        && state.tables().owed_ranges().get(&job).is_none()
         && history(state, job).next().is_none_or(|(_, outcome)| outcome.succeeded)
 }
 
 /// Adds to the causes that concern particular times or runs those that concern the job as a whole.
 pub(super) fn add_causes(trace: &mut Trace<'_>, found: &mut Vec<Diagnosis>) {
     let mut inherited = stuck_awaited_runs(trace);
+    found.extend(forgotten_past(trace));
 
     // Nothing is meant to trigger a draft.
     if !trace.state.job(trace.job).draft {
@@ -81,6 +82,26 @@ pub(super) fn add_causes(trace: &mut Trace<'_>, found: &mut Vec<Diagnosis>) {
             found.push(new);
         }
     }
+}
+
+/// Finds out whether `depends_on_past` holds the job's first waiting run for a date whose outcome is no longer known.
+fn forgotten_past(trace: &mut Trace<'_>) -> Option<Diagnosis> {
+    let Trace { state, job, .. } = *trace;
+    state.job(job).evicted_until?;
+
+    let mut waiting = state.index().waiting_runs_of(job, runs::ALL_DATES).take(SEARCHED_MAX);
+    let (handle, past) = waiting.find_map(|run| Some((run, trace.awaited_past(state.run(run))?)))?;
+    let run = state.run(handle);
+    if !waits::is_forgotten_past(state, run, past) {
+        return None;
+    }
+
+    let dates = vec![StalledDate::of_run(run.logical_date, run.id)];
+    let root = root_at(job, StallKind::Unplaceable);
+    Some(Diagnosis {
+        dates,
+        ..Diagnosis::new(job, root, Cause::ForgottenPast(handle), vec![waits::forced(run)])
+    })
 }
 
 /// Passes a stall of the job `from` on to a job that waits for it.

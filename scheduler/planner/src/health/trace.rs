@@ -1,34 +1,33 @@
 //! Follows what a due date waits for, through waiting runs and upstream jobs, to the times that only a person can supply.
 //!
-//! A date is due if it has an unfinished run, if it is open (some upstream job has had a run for it, or there was no
-//! room for its own), or if it ends a time window whose inputs have begun to arrive. Whatever will happen by itself
+//! A date is due if it has an unfinished run, if it is owed (`owed.rs`), or if it ends a time window whose inputs have begun to arrive. Whatever will happen by itself
 //! yields no gap: a time that is still ahead, a run in progress, a backfill, or a pause that has not ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use berth_state::runs::admission::{Admission, Hold};
-use berth_state::runs::{ALL_DATES, DAY_MARGIN, DateStatus, Need};
+use berth_state::runs::{ALL_DATES, DateStatus, Need};
 use berth_state::{State, lineage, runs, store, triggers};
 use berth_types::id::{JobHandle, RunHandle, TaskHandle};
-use berth_types::job_spec::{Calendar, Control, JoinPolicy, UpstreamResult, Values};
+use berth_types::job_spec::{Calendar, Control, Values};
 use berth_types::model::{
-    BatchState, ControlSubject, Cursor, DateState, OpenDate, OutcomeKind, ParamsKey, Run, RunState, RunWait,
-    StallKind, StalledDate, Step, Window,
+    BatchState, ControlSubject, Cursor, DateState, OutcomeKind, ParamsKey, Run, RunState, RunWait, StallKind,
+    StalledDate, Step, Window,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use super::{RECENT_EDIT, SEARCHED_MAX, cancels_own_runs};
+use super::{SEARCHED_MAX, cancels_own_runs, owed};
 use crate::due::period;
-use crate::due::timetable::{LimitedCalendar, Timetable};
+use crate::due::timetable::LimitedCalendar;
 
 /// Maximum number of records that the check of one job reads.
 const READS_MAX: usize = 200_000;
 /// The work after which the check takes no further date of one kind, so that the other kinds get their share.
 const SHARE_OF_WORK: usize = 25_000;
 /// Maximum number of jobs through which a date is followed.
-const DEPTH_MAX: usize = 32;
+pub(super) const DEPTH_MAX: usize = 32;
 /// The number of a job's latest time windows that are checked, besides those that are stalled already.
 const WINDOWS_MAX: u32 = 400;
 /// How long a job that no schedule drives may take to start a run that something waits for.
@@ -83,7 +82,7 @@ pub(super) struct Trace<'a> {
     /// The dates that unfinished backfills have yet to request.
     backfilled: BTreeMap<JobHandle, BTreeSet<Timestamp>>,
     /// The job's due dates that have no run.
-    owed: BTreeSet<StalledDate>,
+    pub(super) owed: BTreeSet<StalledDate>,
     /// The job's open dates that no longer stand for a due date.
     pub(super) obsolete: Vec<StalledDate>,
 }
@@ -148,7 +147,7 @@ impl<'a> Trace<'a> {
             return self.blocked_runs();
         }
 
-        let mut blocked = self.blocked_open_dates();
+        let mut blocked = owed::blocked_dates(self);
         for (date, gaps) in self.missing_windows() {
             self.owed.insert(StalledDate::without_run(date));
             blocked.extend(self.overdue(StalledDate::without_run(date), date, gaps));
@@ -156,53 +155,6 @@ impl<'a> Trace<'a> {
         blocked.extend(self.blocked_runs());
         blocked.extend(self.blocked_cancelled_dates());
         blocked
-    }
-
-    fn blocked_open_dates(&mut self) -> Vec<(StalledDate, Gap)> {
-        let Trace { state, job, .. } = *self;
-        let open_dates = self.open_dates();
-
-        let start = self.work();
-        let mut blocked = Vec::new();
-        for (recorded, open) in open_dates.into_iter().rev() {
-            if !self.has_share_left(start) {
-                self.owed.insert(recorded);
-                continue;
-            }
-
-            let dates = self.current_dates(recorded);
-            if dates.is_empty() && self.may_close(recorded) {
-                self.obsolete.push(recorded);
-            }
-
-            for stalled in dates {
-                self.owed.insert(stalled);
-                let gaps = match open.values.as_deref() {
-                    None => self.gaps_of_need(&Need::of_date(state, job, stalled.date)),
-                    Some(values) => self.gaps_of_partial_join(stalled.date, values),
-                };
-                blocked.extend(self.overdue(stalled, open.since, gaps));
-            }
-        }
-        blocked
-    }
-
-    /// Returns true if an open date without a current date can be closed. Otherwise a later edit could make its day due
-    /// again, months after it was done.
-    fn may_close(&mut self, open: StalledDate) -> bool {
-        let Trace { state, job, now, .. } = *self;
-        let is_own = state.tables().open_dates().get(&((job, open.date), open.key)).is_some();
-        let is_certain = self.timetable().is_supported(&mut self.calendar) && !self.is_cut_short();
-        if !is_own || !is_certain || now <= state.job(job).retimed + RECENT_EDIT {
-            return false;
-        }
-
-        // Until the day's run has succeeded, the open date tells which period of a downstream job needs it.
-        let nearby = (job, open.date - DAY_MARGIN)..=(job, open.date + DAY_MARGIN);
-        let mut outcomes = state.tables().outcomes().range(nearby).inspect(|_| self.reads += 1);
-        outcomes.all(|(_, outcome)| {
-            outcome.succeeded || outcome.ad_hoc || matches!(outcome.kind, OutcomeKind::Skipped(_))
-        })
     }
 
     /// Returns the stalled dates whose runs the job's own policy has cancelled since. They are still owed.
@@ -217,7 +169,7 @@ impl<'a> Trace<'a> {
         let stalls = state.job(job).stalls().iter().filter(|stall| stall.cause.kind.is_about_times());
         for stalled in BTreeSet::from_iter(stalls.flat_map(|stall| &stall.dates)).into_iter().rev() {
             let Some(run) = stalled.run else { continue };
-            let is_outcome = state.tables().outcomes().get(&(job, stalled.date)).is_some_and(|outcome| {
+            let is_outcome = state.outcome(job, stalled.date).is_some_and(|outcome| {
                 outcome.kind == OutcomeKind::Run(run) && !outcome.ad_hoc && !outcome.succeeded
             });
             let is_cancelled = match state.run_result(run) {
@@ -271,7 +223,12 @@ impl<'a> Trace<'a> {
 
     /// Pairs a date that has waited `since` a time with its gaps. A run that no schedule starts may still come from
     /// elsewhere, so it is left out at first.
-    fn overdue(&self, date: StalledDate, since: Timestamp, gaps: Vec<Gap>) -> Vec<(StalledDate, Gap)> {
+    pub(super) fn overdue(
+        &self,
+        date: StalledDate,
+        since: Timestamp,
+        gaps: Vec<Gap>,
+    ) -> Vec<(StalledDate, Gap)> {
         let may_still_come = |gap: &Gap| {
             let is_unscheduled = !runs::has_timetable(self.state, gap.need.job)
                 || (date.key != ParamsKey::DEFAULTS && gap.need.values.is_some());
@@ -301,69 +258,6 @@ impl<'a> Trace<'a> {
             return matches!(runs::status_of(state, outcome), DateStatus::Unfinished(_));
         }
         matches!(state.date_status(job, date), DateStatus::Unfinished(_)) || self.is_backfilled(job, date)
-    }
-
-    /// Returns the job's own open dates and those that it inherits.
-    fn open_dates(&mut self) -> BTreeMap<StalledDate, &'a OpenDate> {
-        let Trace { state, job, .. } = *self;
-        let mut dates = runs::inherited_open_dates(state, job, &mut self.reads);
-        dates.extend(runs::open_dates(state, job).inspect(|_| self.reads += 1));
-        dates
-    }
-
-    /// Returns the job's timetable, and charges for the search of its upstream jobs.
-    fn timetable(&mut self) -> Timetable<'a> {
-        self.reads += runs::ancestors(self.state, self.job).count();
-        Timetable::of(self.state, self.job)
-    }
-
-    /// Returns true if the job inherits its times, and since an edit has no date that stands for this earlier one.
-    pub(super) fn is_dropped(&mut self, date: Timestamp) -> bool {
-        let Trace { state, job, .. } = *self;
-        if date > state.job(job).retimed {
-            return false;
-        }
-
-        let timetable = self.timetable();
-        if runs::date_sources(state, job).first().is_none_or(|source| *source == job) {
-            return false;
-        }
-
-        let is_covered =
-            !timetable.is_supported(&mut self.calendar) || timetable.covers(&mut self.calendar, date);
-        !is_covered && !self.calendar.is_exhausted()
-    }
-
-    /// Returns the dates that an open date stands for. That is itself, unless an edit has given its day another date.
-    fn current_dates(&mut self, open: StalledDate) -> Vec<StalledDate> {
-        const DAY: Millis = Millis::from_secs(24 * 3600);
-        let Trace { state, job, .. } = *self;
-        let record = state.job(job);
-        if open.date >= record.retimed + DAY_MARGIN || state.spec(record.spec).schedule.is_some() {
-            return vec![open];
-        }
-
-        if !runs::has_timetable(state, job) {
-            return vec![open];
-        }
-
-        let timetable = self.timetable();
-        let Some(day) = timetable.daily_day(&mut self.calendar, open.date) else {
-            return if self.is_dropped(open.date) { Vec::new() } else { vec![open] };
-        };
-
-        let mut dates = vec![open.date];
-        if !timetable.dates_on(&mut self.calendar, day).contains(&open.date) {
-            // In the job's former time zone, the date may have been on another day.
-            let days =
-                if open.key == ParamsKey::DEFAULTS { vec![day - DAY, day, day + DAY] } else { vec![day] };
-            dates = days.into_iter().flat_map(|day| timetable.dates_on(&mut self.calendar, day)).collect();
-            dates.retain(|date| {
-                let is_retained = *date >= record.created && Some(*date) > record.evicted_until;
-                is_retained && !runs::outcome_for(state, job, *date, open.key).is_some_and(runs::closes_date)
-            });
-        }
-        dates.into_iter().map(|date| StalledDate { date, ..open }).collect()
     }
 
     /// Returns the gaps of an open date for which some upstream jobs have run with other values than the defaults.
@@ -407,7 +301,7 @@ impl<'a> Trace<'a> {
         {
             self.reads += 1;
             let end = grid.range(window.number).end;
-            let has_outcome = || state.tables().outcomes().get(&(job, end)).is_some_and(runs::closes_date);
+            let has_outcome = || state.outcome(job, end).is_some_and(runs::closes_date);
             if lineage::is_materialized(state, window) || has_outcome() {
                 continue;
             }
@@ -435,7 +329,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Returns the earlier date for which `depends_on_past` holds a run.
-    fn awaited_past(&mut self, run: &Run) -> Option<Timestamp> {
+    pub(super) fn awaited_past(&mut self, run: &Run) -> Option<Timestamp> {
         if run.state != RunState::Waiting(RunWait::Runs) || !runs::depends_on_past(self.state, run.job) {
             return None;
         }
@@ -464,7 +358,9 @@ impl<'a> Trace<'a> {
         };
 
         self.reads += needs.len();
-        needs.retain(|need| !matches!(need.status, DateStatus::Unfinished(_)));
+        needs.retain(|need| {
+            !matches!(need.status, DateStatus::Unfinished(_)) && !state.has_forgotten(job, need.time)
+        });
         needs
     }
 
@@ -627,6 +523,7 @@ impl<'a> Trace<'a> {
                     None => itself,
                 }
             }
+            DateStatus::Missing if state.has_forgotten(job, time) => itself,
             DateStatus::Missing => {
                 let record = state.job(job);
                 let spec = state.spec(record.spec);
@@ -647,7 +544,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Returns true if a job's schedule has nothing more to decide up to a time.
-    fn has_passed(&self, job: JobHandle, time: Timestamp) -> bool {
+    pub(super) fn has_passed(&self, job: JobHandle, time: Timestamp) -> bool {
         let record = self.state.job(job);
         let is_behind = |cursor: Cursor| cursor.last >= time || cursor.next.is_none_or(|next| next > time);
         record.superseded.is_empty() && record.cursor.is_none_or(is_behind)
@@ -706,29 +603,22 @@ impl<'a> Trace<'a> {
         values: Option<&Values>,
     ) -> Option<Vec<Need>> {
         let state = self.state;
-        let record = state.job(job);
-        let after =
-            state.spec(record.spec).after.as_ref().filter(|after| after.on == UpstreamResult::Succeeded);
-        let Some(after) = after else { return Some(Vec::new()) };
-
-        let mut times = vec![vec![date]; after.jobs.len()];
-        if after.join == JoinPolicy::Window || runs::joins_by_timetable(state, job, after, date) {
-            times = period::needs_of(state, &mut self.calendar, job, after, date)?.times;
-        }
+        let times = period::upstream_dates(state, &mut self.calendar, job, date)?;
+        self.reads += times.len();
 
         let mut needs = Vec::new();
-        for (name, times) in after.jobs.iter().zip(times) {
-            let upstream = state.job_named(record.tenant, name)?;
-            self.reads += times.len();
+        for times in times.chunk_by(|(one, _), (other, _)| one == other) {
             let reads = &mut self.reads;
             let unmet = times
-                .into_iter()
-                .filter_map(|time| runs::unmet_input(state, job, values, upstream, time, reads));
+                .iter()
+                .filter_map(|&(upstream, time)| runs::unmet_input(state, job, values, upstream, time, reads));
             needs.extend(Need::collect(unmet));
         }
 
-        needs.retain(|need| !after.allow_gaps || need.status != DateStatus::Missing);
-        (!self.calendar.is_exhausted()).then_some(needs)
+        let allows_gaps =
+            state.spec(state.job(job).spec).after.as_ref().is_some_and(|after| after.allow_gaps);
+        needs.retain(|need| !allows_gaps || need.status != DateStatus::Missing);
+        Some(needs)
     }
 
     /// Returns the gaps in the data that a run for a time window reads.
@@ -780,9 +670,9 @@ impl<'a> Trace<'a> {
         let Some(producer) = dataset.job else { return gap(self.job, dates.start, DateStatus::Missing) };
 
         // A run writes the last window that has ended by its logical date.
-        let mut outcomes = state.tables().outcomes().range((producer, dates.start)..(producer, dates.end));
-        let last_run = outcomes.rfind(|(_, outcome)| matches!(outcome.kind, OutcomeKind::Run(_)));
-        let time = last_run.map_or(dates.start, |((_, time), _)| *time);
+        let mut outcomes = state.outcomes_back_from(producer, dates.start..=dates.end - Millis(1));
+        let last_run = outcomes.find(|(_, outcome)| matches!(outcome.kind, OutcomeKind::Run(_)));
+        let time = last_run.map_or(dates.start, |(time, _)| time);
         let status = state.date_status(producer, time);
 
         let record = state.job(producer);
@@ -808,7 +698,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Returns true if the job's tenant has a cascade under way, which may yet create a run.
-    fn has_queued_work(&mut self, job: JobHandle) -> bool {
+    pub(super) fn has_queued_work(&mut self, job: JobHandle) -> bool {
         let is_under_way = store::next_work_item(self.state, self.state.job(job).tenant).is_some()
             || triggers::pending_joins_of(self.state, job).next().is_some();
         self.is_partial |= is_under_way;
@@ -844,7 +734,7 @@ impl<'a> Trace<'a> {
 
     /// Returns true if somebody has given up on a time of a job.
     pub(super) fn is_dismissed(&self, job: JobHandle, time: Timestamp) -> bool {
-        let outcome = self.state.tables().outcomes().get(&(job, time));
+        let outcome = self.state.outcome(job, time);
         outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Skipped(SkipReason::Dismissed))
     }
 }

@@ -220,7 +220,7 @@ fn describe_all(state: &State, diagnoses: &[Diagnosis]) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join(ALSO))
 }
 
-fn forced(run: &Run) -> Remedy {
+pub(super) fn forced(run: &Run) -> Remedy {
     Remedy::ForceRun { job: run.job, time: run.logical_date, values: run.params.as_deref().cloned() }
 }
 
@@ -256,14 +256,20 @@ fn list_upstream_times(state: &State, run: &Run, position: usize) -> Option<Stri
     Some(format!("{tasks}upstream job {name} has not succeeded for {scope}{}{force}", listed.join(", ")))
 }
 
-/// Names the earlier date that `depends_on_past` makes a run wait for. Its own date stands for one that was evicted.
+/// Returns true if the outcome of the date that `depends_on_past` makes a run wait for is no longer known. The run's own
+/// date stands for one that cannot even be named.
+pub(super) fn is_forgotten_past(state: &State, run: &Run, date: Timestamp) -> bool {
+    date == run.logical_date || state.has_forgotten(run.job, date)
+}
+
+/// Names the earlier date that `depends_on_past` makes a run wait for.
 fn name_past_date(state: &State, run: &Run, date: Timestamp) -> String {
-    if date == run.logical_date {
+    if is_forgotten_past(state, run, date) {
         let command = forced(run).describe(state);
         return format!("the previous run is no longer in the job's history; check it, then run {command}");
     }
 
-    let has_outcome = state.tables().outcomes().get(&(run.job, date)).is_some();
+    let has_outcome = state.outcome(run.job, date).is_some();
     if !has_outcome && state.spec(run.spec).after.is_some() {
         return format!("the upstream runs for {} have not finished", date.rfc3339());
     }

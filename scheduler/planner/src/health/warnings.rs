@@ -3,28 +3,28 @@
 use std::collections::BTreeSet;
 
 use berth_state::runs::{ALL_DATES, DAY_MARGIN, DateFormatter, DateStatus, Need, Timezone};
-use berth_state::triggers::KEPT_DATES_MAX;
 use berth_state::{State, notifications, runs};
 use berth_types::id::JobHandle;
-use berth_types::job_spec::template::Variable;
-use berth_types::job_spec::{AwaitedRun, Calendar, Control, JoinPolicy};
-use berth_types::model::StalledDate;
+use berth_types::job_spec::template::{Template, Variable};
+use berth_types::job_spec::{AwaitedRun, Calendar, Control};
+use berth_types::model::{OutcomeKind, StalledDate};
+use berth_types::reason::SkipReason;
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
 use super::diagnosis::Diagnosis;
 use super::trace::{Gap, Trace};
-use super::{RECENT_EDIT, SEARCHED_MAX, findings, full_name, is_watched, required_upstream};
-use crate::due::period;
+use super::{SEARCHED_MAX, findings, full_name, is_watched, required_upstream};
 use crate::due::timetable::{LimitedCalendar, Timetable};
+use crate::due::{ledger, period};
 
 /// Maximum number of following jobs, and of dates and of tasks per job, that are traced.
 const EXAMINED_MAX: usize = 20;
-/// The work after which no further job is examined. The health check still finds what it would strand.
+/// The work after which no further job is examined. Its notifications still tell what it has lost or waits for.
 const WORK_MAX: usize = 100_000;
 const YEAR: Millis = Millis::from_secs(366 * 24 * 3600);
-/// Changes of daylight saving time move two schedules by at most this much against each other.
-const SHIFT_MAX: Millis = Millis::from_secs(2 * 3600);
+/// For this long after an edit, applying the job again repeats the warning about the dates that it has dropped.
+const RECENT_EDIT: Millis = Millis::from_secs(60);
 
 /// Returns a warning for each cause that will strand a run of a job that has just been applied, or of a job that follows
 /// it. Causes that have been reported already are left out.
@@ -42,13 +42,12 @@ pub fn warnings(
         jobs.extend(BTreeSet::from_iter(followers).into_iter().filter(|other| *other != job));
     }
 
-    let mut warnings = Vec::from_iter(forgotten_dates(state, job));
+    let state = &ledger::with_entries(state, calendar, &jobs, now);
+    let mut warnings = Vec::new();
     let mut work = 0;
     for (position, job) in jobs.into_iter().enumerate() {
-        // The health check reports stranded dates later, but nothing else tells of dropped ones.
         if work > WORK_MAX {
-            warnings.extend(unexamined_dates(state, job, now));
-            continue;
+            break;
         }
 
         let mut trace = Trace::new(state, LimitedCalendar::for_run(calendar), job, now);
@@ -56,7 +55,6 @@ pub fn warnings(
         if position <= EXAMINED_MAX && is_watched(state, job) && !state.job(job).draft {
             warnings.extend(stranded_dates(&mut trace, format_date));
             warnings.extend(cycle_of_waits(&mut trace, format_date));
-            warnings.extend(changes_of_order(&mut trace));
             warnings.extend(differing_defaults(state, job));
         }
         work += trace.work();
@@ -134,11 +132,16 @@ fn dropped_dates(trace: &mut Trace<'_>) -> Option<String> {
         return None;
     }
 
-    let mut dates = BTreeSet::from_iter(runs::open_dates(state, job).map(|(open, _)| open.date));
-    dates.retain(|date| !trace.is_cut_short() && trace.is_dropped(*date));
-    if trace.is_cut_short() {
-        return unexamined_dates(state, job, now);
-    }
+    let entered = state.tables().due_dates().range((job, Timestamp(0))..=(job, Timestamp::MAX));
+    let dropped = entered
+        .inspect(|_| trace.reads += 1)
+        .filter(|(_, record)| record.dropped == Some(state.job(job).retimed));
+    let was_owed = |date: &Timestamp| {
+        state
+            .outcome(job, *date)
+            .is_some_and(|outcome| outcome.kind == OutcomeKind::Skipped(SkipReason::Superseded))
+    };
+    let dates = Vec::from_iter(dropped.map(|((_, date), _)| *date).filter(was_owed));
     if dates.is_empty() {
         return None;
     }
@@ -148,37 +151,9 @@ fn dropped_dates(trace: &mut Trace<'_>) -> Option<String> {
         listed += &format!(" and {} more", dates.len() - EXAMINED_MAX);
     }
     Some(format!(
-        "{} will not run for {listed}, which its upstream jobs do not share; if they did before this edit and the \
-         run is needed, undo the edit and backfill it first",
+        "{} will not run for {listed}, which its upstream jobs no longer have; if the run is needed, undo the edit and \
+         backfill it first",
         full_name(state, job)
-    ))
-}
-
-/// Warns about a job with open dates, if there was no time to find out which of them an edit has dropped.
-fn unexamined_dates(state: &State, job: JobHandle, now: Timestamp) -> Option<String> {
-    if now > state.job(job).retimed + RECENT_EDIT {
-        return None;
-    }
-
-    let (oldest, _) = runs::open_dates(state, job).next()?;
-    let (name, oldest) = (full_name(state, job), oldest.date.rfc3339());
-    Some(format!(
-        "{name} has yet to run for {oldest}, and will not run for any date that this edit has taken away; check \
-         `berth job history {name}`"
-    ))
-}
-
-/// Warns if a job whose times were just edited is so far behind that the edit may not have kept all of its dates.
-fn forgotten_dates(state: &State, job: JobHandle) -> Option<String> {
-    let record = state.job(job);
-    if record.retimed < record.updated || runs::open_dates(state, job).count() < KEPT_DATES_MAX {
-        return None;
-    }
-
-    let name = full_name(state, job);
-    Some(format!(
-        "{name} is far behind, and an edit keeps only {KEPT_DATES_MAX} of the dates that its former upstream jobs owe; \
-         find the others with `berth job history {name}`, and backfill them"
     ))
 }
 
@@ -275,7 +250,11 @@ fn all_needs(
 
     let mut needs = trace.needs_of_date(job, date).unwrap_or_default();
     for (other, awaited) in awaited_runs(state, job) {
-        let Some(given) = awaited_date(state, job, awaited, date, format_date) else { continue };
+        let given = match &awaited.date {
+            Some(template) => awaited_date(state, job, template, date, format_date),
+            None => Some(DayOrTime::Time(period::awaited_time(state, &mut trace.calendar, job, other, date))),
+        };
+        let Some(given) = given else { continue };
         let times = period::awaited_times(state, &mut trace.calendar, other, given).unwrap_or_default();
         let unmet = times.into_iter().map(|time| Need::of_date(state, other, time));
         needs.extend(unmet.filter(|need| need.status != DateStatus::Succeeded));
@@ -301,11 +280,10 @@ fn has_time_ahead(trace: &mut Trace<'_>, need: &Need, depth: usize) -> bool {
 fn awaited_date(
     state: &State,
     job: JobHandle,
-    awaited: &AwaitedRun,
+    template: &Template,
     date: Timestamp,
     format_date: DateFormatter,
 ) -> Option<DayOrTime> {
-    let Some(template) = &awaited.date else { return Some(DayOrTime::Time(date)) };
     let zone = runs::timezone_of(state, job, date, Timezone::OfSource, &mut 0);
     let format = |expression: &DateExpression| {
         format_date(zone.as_deref().map_or("", String::as_str), date, expression)
@@ -323,50 +301,4 @@ fn awaited_date(
         value.ok_or(())
     });
     DayOrTime::parse(&text.ok()?)
-}
-
-/// Warns of each daily job that the job's schedule is after on some days of the coming year, and before on others.
-fn changes_of_order(trace: &mut Trace<'_>) -> Vec<String> {
-    let Trace { state, job, now, .. } = *trace;
-    let record = state.job(job);
-    let spec = state.spec(record.spec);
-    let own = Timetable::of(state, job);
-    if spec.schedule.is_none() || own.daily_day(&mut trace.calendar, now).is_none() {
-        return Vec::new();
-    }
-
-    // A task that names a day waits for that day's run, whichever comes first.
-    let after =
-        spec.after.iter().filter(|after| after.join == JoinPolicy::Window).flat_map(|after| &after.jobs);
-    let mut others = BTreeSet::from_iter(after.filter_map(|name| state.job_named(record.tenant, name)));
-    others.extend(
-        awaited_runs(state, job).filter(|(_, awaited)| awaited.date.is_none()).map(|(other, _)| other),
-    );
-
-    let times = own.times(&mut trace.calendar, now + Millis(1)..=now + YEAR, usize::MAX);
-    let mut warnings = Vec::new();
-    for other in others.into_iter().filter(|other| *other != job).take(EXAMINED_MAX) {
-        let timetable = Timetable::of(state, other);
-        if timetable.daily_day(&mut trace.calendar, now + SHIFT_MAX).is_none() {
-            continue;
-        }
-
-        let mut orders = times.iter().filter_map(|&time| {
-            let nearby =
-                timetable.times(&mut trace.calendar, time - SHIFT_MAX..=time + SHIFT_MAX, 1).pop()?;
-            Some((time, nearby <= time))
-        });
-        let Some((_, first)) = orders.next() else { continue };
-        let Some((time, is_after)) = orders.find(|(_, is_after)| *is_after != first) else { continue };
-
-        warnings.push(format!(
-            "the order of two schedules changes: from {}, {} is due {} job {}, so its runs will read that job's \
-             result from another day; give both the same time zone, or move them further apart",
-            time.rfc3339(),
-            full_name(state, job),
-            if is_after { "after" } else { "before" },
-            state.job(other).name
-        ));
-    }
-    warnings
 }

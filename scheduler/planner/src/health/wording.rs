@@ -10,7 +10,7 @@ use berth_types::name::pluralize;
 use berth_types::time::Timestamp;
 
 use super::diagnosis::{Advice, Cause, Diagnosis, Idleness, Link, Remedy};
-use super::full_name;
+use super::{full_name, owed};
 
 /// Maximum length of the commands in a remedy, which contain parameter values.
 const REMEDY_BYTES_MAX: usize = 2_000;
@@ -27,6 +27,7 @@ impl Diagnosis {
             text += match self.cause {
                 Cause::Unadmittable { .. } => "; to give up, ",
                 Cause::Hung { .. } => "; if it hangs, ",
+                Cause::ForgottenPast(_) => "; check it, then ",
                 _ => "; ",
             };
             text += &self.describe_remedies(state);
@@ -50,6 +51,12 @@ impl Diagnosis {
                 if *is_stale { "stale" } else { "missing" }
             ),
             Cause::Deadlock { run, through } => describe_deadlock(state, *run, through),
+            Cause::ForgottenPast(run) => {
+                format!(
+                    "{} waits for the previous run, which is no longer in the job's history",
+                    name_of_run(state, *run)
+                )
+            }
             Cause::Unadmittable { run, task: None, obstacle } => {
                 format!("{} cannot start: {obstacle}", name_of_run(state, *run))
             }
@@ -93,8 +100,13 @@ impl Diagnosis {
     fn describe_times(&self, state: &State, needs: &[Need]) -> String {
         let first = &needs[0];
         let times = with_others(first.time, needs.len(), "later time");
+        let is_overlap = state.outcome(first.job, first.time).is_some_and(owed::is_overlap);
         let problem = match first.status {
             DateStatus::Failed(_) => "has failed",
+            DateStatus::Missing if state.has_forgotten(first.job, first.time) => {
+                "is no longer in its history"
+            }
+            DateStatus::Missing if is_overlap => "was skipped by `overlap`",
             DateStatus::Missing | DateStatus::Unfinished(_) => "has no run",
             DateStatus::Succeeded => "has no usable result",
         };
@@ -102,8 +114,13 @@ impl Diagnosis {
         let is_own_date =
             first.job == self.job && self.dates.first().is_some_and(|own| own.date == first.time);
         if is_own_date {
-            let holds_later_runs = runs::depends_on_past(state, self.job);
-            let consequence = if holds_later_runs { ", and later runs wait for it" } else { "" };
+            let consequence = if is_overlap {
+                ", so that day has had no run"
+            } else if runs::depends_on_past(state, self.job) {
+                ", and later runs wait for it"
+            } else {
+                ""
+            };
             return format!("its date {times} {problem}{consequence}");
         }
 
@@ -148,11 +165,12 @@ impl Remedy {
             Remedy::ForceRun { job, time, values } => {
                 run_arguments(&name(job), *time, values.as_ref()) + " --force"
             }
-            Remedy::Backfill { job, from, until } => format!(
-                "job backfill {} --from {} --until {} --mode failed",
+            Remedy::Backfill { job, from, until, mode } => format!(
+                "job backfill {} --from {} --until {} --mode {}",
                 name(job),
                 from.rfc3339(),
-                until.rfc3339()
+                until.rfc3339(),
+                mode.as_str()
             ),
             Remedy::Repair { dataset, windows } => {
                 format!(

@@ -139,7 +139,7 @@ impl Forecast {
         let when = after.spec(job.spec).schedule.as_ref().map(|schedule| &schedule.when);
 
         for last in fire.decisions.iter().map(|decision| decision.logical_date) {
-            if let Some(outcome) = after.tables().outcomes().get(&(fire.job, last))
+            if let Some(outcome) = after.outcome(fire.job, last)
                 && outcome.kind == OutcomeKind::Skipped(SkipReason::Promotion)
             {
                 let key = (after.tenant(job.tenant).name.clone(), job.name.clone());

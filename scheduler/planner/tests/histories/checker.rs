@@ -1,9 +1,14 @@
-//! Judges a history by what users can see: which tasks ran, and which notifications were sent.
+//! Judges a history by what users can see: which tasks ran, which dates are shown as stalled or skipped, and which
+//! notifications were sent.
+//!
+//! A due day must succeed once. Until then it must wait in an ordinary way, or be reported by its date. [`Excuse`] lists
+//! the only other ways in which it may end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::model::{DAY, Follows, HOUR, Model, instant};
+use crate::days::{Days, Due, Slot};
+use crate::model::{DAY, Follows, Job, Rule, Unit, day_in, instant};
 use crate::{CHECK_INTERVAL, Counts};
 
 /// A date that needs a person must be reported after this long. The documentation promises seconds, which is the next check.
@@ -11,94 +16,136 @@ const REPORTED_WITHIN: u64 = CHECK_INTERVAL;
 /// Maximum number of violations of one kind that are listed for a history.
 const LISTED_MAX: u64 = 3;
 
-/// A run, as its job, its logical date and its customer. The default customer is empty.
-pub(crate) type RunKey = (usize, u64, String);
+/// A run, as its job and day, and its customer. The default customer is empty.
+pub(crate) type RunKey = (Slot, String);
 
-/// How a run has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum Progress {
+    Requested,
+    Working,
     Succeeded,
     Failed,
+    /// The user has stopped the job or dismissed the date.
     Cancelled,
     /// It was skipped, because its period has no upstream run.
     WithoutInput,
 }
 
-/// What a date that has not succeeded is waiting for, from harmless to serious.
+/// Why a due day need not succeed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Excuse {
+    /// Its run has failed, and a notification has said so.
+    Failed,
+    /// The user has cancelled its run, or dismissed it or a day that would have started it.
+    GivenUp,
+    /// It became due while its job was paused or stopped.
+    Paused,
+    /// The catch-up policy has skipped it after an outage.
+    Missed,
+    /// Its job runs several times a day, and was still busy.
+    Overlap,
+    /// Its period has no upstream run.
+    EmptyPeriod,
+    /// None of the schedules from which it comes has had a run for it.
+    Untriggered,
+}
+
+/// A day that will not succeed unless a person acts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Wait {
-    /// It will run without anybody's help.
-    Ordinary,
-    /// A person has to run this job.
-    Person(usize),
+struct Cause {
+    slot: Slot,
+    /// Set if it may, but need not, be reported, as while a job on the way to it is paused.
+    is_optional: bool,
+}
+
+/// A stall, as `berth why` shows it.
+#[derive(Debug, Clone)]
+pub(crate) struct Report {
+    pub(crate) id: u64,
+    pub(crate) job: usize,
+    pub(crate) slots: BTreeSet<u64>,
+    /// The job that needs attention.
+    pub(crate) culprit: usize,
+    /// The first and the last of the culprit's days that lack a success, if the cause is that.
+    pub(crate) lacking: Option<(u64, u64)>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Checker {
-    pub(crate) model: Model,
+    pub(crate) days: Days,
     pub(crate) counts: Counts,
     pub(crate) violations: Vec<String>,
     /// What has happened, for a person who replays a seed.
     pub(crate) log: Vec<String>,
-    /// The outages, and the pauses of each job. Their scheduled times may be skipped.
-    pub(crate) outages: Vec<Range<u64>>,
     pub(crate) pauses: Vec<(usize, Range<u64>)>,
-    /// The text of each report that has not been resolved, by its key.
-    pub(crate) reports: BTreeMap<u64, String>,
-    /// The jobs that have sent `failed`, and not yet `recovered`.
+    /// The text of each notification about a stall that has not been resolved, by its ID.
+    pub(crate) sent: BTreeMap<u64, String>,
+    /// The runs whose failure, and the days whose loss to an edit, a notification has named.
+    pub(crate) sent_failures: BTreeSet<RunKey>,
+    pub(crate) sent_drops: BTreeSet<Slot>,
+    /// The jobs whose current streak of failures has been sent.
     pub(crate) failing: BTreeSet<usize>,
-    /// Set while the runs that are cancelled are those of dismissed dates.
-    pub(crate) is_dismissing: bool,
-    start: u64,
-    /// The dates for which a job has had a run with the default customer, whether or not it has started.
-    requested: BTreeSet<(usize, u64)>,
-    succeeded: BTreeSet<RunKey>,
-    /// The runs whose inputs have been checked. A retry keeps the version of its job, whatever was edited since.
-    started: BTreeSet<RunKey>,
-    /// The runs that have started with a gap, each with the upstream job and time. Filling it outdates their results.
-    gaps: BTreeSet<(RunKey, usize, u64)>,
-    /// The runs that have ended in any other way.
-    failed: BTreeSet<RunKey>,
-    /// The dates that a user has given up on, or that have had no input. `depends_on_past` passes over them.
-    given_up: BTreeSet<(usize, u64)>,
-    /// The dates whose latest run was cancelled or skipped, which `allow_gaps` may take for gaps.
-    abandoned: BTreeSet<(usize, u64)>,
+    /// The days that the user repeats on purpose.
+    pub(crate) reruns: BTreeSet<Slot>,
+    /// The days whose runs are shown as waiting for their job's concurrency limit, or for their turn in a backfill.
+    pub(crate) queued: BTreeSet<Slot>,
+    /// When the cluster left feature level 1.
+    pub(crate) ledgers_since: u64,
+    progress: BTreeMap<RunKey, Progress>,
+    /// When each run that has succeeded began its work, and when it ended.
+    successes: BTreeMap<RunKey, Range<u64>>,
+    starts: BTreeMap<RunKey, u64>,
+    working: BTreeSet<RunKey>,
+    /// The days for which a run has succeeded or failed.
+    results: BTreeSet<Slot>,
+    /// The runs that are being retried. They keep the version of their job, whatever was edited since.
+    retried: BTreeSet<RunKey>,
+    /// The days whose runs a schedule has requested, and that have yet to start.
+    fired: BTreeSet<Slot>,
+    dismissed: BTreeSet<Slot>,
+    skipped: BTreeMap<Slot, Excuse>,
     /// For each job with `on: failed` or `on: ended` and each date, the number of results that it has yet to run for.
-    unhandled: BTreeMap<(usize, u64), i64>,
-    /// The due dates that have not succeeded or been excused yet, up to `listed_until`.
-    open: BTreeSet<(usize, u64)>,
-    listed_until: u64,
-    /// When an edit of `after` last changed each job's dates. It makes no earlier date due.
-    rejoined: BTreeMap<usize, u64>,
-    /// Since when each open date has needed a person without a report.
-    unreported: BTreeMap<(usize, u64), u64>,
+    unhandled: BTreeMap<Slot, i64>,
+    /// The due days that have not succeeded or been excused yet.
+    open: BTreeSet<Slot>,
+    /// The days of frequent jobs of which `overlap` has skipped a time, and which have yet to be judged.
+    thinned_days: BTreeSet<Slot>,
+    /// Since when each suspicion has lasted.
+    suspicions: BTreeMap<(&'static str, Slot), u64>,
+}
+
+fn default_run(slot: Slot) -> RunKey {
+    (slot, String::new())
 }
 
 impl Checker {
-    pub(crate) fn new(model: Model, start: u64) -> Checker {
+    pub(crate) fn new(jobs: Vec<Job>, start: u64) -> Checker {
         Checker {
-            model,
+            days: Days::new(jobs, start),
             counts: Counts::new(),
             violations: Vec::new(),
             log: Vec::new(),
-            outages: Vec::new(),
             pauses: Vec::new(),
-            reports: BTreeMap::new(),
+            sent: BTreeMap::new(),
+            sent_failures: BTreeSet::new(),
+            sent_drops: BTreeSet::new(),
             failing: BTreeSet::new(),
-            is_dismissing: false,
-            start,
-            requested: BTreeSet::new(),
-            succeeded: BTreeSet::new(),
-            started: BTreeSet::new(),
-            gaps: BTreeSet::new(),
-            failed: BTreeSet::new(),
-            given_up: BTreeSet::new(),
-            abandoned: BTreeSet::new(),
+            reruns: BTreeSet::new(),
+            queued: BTreeSet::new(),
+            ledgers_since: 0,
+            progress: BTreeMap::new(),
+            successes: BTreeMap::new(),
+            starts: BTreeMap::new(),
+            working: BTreeSet::new(),
+            results: BTreeSet::new(),
+            retried: BTreeSet::new(),
+            fired: BTreeSet::new(),
+            dismissed: BTreeSet::new(),
+            skipped: BTreeMap::new(),
             unhandled: BTreeMap::new(),
             open: BTreeSet::new(),
-            listed_until: start,
-            rejoined: BTreeMap::new(),
-            unreported: BTreeMap::new(),
+            thinned_days: BTreeSet::new(),
+            suspicions: BTreeMap::new(),
         }
     }
 
@@ -119,37 +166,116 @@ impl Checker {
         }
     }
 
-    fn describe(&self, job: usize, date: u64) -> String {
-        format!("j{job} ({:?}) for {}", self.model.jobs[job].follows, instant(date))
+    fn describe(&self, (job, slot): Slot) -> String {
+        format!("j{job} ({:?}) for {}", self.days.jobs[job].follows, instant(slot))
     }
 
-    pub(crate) fn observe_request(&mut self, run: &RunKey) {
-        let (job, date, customer) = run;
-        self.started.remove(run);
-        let is_join = !self.model.jobs[*job].joined().is_empty();
-        if !customer.is_empty() {
-            if is_join {
-                self.model.fix_date_for_customer(*job, *date);
+    fn progress(&self, slot: Slot) -> Option<Progress> {
+        self.progress.get(&default_run(slot)).copied()
+    }
+
+    pub(crate) fn is_done(&self, slot: Slot) -> bool {
+        self.progress(slot) == Some(Progress::Succeeded)
+    }
+
+    pub(crate) fn has_succeeded(&self, run: &RunKey) -> bool {
+        self.successes.contains_key(run)
+    }
+
+    pub(crate) fn open_days(&self) -> impl Iterator<Item = Slot> {
+        self.open.iter().copied()
+    }
+
+    pub(crate) fn is_paused(&self, job: usize, time: u64) -> bool {
+        self.pauses.iter().any(|(paused, pause)| *paused == job && pause.contains(&time))
+    }
+
+    /// Lists the days that have become due. No server has run since the previous call, so the catch-up policy applies.
+    pub(crate) fn advance(&mut self, now: u64) {
+        self.days.advance(now);
+
+        let added = std::mem::take(&mut self.days.added);
+        for &(job, slot) in &added {
+            let Some(due) = self.days.get((job, slot)).filter(|due| !due.is_inherited()) else { continue };
+            let record = &self.days.jobs[job];
+            let is_overtaken = |&(other, later): &Slot| {
+                other == job
+                    && later > slot
+                    && self.days.get((job, later)).is_some_and(|due| !self.is_paused(job, due.at))
+            };
+            let is_missed =
+                if record.depends_on_past { due.time + DAY < now } else { added.iter().any(is_overtaken) };
+
+            let can_overlap = record.unit == Unit::Time && record.has_default_overlap;
+            if is_missed {
+                self.skipped.insert((job, slot), Excuse::Missed);
+            } else if can_overlap && self.working.iter().any(|((other, _), _)| *other == job) {
+                self.skipped.insert((job, slot), Excuse::Overlap);
+                self.thinned_days.insert((job, day_in(record.rule().unwrap().zone, slot)));
             }
-            return;
         }
+        self.open.extend(added);
+    }
 
-        self.requested.insert((*job, *date));
-        self.failed.remove(&(*job, *date, String::new()));
-        self.abandoned.remove(&(*job, *date));
-        if is_join {
-            self.model.fix_date(*job, *date);
+    /// Changes a job's triggers, and returns the owed days that this takes away.
+    pub(crate) fn edit(&mut self, job: usize, rule: Option<Rule>, follows: Follows, now: u64) -> Vec<Slot> {
+        self.advance(now);
+        let owed =
+            BTreeSet::from_iter(self.open.iter().copied().filter(|slot| self.excuse(*slot, now).is_none()));
+        self.days.edit(job, rule, follows);
+
+        for slot in std::mem::take(&mut self.days.added) {
+            self.skipped.remove(&slot);
+            self.open.insert(slot);
+        }
+        let mut dropped = std::mem::take(&mut self.days.dropped);
+        dropped.retain(|slot| owed.contains(slot));
+
+        for slot in self.fired.clone() {
+            if self.days.drop_waiting(slot) {
+                self.fired.remove(&slot);
+                self.progress.remove(&default_run(slot));
+                dropped.push(slot);
+            }
+        }
+        dropped
+    }
+
+    /// Checks that the user has been told of the days that an edit has taken away.
+    pub(crate) fn check_dropped(&mut self, dropped: &[Slot]) {
+        for slot in dropped {
+            self.count("dropped day");
+            if !self.sent_drops.contains(slot) {
+                self.violate("dropped in silence", &self.describe(*slot));
+            }
         }
     }
 
-    /// A run that is retried has no longer failed, and can wait for its inputs again.
+    pub(crate) fn observe_request(&mut self, run: &RunKey, date: u64, is_scheduled: bool) {
+        let (slot, customer) = run;
+        self.retried.remove(run);
+        if self.progress.get(run) != Some(&Progress::Succeeded) {
+            self.progress.insert(run.clone(), Progress::Requested);
+        }
+
+        if customer.is_empty() {
+            self.dismissed.remove(slot);
+            self.fired.extend(is_scheduled.then_some(*slot));
+            if !self.days.observe_run(*slot, date) && is_scheduled {
+                self.violate("fired although not due", &self.describe(*slot));
+            }
+        }
+    }
+
     pub(crate) fn observe_retry(&mut self, run: &RunKey) {
-        self.failed.remove(run);
+        self.progress.insert(run.clone(), Progress::Requested);
+        self.dismissed.remove(&run.0);
+        self.retried.insert(run.clone());
     }
 
-    /// Checks that a cause is reported once. Two reports that ask for the same commands have the same cause. The report
-    /// of a job that is paused or stopped is not kept up to date, so another job may repeat it.
-    pub(crate) fn observe_report(&mut self, key: u64, text: String, now: u64) {
+    /// Checks that a cause is sent once. Two notifications that ask for the same commands have the same cause. The stalls
+    /// of a job that is paused or stopped are not kept up to date, so another job may repeat them.
+    pub(crate) fn observe_notification(&mut self, id: u64, text: String, now: u64) {
         self.count("report");
         let remedy_of = |text: &str| text.split_once('`').map(|(_, remedy)| remedy.to_owned());
         let remedy = remedy_of(&text);
@@ -159,335 +285,440 @@ impl Checker {
                 .any(|(job, pause)| pause.contains(&now) && text.starts_with(&format!("j{job}:")))
         };
         let is_repeated =
-            |(other, old): (&u64, &String)| *other != key && remedy_of(old) == remedy && !is_suspended(old);
-        if remedy.is_some() && self.reports.iter().any(is_repeated) {
+            |(other, old): (&u64, &String)| *other != id && remedy_of(old) == remedy && !is_suspended(old);
+
+        // At feature level 1, a job can pass on the stall of a hung run just as it ends.
+        let may_repeat = now < self.ledgers_since && text.contains("if it hangs");
+        if remedy.is_some() && !may_repeat && self.sent.iter().any(is_repeated) {
             self.violate("reported twice", &text);
         }
-        self.reports.insert(key, text);
+        self.sent.insert(id, text);
     }
 
-    pub(crate) fn observe_dismissal(&mut self, job: usize, date: u64) {
-        if self.is_done(job, date) {
-            self.violate("dismissed after its success", &self.describe(job, date));
+    pub(crate) fn observe_dismissal(&mut self, slot: Slot) {
+        if self.is_done(slot) {
+            self.violate("dismissed after its success", &self.describe(slot));
         }
-        self.given_up.insert((job, date));
-        self.model.release_date(job, date);
+        self.dismissed.insert(slot);
+    }
 
-        // A day without a run has no fixed date.
-        if !self.model.jobs[job].joined().is_empty() {
-            let dates = self.model.dates_on(job, self.model.day_of(job, date));
-            self.given_up.extend(dates.into_iter().map(|date| (job, date)));
+    /// Notes that the days after a dismissed one are given up too, even if that one is run after all.
+    pub(crate) fn close_dismissed_days(&mut self) {
+        for slot in self.open.clone() {
+            if self.is_given_up(slot) {
+                self.close(slot, Excuse::GivenUp);
+            }
         }
     }
 
-    /// Returns true if no run has done or attempted the work for a time, and none is going to.
-    fn is_gap(&self, job: usize, time: u64) -> bool {
-        let date = (job, time);
-        !self.requested.contains(&date) || self.abandoned.contains(&date) || self.given_up.contains(&date)
+    /// Stops watching a day. It keeps its excuse, whatever is edited later.
+    fn close(&mut self, slot: Slot, excuse: Excuse) {
+        self.open.remove(&slot);
+        self.skipped.insert(slot, excuse);
+    }
+
+    /// Returns true if no run has done or attempted a day's work, and none is going to.
+    fn is_gap(&self, slot: Slot, now: u64) -> bool {
+        let Some(due) = self.days.get(slot) else { return false };
+        match self.progress(slot) {
+            _ if self.dismissed.contains(&slot) => true,
+            None => due.at <= self.days.start || self.excuse(slot, now).is_some(),
+            Some(Progress::Cancelled | Progress::WithoutInput) => true,
+            Some(Progress::Requested | Progress::Working | Progress::Succeeded | Progress::Failed) => false,
+        }
+    }
+
+    /// Returns true if a user has requested a day that an edit had dropped. A period may have ended without it meanwhile.
+    fn is_revived(&self, slot: Slot) -> bool {
+        self.days.get(slot).is_some_and(|due| due.is_withdrawn && due.is_inherited())
+    }
+
+    /// Returns true if a day can do without an upstream day that was never due or was dropped. That holds if it has had a
+    /// result, or if a former schedule has made it due.
+    fn may_lack(&self, slot: Slot, need: Slot) -> bool {
+        let is_former =
+            self.results.contains(&slot) || self.days.get(slot).is_some_and(|due| !due.is_inherited());
+        is_former && !self.days.jobs[slot.0].joined().is_empty() && self.days.expected(need).is_none()
     }
 
     /// Checks that a run may do its work. One that a user has requested may build on the default customer's runs.
     pub(crate) fn observe_start(&mut self, run: &RunKey, is_manual: bool, now: u64) {
-        let (job, date, customer) = run;
-        let record = &self.model.jobs[*job];
-        let passes_customer = record.has_customer;
-        let allows_gaps = matches!(record.follows, Follows::Gaps(_));
+        let (slot, customer) = run;
+        let record = self.days.jobs[slot.0].clone();
         match record.follows {
             Follows::Nothing => {}
             Follows::Failure(_) | Follows::End(_) => {
-                *self.unhandled.entry((*job, *date)).or_default() -= 1;
+                *self.unhandled.entry(*slot).or_default() -= 1;
                 self.count("reaction");
             }
             Follows::Day(_) | Follows::LastTime(_) => self.count("wait"),
-            Follows::SameTime(_) => self.count("join by time"),
-            Follows::After(_) | Follows::Latest(_) if record.rules.is_empty() => self.count("join"),
-            Follows::After(_) | Follows::Latest(_) | Follows::Gaps(_) => self.count("window"),
+            _ if record.rule().is_some() => self.count("window"),
+            _ => self.count(if record.unit == Unit::Time { "join by time" } else { "join" }),
         }
 
-        if !self.started.insert(run.clone()) {
+        self.progress.insert(run.clone(), Progress::Working);
+        self.starts.insert(run.clone(), now);
+        self.working.insert(run.clone());
+        self.fired.retain(|fired| fired != slot || !customer.is_empty());
+        if self.retried.remove(run) {
             return;
         }
 
-        for (upstream, time) in self.model.needs(*job, *date) {
-            let is_shared = passes_customer && self.model.jobs[upstream].has_customer;
-            let has = |customer: &str| self.succeeded.contains(&(upstream, time, customer.to_owned()));
+        for need in self.days.needs(*slot) {
+            if self.may_lack(*slot, need) || (self.is_revived(need) && record.rule().is_some()) {
+                continue;
+            }
+
+            let is_shared = record.has_customer && self.days.jobs[need.0].has_customer;
+            let has = |customer: &str| self.has_succeeded(&(need, customer.to_owned()));
             let is_met = if is_shared { has(customer) || (is_manual && has("")) } else { has("") };
-            if !is_met && allows_gaps && time <= now && self.is_gap(upstream, time) {
+            if !is_met && matches!(record.follows, Follows::Gaps(_)) && self.is_gap(need, now) {
                 self.count("allowed gap");
-                self.gaps.insert((run.clone(), upstream, time));
             } else if !is_met {
-                let run = self.describe(*job, *date);
                 let details =
-                    format!("{run} and customer `{customer}` lacks j{upstream} for {}", instant(time));
+                    format!("{} and `{customer}` lacks {}", self.describe(*slot), self.describe(need));
                 self.violate("started on incomplete input", &details);
             }
         }
     }
 
-    pub(crate) fn observe_end(&mut self, run: RunKey, ending: Ending) {
-        let (job, date, _) = run;
-        for (handler, record) in self.model.jobs.iter().enumerate() {
-            let reacts = (record.follows == Follows::Failure(job) && ending == Ending::Failed)
-                || (record.follows == Follows::End(job) && ending != Ending::WithoutInput);
+    pub(crate) fn observe_end(&mut self, run: &RunKey, date: u64, ending: Progress, now: u64) {
+        let slot = run.0;
+        for (handler, record) in self.days.jobs.iter().enumerate() {
+            let reacts = (record.follows == Follows::Failure(slot.0) && ending == Progress::Failed)
+                || (record.follows == Follows::End(slot.0) && ending != Progress::WithoutInput);
             if reacts {
                 *self.unhandled.entry((handler, date)).or_default() += 1;
             }
         }
 
-        if ending == Ending::Succeeded {
-            return self.observe_success(run);
-        }
-        if ending == Ending::WithoutInput
-            && self.model.needs(job, date).iter().any(|(job, time)| self.is_done(*job, *time))
+        if ending == Progress::WithoutInput
+            && self.days.needs(slot).into_iter().any(|need| self.is_done(need))
         {
-            self.violate("skipped although it had input", &self.describe(job, date));
+            self.violate("skipped although it had input", &self.describe(slot));
+        }
+        if matches!(ending, Progress::Succeeded | Progress::Failed) && run.1.is_empty() {
+            self.results.insert(slot);
+        }
+        if ending == Progress::Succeeded {
+            self.observe_success(run, now);
         }
 
-        if run.2.is_empty() && ending != Ending::Failed {
-            self.abandoned.insert((job, date));
-            if ending == Ending::WithoutInput || self.is_dismissing {
-                self.given_up.insert((job, date));
-            }
-            if self.is_dismissing && !self.is_done(job, date) {
-                self.model.release_date(job, date);
-            }
+        // A run that ends before it has started replaces no result.
+        self.working.remove(run);
+        self.retried.remove(run);
+        self.fired.retain(|fired| *fired != slot || !run.1.is_empty());
+        if self.progress.get(run) != Some(&Progress::Succeeded) {
+            self.progress.insert(run.clone(), ending);
         }
-        self.failed.insert(run);
     }
 
-    fn observe_success(&mut self, run: RunKey) {
-        let (job, date, customer) = run.clone();
-        if matches!(self.model.jobs[job].follows, Follows::Failure(_) | Follows::End(_)) {
+    fn observe_success(&mut self, run: &RunKey, now: u64) {
+        let slot = run.0;
+        if matches!(self.days.jobs[slot.0].follows, Follows::Failure(_) | Follows::End(_)) {
             return;
         }
 
-        let is_join = !self.model.jobs[job].joined().is_empty();
-        let day = self.model.day_of(job, date);
-        let mut nearby =
-            self.succeeded.range((job, date - 2 * DAY, String::new())..(job, date + 2 * DAY, String::new()));
-        let is_repeated = nearby.any(|(_, other, theirs)| {
-            *theirs == customer && (*other == date || (is_join && self.model.day_of(job, *other) == day))
-        });
-        let gaps = Vec::from_iter(self.gaps.iter().filter(|(reader, ..)| *reader == run).cloned());
-        let filled =
-            Vec::from_iter(gaps.into_iter().filter(|(_, upstream, time)| self.is_done(*upstream, *time)));
-        self.gaps.retain(|gap| !filled.contains(gap));
-        if is_repeated && filled.is_empty() {
-            self.violate("succeeded twice", &self.describe(job, date));
+        let is_requested = run.1.is_empty() && self.reruns.remove(&slot);
+        if self.has_succeeded(run) && !is_requested && !self.is_stale(run) {
+            self.violate("succeeded twice", &self.describe(slot));
         }
-        self.succeeded.insert(run);
+        self.successes.insert(run.clone(), self.starts[run]..now);
     }
 
-    pub(crate) fn has_succeeded(&self, run: &RunKey) -> bool {
-        self.succeeded.contains(run)
+    /// Returns true if an input of a successful run has succeeded since that began its work.
+    fn is_stale(&self, run: &RunKey) -> bool {
+        let Some(own) = self.successes.get(run) else { return false };
+        let is_newer = |input: RunKey| self.successes.get(&input).is_some_and(|input| input.end > own.start);
+        self.days
+            .needs(run.0)
+            .into_iter()
+            .any(|need| is_newer(default_run(need)) || is_newer((need, run.1.clone())))
     }
 
-    fn is_done(&self, job: usize, date: u64) -> bool {
-        self.succeeded.contains(&(job, date, String::new()))
-    }
-
-    fn has_failed(&self, job: usize, date: u64) -> bool {
-        self.failed.contains(&(job, date, String::new()))
-    }
-
-    fn pauses_of(&self, job: usize) -> impl Iterator<Item = &Range<u64>> {
-        self.pauses.iter().filter(move |(paused, _)| *paused == job).map(|(_, pause)| pause)
-    }
-
-    pub(crate) fn is_paused(&self, job: usize, time: u64) -> bool {
-        self.pauses_of(job).any(|pause| pause.contains(&time))
-    }
-
-    /// Returns true if one of the schedules from which a job gets its dates has had a run for this one.
-    fn has_source_run(&self, job: usize, date: u64) -> bool {
-        if self.model.jobs[job].joined().is_empty() {
-            return self.requested.contains(&(job, date));
-        }
-        self.model.needs(job, date).into_iter().any(|(upstream, time)| self.has_source_run(upstream, time))
-    }
-
-    /// Returns true if a user has given up on a date, or on one that would have started its run.
-    fn is_given_up(&self, job: usize, date: u64) -> bool {
-        let follows_dismissal = || {
-            let mut needs = self.model.needs(job, date).into_iter();
-            needs.any(|(upstream, time)| !self.is_done(upstream, time) && self.is_given_up(upstream, time))
+    /// Returns true if a day, or one of those from which it comes, has had a run. `may_be_ahead` says whether one that is
+    /// not due yet counts.
+    fn is_triggered(&self, slot: Slot, may_be_ahead: bool) -> bool {
+        let is_supplied = |need: Slot| match (self.days.get(need), self.progress(need)) {
+            (_, Some(progress)) => progress != Progress::WithoutInput,
+            (None, None) => may_be_ahead,
+            (Some(due), None) => self.is_passed_on(need, &due) && self.is_triggered(need, may_be_ahead),
         };
-        self.given_up.contains(&(job, date))
-            || (!self.model.jobs[job].joined().is_empty() && follows_dismissal())
+        self.days.jobs[slot.0].joined().iter().any(|&upstream| is_supplied((upstream, slot.1)))
     }
 
-    /// Returns true if a user's decision, a job's own policy or its own failure, which was sent, explains why a date has not succeeded.
-    fn is_excused(&self, job: usize, date: u64) -> bool {
-        if self.has_failed(job, date) || self.is_given_up(job, date) {
-            return true;
-        }
+    fn is_passed_on(&self, slot: Slot, due: &Due) -> bool {
+        due.is_inherited() && !self.is_paused(slot.0, due.at) && !self.dismissed.contains(&slot)
+    }
 
-        let record = &self.model.jobs[job];
-        if record.joined().is_empty() {
-            let mut gaps = self.outages.iter().chain(self.pauses_of(job));
-            let is_skipped = !self.requested.contains(&(job, date)) && gaps.any(|gap| gap.contains(&date));
-            let has_empty_period =
-                record.follows != Follows::Nothing && self.model.needs(job, date).is_empty();
-            return is_skipped || has_empty_period;
-        }
+    fn is_given_up(&self, slot: Slot) -> bool {
+        let mut needs = self.days.jobs[slot.0].joined().iter().map(|&upstream| (upstream, slot.1));
+        self.dismissed.contains(&slot)
+            || (self.progress(slot).is_none()
+                && needs.any(|need| !self.is_done(need) && self.is_given_up(need)))
+    }
 
-        // A job that is paused when its upstream jobs succeed skips the date. So does one whose upstream jobs all skip it.
-        let was_paused = |job| self.pauses_of(job).any(|pause| pause.end > date);
-        let follows_skip = |(upstream, time): (usize, u64)| {
-            !self.is_done(upstream, time)
-                && !self.has_failed(upstream, time)
-                && self.is_excused(upstream, time)
+    fn excuse(&self, slot: Slot, now: u64) -> Option<Excuse> {
+        let due = self.days.get(slot)?;
+        let is_within = |(job, pause): &(usize, Range<u64>)| {
+            *job == slot.0
+                && pause.contains(&due.at)
+                && pause.contains(&due.last_chance)
+                && due.last_chance <= now
         };
-        !self.requested.contains(&(job, date))
-            && (!self.has_source_run(job, date)
-                || was_paused(job)
-                || self.model.needs(job, date).into_iter().all(follows_skip))
+
+        match self.progress(slot) {
+            _ if self.is_given_up(slot) => Some(Excuse::GivenUp),
+            Some(Progress::Failed) => {
+                self.sent_failures.contains(&default_run(slot)).then_some(Excuse::Failed)
+            }
+            Some(Progress::Cancelled) => Some(Excuse::GivenUp),
+            Some(Progress::WithoutInput) => Some(Excuse::EmptyPeriod),
+            Some(Progress::Requested | Progress::Working | Progress::Succeeded) => None,
+            None if self.pauses.iter().any(is_within) => Some(Excuse::Paused),
+            None if let Some(excuse) = self.skipped.get(&slot) => Some(*excuse),
+            None if self.days.jobs[slot.0].joined().is_empty() => None,
+            None => (!self.is_triggered(slot, true)).then_some(Excuse::Untriggered),
+        }
     }
 
-    /// Returns what a date that has not succeeded is waiting for. The result is never empty.
-    fn waits(&self, job: usize, date: u64, now: u64) -> BTreeSet<Wait> {
-        if date > now || self.is_paused(job, now) {
-            return [Wait::Ordinary].into();
-        }
+    /// Returns what keeps a day from succeeding without a person.
+    fn causes(&self, slot: Slot, now: u64) -> BTreeSet<Cause> {
+        let record = &self.days.jobs[slot.0];
+        let itself = BTreeSet::from([Cause { slot, is_optional: false }]);
+        let is_ahead = self.days.get(slot).is_none() && slot.1 + 2 * DAY > now && !record.rules.is_empty();
 
-        let record = &self.model.jobs[job];
-        let is_coming = self.requested.contains(&(job, date)) || !record.joined().is_empty();
-        // A run that was cancelled before it started cannot be repeated without its inputs.
-        let has_started = self.started.contains(&(job, date, String::new()));
-        if (self.has_failed(job, date) && (has_started || record.joined().is_empty())) || !is_coming {
-            return [Wait::Person(job)].into();
-        }
+        // A queued run does not wait for its inputs yet. The run ahead of it is reported if it is stuck.
+        let mut is_optional = self.is_paused(slot.0, now) || is_ahead || self.queued.contains(&slot);
+        let causes = match self.progress(slot) {
+            _ if self.dismissed.contains(&slot) && !record.joined().is_empty() => {
+                is_optional = true;
+                self.causes_upstream(slot, now).unwrap_or_default().into_iter().chain(itself).collect()
+            }
+            Some(Progress::Working) => BTreeSet::new(),
+            Some(Progress::Succeeded) => {
+                is_optional = true;
+                if self.is_stale(&default_run(slot)) { itself } else { BTreeSet::new() }
+            }
+            Some(Progress::Requested) => {
+                is_optional |= self.retried.contains(&default_run(slot));
+                self.causes_upstream(slot, now).unwrap_or_default()
+            }
+            // A run that never started cannot be repeated without its inputs.
+            Some(Progress::Cancelled | Progress::WithoutInput) if !record.joined().is_empty() => {
+                is_optional = true;
+                self.causes_upstream(slot, now).unwrap_or_default().into_iter().chain(itself).collect()
+            }
+            None if !record.joined().is_empty() => self.causes_upstream(slot, now).unwrap_or(itself),
+            None | Some(Progress::Failed | Progress::Cancelled | Progress::WithoutInput) => itself,
+        };
+        causes
+            .into_iter()
+            .map(|cause| Cause { is_optional: cause.is_optional || is_optional, ..cause })
+            .collect()
+    }
 
-        let mut needs = self.model.needs(job, date);
-        if needs.iter().all(|(upstream, time)| self.is_done(*upstream, *time)) {
-            let moved = self.model.moved_needs(job, date).into_iter();
-            needs.extend(moved.filter(|(upstream, time)| !self.given_up.contains(&(*upstream, *time))));
-        }
+    /// Returns the causes of what a day needs, or `None` if it lacks nothing.
+    fn causes_upstream(&self, slot: Slot, now: u64) -> Option<BTreeSet<Cause>> {
+        let (job, _) = slot;
+        let record = &self.days.jobs[job];
+        let mut needs = self.days.needs(slot);
         if record.depends_on_past {
-            let earlier = self.requested.range((job, 0)..(job, date));
-            let earlier = earlier.rev().take_while(|(_, time)| !self.is_done(job, *time));
-            needs.extend(earlier.filter(|date| !self.given_up.contains(date)));
-        }
-        if matches!(record.follows, Follows::Gaps(_)) {
-            needs.retain(|(upstream, time)| *time > now || !self.is_gap(*upstream, *time));
+            let earlier = self.progress.range(default_run((job, 0))..default_run(slot)).rev();
+            let earlier =
+                earlier.filter(|((_, customer), _)| customer.is_empty()).map(|((slot, _), _)| *slot);
+            needs.extend(
+                earlier.take_while(|slot| !self.is_done(*slot)).filter(|slot| !self.dismissed.contains(slot)),
+            );
         }
 
-        let unmet = needs.into_iter().filter(|(upstream, time)| !self.is_done(*upstream, *time));
-        let waits: BTreeSet<Wait> =
-            unmet.flat_map(|(upstream, time)| self.waits(upstream, time, now)).collect();
-        if waits.is_empty() { [Wait::Person(job)].into() } else { waits }
+        // A run that a user has requested also waits for the days before it that nobody has.
+        let earlier = if record.depends_on_past {
+            self.days.due_between(job, slot.1 - 9 * DAY, slot.1 + DAY)
+        } else {
+            Vec::new()
+        };
+        let earlier = earlier.into_iter().rev().map(|due| (job, due.slot)).filter(|other| *other < slot);
+        let unrequested = Vec::from_iter(
+            earlier.take_while(|other| !self.is_done(*other)).filter(|other| self.progress(*other).is_none()),
+        );
+        needs.extend(&unrequested);
+
+        // Only `wait_for_run` waits for a result that is stale.
+        let reads_stale = !matches!(record.follows, Follows::Day(_) | Follows::LastTime(_));
+        needs.retain(|need| !self.is_done(*need) || (!reads_stale && self.is_stale(&default_run(*need))));
+
+        // A run that was cancelled after it had started is no gap.
+        let is_allowed = |need: Slot| matches!(record.follows, Follows::Gaps(_)) && self.is_gap(need, now);
+        let causes_of = |need: Slot| {
+            let causes = self.causes(need, now).into_iter();
+            let is_optional = is_allowed(need)
+                || self.is_revived(need)
+                || self.may_lack(slot, need)
+                || unrequested.contains(&need);
+            causes.map(move |cause| Cause { is_optional: cause.is_optional || is_optional, ..cause })
+        };
+        let lacks_nothing = needs.iter().all(|need| self.may_lack(slot, *need));
+        let itself = lacks_nothing.then_some(Cause { slot, is_optional: true });
+        (!needs.is_empty()).then(|| needs.into_iter().flat_map(causes_of).chain(itself).collect())
     }
 
-    fn is_reported(&self, culprit: usize) -> bool {
-        let name = format!("j{culprit}");
-        let names_culprit =
-            |text: &String| text.split(|c: char| !c.is_alphanumeric()).any(|word| word == name);
-        self.failing.contains(&culprit) || self.reports.values().any(names_culprit)
-    }
-
-    fn list_dates(&mut self, now: u64) {
-        for job in 0..self.model.jobs.len() {
-            let from =
-                self.rejoined.get(&job).unwrap_or(&self.start).max(&(self.listed_until - DAY)).to_owned();
-            self.open.extend(self.model.times(job, from, now).into_iter().map(|time| (job, time)));
-        }
-        self.listed_until = now;
-    }
-
-    /// Gives a job other upstream jobs. The days that are open stay so, under their new dates.
-    pub(crate) fn edit_upstream_jobs(&mut self, edited: usize, upstream: Vec<usize>, now: u64) {
-        self.list_dates(now);
-        let mut affected = BTreeSet::from([edited]);
-        for (job, record) in self.model.jobs.iter().enumerate() {
-            if record.joined().iter().any(|upstream| affected.contains(upstream)) {
-                affected.insert(job);
-            }
-        }
-
-        let open = self.open.extract_if(.., |(job, _)| affected.contains(job));
-        let days = Vec::from_iter(open.map(|(job, date)| (job, date, self.model.day_of(job, date))));
-        let days = Vec::from_iter(days.into_iter().filter(|(job, date, _)| !self.is_excused(*job, *date)));
-        self.model.jobs[edited].follows = Follows::After(upstream);
-
-        for (job, date, day) in days {
-            if !self.is_done(job, date) {
-                self.model.kept_days.insert((job, day));
-            }
-            self.open.extend(self.model.dates_on(job, day).into_iter().map(|date| (job, date)));
-        }
-        self.rejoined.extend(affected.into_iter().map(|job| (job, now)));
-    }
-
-    /// Checks that each due date has succeeded, is excused, waits in an ordinary way, or has been reported.
-    /// `stalled` has the jobs that `berth job list` shows as such.
-    pub(crate) fn check_dates(&mut self, now: u64, stalled: &BTreeSet<usize>) {
-        if now >= self.listed_until + 8 * HOUR {
-            self.list_dates(now);
-        }
-
-        for (job, date) in self.open.clone() {
-            let is_due = || self.model.times(job, date - 1, date) == [date];
-            if self.is_done(job, date) || !is_due() || self.is_excused(job, date) {
-                self.open.remove(&(job, date));
-                self.unreported.remove(&(job, date));
-                continue;
-            }
-
-            // Until one of its upstream runs has ended, a join has nothing to report beyond their own dates.
-            let has_ended = |(upstream, time): (usize, u64)| {
-                self.is_done(upstream, time) || self.has_failed(upstream, time)
+    /// Returns true if a job shows a day as stalled by a cause, and a channel has heard of that.
+    fn is_reported(&self, slot: Slot, cause: Slot, reports: &[Report]) -> bool {
+        let (culprit, lacking) = cause;
+        let is_about_cause = |report: &&Report| {
+            let Some((first, last)) = report.lacking.filter(|_| report.culprit == culprit) else {
+                return false;
             };
-            if !self.model.jobs[job].joined().is_empty()
-                && !self.model.needs(job, date).into_iter().any(has_ended)
-            {
-                continue;
-            }
+            let between =
+                default_run((culprit, last.min(lacking)))..default_run((culprit, first.max(lacking)));
+            (first..=last).contains(&lacking)
+                || !self.successes.range(between).any(|(run, _)| run.1.is_empty())
+        };
 
-            let is_hidden = self.requested.contains(&(job, date)) && !stalled.contains(&job);
-            let is_silent = |wait: &Wait| matches!(wait, Wait::Person(culprit) if is_hidden || !self.is_reported(*culprit));
-            let Some(wait) = self.waits(job, date, now).into_iter().find(is_silent) else {
-                self.unreported.remove(&(job, date));
+        // With `depends_on_past`, the earlier date is shown in place of those that wait for it.
+        let shown = if culprit == slot.0 { lacking } else { slot.1 };
+        let is_shown = |report: &Report| report.job == slot.0 && report.slots.contains(&shown);
+        let is_sent = |report: &Report| self.sent.contains_key(&report.id);
+        let about_cause = || reports.iter().filter(is_about_cause);
+        about_cause().any(is_shown) && (about_cause().any(is_sent) || self.failing.contains(&culprit))
+    }
+
+    /// Records a violation if a suspicion has lasted for longer than a report may take.
+    fn suspect(
+        &mut self,
+        rule: &'static str,
+        slot: Slot,
+        details: &str,
+        now: u64,
+        earlier: &BTreeMap<(&str, Slot), u64>,
+    ) {
+        let mut since = earlier.get(&(rule, slot)).copied().unwrap_or(now);
+        if now > since.saturating_add(REPORTED_WITHIN) {
+            self.violate(rule, &format!("{} at {}: {details}", self.describe(slot), instant(now)));
+            since = u64::MAX;
+        }
+        self.suspicions.insert((rule, slot), since);
+    }
+
+    /// Checks that each due day has succeeded, is excused, waits in an ordinary way, or has been reported, and that nothing
+    /// else is. `shows_skip` tells whether the job's history has a reason for a day.
+    pub(crate) fn check_days(&mut self, now: u64, reports: &[Report], shows_skip: impl Fn(Slot) -> bool) {
+        let earlier = std::mem::take(&mut self.suspicions);
+        for slot in self.open.clone() {
+            let Some(due) = self.days.get(slot).filter(|_| !self.is_done(slot)) else {
+                self.open.remove(&slot);
                 continue;
             };
 
-            let since = *self.unreported.entry((job, date)).or_insert(now);
-            if now > since + REPORTED_WITHIN {
-                let details = format!("{} waits for {wait:?} at {}", self.describe(job, date), instant(now));
-                self.violate("not reported", &details);
-                self.unreported.insert((job, date), now + 400 * DAY);
+            if let Some(excuse) = self.excuse(slot, now) {
+                let needs_reason =
+                    due.is_inherited() && self.progress(slot).is_none() && !self.is_paused(slot.0, now);
+                if reports.iter().any(|report| report.job == slot.0 && report.slots.contains(&slot.1)) {
+                    continue;
+                }
+                if needs_reason && !shows_skip(slot) && due.at > self.ledgers_since {
+                    self.suspect("no reason in the history", slot, &format!("{excuse:?}"), now, &earlier);
+                } else if !self.is_paused(slot.0, now) {
+                    self.close(slot, excuse);
+                }
+                continue;
+            }
+
+            let is_inherited = self.progress(slot).is_none() && !self.days.jobs[slot.0].joined().is_empty();
+            if is_inherited && !self.is_triggered(slot, false) {
+                continue;
+            }
+
+            let causes = self.causes(slot, now);
+            let is_silent =
+                |cause: &&Cause| !cause.is_optional && !self.is_reported(slot, cause.slot, reports);
+            let Some(cause) = causes.iter().find(is_silent) else { continue };
+
+            // Without a ledger, a job learns of a day only when a direct upstream job has had a run for it since.
+            if is_inherited && now < self.ledgers_since {
+                let needs = self.days.needs(slot);
+                let is_before_job =
+                    |need: &Slot| self.days.get(*need).is_some_and(|due| due.at <= self.days.start);
+                let is_unknown = |need: &Slot| {
+                    self.progress(*need).is_none()
+                        && !self.open.contains(need)
+                        && self.days.get(*need).is_some_and(|due| due.is_inherited())
+                };
+                if needs.iter().any(|need| is_before_job(need) || is_unknown(need)) {
+                    self.open.remove(&slot);
+                }
+                if !needs.iter().any(|need| {
+                    !is_before_job(need)
+                        && matches!(self.progress(*need), Some(Progress::Succeeded | Progress::Failed))
+                }) {
+                    continue;
+                }
+            }
+
+            let details = format!("it lacks {}", self.describe(cause.slot));
+            self.suspect("not reported", slot, &details, now, &earlier);
+        }
+
+        self.check_reports(now, reports, &earlier);
+        self.check_thinned_days(now, reports, &earlier);
+    }
+
+    /// Checks that a day is held up only by what it needs, so that no upstream day is in two periods.
+    fn check_reports(&mut self, now: u64, reports: &[Report], earlier: &BTreeMap<(&str, Slot), u64>) {
+        for report in reports {
+            let Some((first, last)) = report.lacking else { continue };
+            for slot in report.slots.iter().map(|slot| (report.job, *slot)) {
+                let is_named =
+                    |cause: &Cause| cause.slot.0 == report.culprit && (first..=last).contains(&cause.slot.1);
+                let is_retried = self.retried.iter().any(|((job, _), _)| *job <= report.job);
+                let is_extra = self.days.get(slot).is_none() && self.progress(slot).is_some();
+                if !is_retried && !is_extra && !self.causes(slot, now).iter().any(is_named) {
+                    let details = format!("it does not need {}", self.describe((report.culprit, first)));
+                    self.suspect("reported without a cause", slot, &details, now, earlier);
+                }
+            }
+        }
+    }
+
+    /// Checks that a frequent job of which `overlap` has skipped a whole day says so.
+    fn check_thinned_days(&mut self, now: u64, reports: &[Report], earlier: &BTreeMap<(&str, Slot), u64>) {
+        for (job, day) in self.thinned_days.clone().into_iter().filter(|(_, day)| day + 2 * DAY <= now) {
+            let zone = self.days.jobs[job].rule().unwrap().zone;
+            let mut times = self.days.due_between(job, day - DAY, day + 2 * DAY);
+            times.retain(|due| day_in(zone, due.time) == day);
+
+            let is_skipped = |due: &Due| self.excuse((job, due.slot), now) == Some(Excuse::Overlap);
+            let is_shown = |report: &Report| {
+                report.job == job && times.iter().any(|due| report.slots.contains(&due.slot))
+            };
+            if !times.iter().all(is_skipped) {
+                self.thinned_days.remove(&(job, day));
+            } else if reports.iter().any(is_shown) {
+                self.count("lost day");
+                self.thinned_days.remove(&(job, day));
+            } else if !self.is_paused(job, now) {
+                self.suspect("lost a whole day in silence", (job, day), "", now, earlier);
             }
         }
     }
 
     /// Checks a history in which every report has been acted on.
     pub(crate) fn check_end(&mut self, now: u64, has_trouble: bool) {
-        for (job, date) in self.open.clone() {
-            if date + 2 * DAY < now {
-                self.violate("left open", &self.describe(job, date));
+        for slot in self.open.clone() {
+            let is_old = self.days.get(slot).is_some_and(|due| due.at + 2 * DAY < now);
+            if is_old && !self.is_done(slot) && self.excuse(slot, now).is_none() {
+                self.violate("left open", &self.describe(slot));
             }
         }
 
-        for (job, record) in self.model.jobs.clone().into_iter().enumerate() {
-            let Follows::SameTime([one, other]) = record.follows else { continue };
-            let shared = self.model.times(other, self.start, now - DAY);
-            for time in self.model.times(one, self.start, now - DAY) {
-                let is_due = shared.contains(&time) && (self.is_done(one, time) || self.is_done(other, time));
-                if is_due && !self.is_done(job, time) {
-                    self.violate("left open", &self.describe(job, time));
-                }
-            }
-        }
-
-        for ((job, date), count) in self.unhandled.clone() {
+        for (slot, count) in self.unhandled.clone() {
             if count != 0 {
-                self.violate(
-                    "not one run per result",
-                    &format!("{}: {count} too few", self.describe(job, date)),
-                );
+                self.violate("not one run per result", &format!("{}: {count} too few", self.describe(slot)));
             }
         }
 
-        for text in self.reports.clone().values() {
+        for text in self.sent.clone().values() {
             self.violate("never resolved", text);
         }
         if !has_trouble && self.counts.contains_key("report") {

@@ -1,8 +1,8 @@
 //! Generated histories of scheduled jobs, on the state machine and the planner, in simulated time.
 //!
 //! Each seed yields a set of jobs (`generate.rs`) and weeks or a year of trouble. `cluster.rs` plays the leader, a node
-//! and a user who does what the reports say. `checker.rs` judges the result with its own idea of timetables and
-//! periods (`model.rs`), which shares no code with the product.
+//! and a user who does what the reports say. `checker.rs` judges the result with its own list of due days and
+//! periods (`days.rs`), which shares no code with the product.
 //!
 //! `BERTH_TEST_SIZE=full` or `long` runs whole years, and `BERTH_TEST_SEED` replays one history and prints its events.
 //! `BERTH_TEST_FIRST_SEED`, `BERTH_TEST_SEEDS` and `BERTH_TEST_DAYS` choose other histories.
@@ -10,13 +10,17 @@
 #![allow(clippy::print_stdout, reason = "the tests print their coverage counters")]
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod cases;
 mod checker;
 mod cluster;
+mod days;
 mod generate;
 mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
+
+use berth_types::encoding::level;
 
 use self::checker::Checker;
 use self::cluster::Cluster;
@@ -31,9 +35,10 @@ const CHECK_INTERVAL: u64 = 4 * HOUR;
 const SHORT_DAYS: u64 = 14;
 /// The days at the end of a history, in which nothing goes wrong and every report is acted on.
 const CLOSING_DAYS: u64 = 3;
+/// One in this many histories begins at feature level 1, and is upgraded after a tenth of its days.
+const UPGRADED_ONE_IN: u64 = 3;
 /// The seeds whose years have found bugs. `BERTH_TEST_SIZE=full` plays them too.
-const REGRESSION_SEEDS: [u64; 20] =
-    [18, 43, 59, 62, 70, 89, 95, 98, 110, 122, 124, 129, 132, 133, 149, 151, 174, 179, 188, 354];
+const REGRESSION_SEEDS: [u64; 4] = [212, 252, 290, 292];
 
 type Counts = BTreeMap<&'static str, u64>;
 
@@ -41,16 +46,25 @@ type Counts = BTreeMap<&'static str, u64>;
 fn play(seed: u64, days: u64, has_trouble: bool) -> Checker {
     let mut random = Random(seed);
     let start = generate::start(&mut random);
-    let mut cluster = Cluster::new(start, generate::jobs(&mut random));
+    let is_upgraded = seed % UPGRADED_ONE_IN == 1;
+    let feature_level = if is_upgraded { level::BASE } else { level::MAX_SUPPORTED };
+    let mut cluster = Cluster::new(start, generate::jobs(&mut random), feature_level);
 
     let closing = start + days * DAY;
     while cluster.now < closing {
+        if !cluster.is_finalized() && cluster.now > start + days * DAY / 10 {
+            cluster.finalize_upgrade();
+        }
         if has_trouble {
             generate::trouble(&mut random, &mut cluster);
         }
         cluster.tick();
     }
+    finish(cluster, has_trouble)
+}
 
+/// Plays the last days of a history.
+fn finish(mut cluster: Cluster, has_trouble: bool) -> Checker {
     cluster.end_trouble();
     let end = cluster.now + CLOSING_DAYS * DAY;
     while cluster.now < end {
@@ -122,6 +136,7 @@ fn every_date_runs_or_is_reported() {
     let common =
         ["failure", "join", "join by time", "window", "wait", "reaction", "report", "remedy", "resolution"];
     let rare = [
+        "upgrade",
         "outage",
         "pause",
         "stop",
@@ -129,6 +144,13 @@ fn every_date_runs_or_is_reported() {
         "edit of a zone",
         "edit of a cadence",
         "edit of `after`",
+        "edit of a scheduled job's `after`",
+        "new schedule",
+        "removed schedule",
+        "dropped day",
+        "slow run",
+        "rerun",
+        "lost day",
         "rollback",
         "backfill",
         "dismissal",

@@ -11,6 +11,7 @@ use std::ops::RangeInclusive;
 
 use berth_calendar::{ScheduleCache, format_date};
 use berth_planner::due::timetable::{Error, RunDate, Timetable};
+use berth_planner::due::{self, Handover};
 use berth_planner::health;
 use berth_proto::v1::{DismissDatesRequest, ErrorCode};
 use berth_state::State;
@@ -52,10 +53,7 @@ pub(super) fn resolve(
         .run_date(&mut ScheduleCache::default(), requested, now)
         .map_err(|error| date_error_status(&error, &name, text))?;
 
-    let (RunDate::Scheduled(time)
-    | RunDate::Midnight(time)
-    | RunDate::Moved { time, .. }
-    | RunDate::Unscheduled { time, .. }) = date;
+    let time = date.time();
     submit.as_of = Some(time);
     submit.ad_hoc = timetable.is_ad_hoc(date);
 
@@ -125,9 +123,9 @@ fn date_error_status(error: &Error, name: &str, text: &str) -> Status {
 /// Explains how the logical date `shown` relates to the schedule of the job `name`, unless it is as expected.
 fn note_for_date(name: &str, shown: &str, date: RunDate, timetable: &Timetable<'_>) -> Option<String> {
     match date {
-        RunDate::Moved { former, .. } => Some(format!(
-            "{name} has succeeded for {} before its triggers changed; this run repeats that day as {shown}",
-            former.rfc3339()
+        RunDate::Kept { requested, .. } => Some(format!(
+            "the day of {} has had the logical date {shown} since before an edit of {name}, and keeps it",
+            requested.rfc3339()
         )),
         RunDate::Midnight(_) => Some(format!(
             "{name} has no scheduled time on that day, so the run is for midnight in the job's time zone, {shown}"
@@ -157,7 +155,8 @@ pub(super) fn dismissed_range(
             return Ok(Timestamp(0)..=Timestamp::LATEST);
         }
         let date = RequestedDate::parse(text).ok_or_else(|| invalid(field, RequestedDate::EXPECTED))?;
-        Ok::<_, Status>(timetable.requested_span(&ScheduleCache::default(), date, now))
+        let calendar = ScheduleCache::default();
+        Ok::<_, Status>(timetable.span(&calendar, timetable.absolute(&calendar, date, now)))
     };
 
     Ok(*span("from", &request.from)?.start()..=*span("until", &request.until)?.end())
@@ -174,24 +173,18 @@ pub(super) fn notes_for_edit(state: &State, job: JobHandle, now: Timestamp) -> V
     notes
 }
 
-/// Warns if the edit that was just made to a job's schedule leaves today without a run, or gives it two.
+/// Says what the edit that was just made to a job's schedule does so that the current period runs once.
 fn note_for_moved_time(state: &State, job: JobHandle) -> Option<String> {
-    let record = state.tables().jobs().get(job).filter(|record| record.cursor.is_some())?;
-    let (day, times) = Timetable::of(state, job).day_of_move(&mut ScheduleCache::default())?;
-
+    let record = state.job(job);
     let name = format!("{}/{}", state.tenant(record.tenant).name, record.name);
-    let midnight = day.rfc3339();
-    let (day, _) = midnight.split_once('T')?;
-    match times {
-        0 => Some(format!(
-            "{name} will not run on {day}, because its new time has passed; run `berth job run {name} --as-of {day}`"
-        )),
-        1 => None,
-        _ => Some(format!(
-            "{name} is scheduled twice on {day}, at its old and its new time; to skip the second, pause the job \
-             until after it"
-        )),
-    }
+    Some(match due::handover(state, &mut ScheduleCache::default(), job)? {
+        Handover::LeftOut(time) => {
+            format!("{name} has had its run for the period of {}, so that time is left out", time.rfc3339())
+        }
+        Handover::MadeUp(date) => {
+            format!("{name} runs now for {}, because its new time has passed", date.rfc3339())
+        }
+    })
 }
 
 /// Returns a note for each downstream job that is blocked by a failed run of `job`. A user may expect a new

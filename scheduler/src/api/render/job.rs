@@ -1,14 +1,15 @@
 //! Renders jobs, with their triggers and the outcomes of their schedules.
 
-use berth_calendar::CompiledSchedule;
+use berth_calendar::ScheduleCache;
+use berth_planner::due;
 use berth_planner::health::{self, Health};
 use berth_proto::convert::ProtoEnum;
 use berth_proto::convert::job_spec;
 use berth_proto::{time, v1};
-use berth_state::State;
+use berth_state::{State, runs};
 use berth_types::id::{JobHandle, RunId};
 use berth_types::job_spec::UpstreamJobs;
-use berth_types::model::{OutcomeKind, RunState};
+use berth_types::model::{Outcome, OutcomeKind, RunState};
 use berth_types::time::Timestamp;
 
 use super::found_run;
@@ -79,20 +80,8 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
 
 /// Returns a job's next scheduled times, or none if it is paused or stopped.
 pub(in crate::api) fn next_scheduled_times(state: &State, handle: JobHandle) -> Vec<time::Timestamp> {
-    let job = state.job(handle);
-    let (Some(cursor), Some(schedule)) = (job.cursor, &state.spec(job.spec).schedule) else {
-        return Vec::new();
-    };
-
-    let owner = state.schedule_owner(job.tenant, &job.name, &schedule.when);
-    let Ok(plan) = CompiledSchedule::stored(&schedule.when, owner) else { return Vec::new() };
-
-    let next = |after| plan.next_after(after).map(|next| next.at);
-    let left = cursor.remaining.map_or(NEXT_SHOWN, |left| NEXT_SHOWN.min(left as usize));
-    std::iter::successors(next(cursor.last), |at| next(*at))
-        .take(left)
-        .map(|at| time::timestamp(at.0))
-        .collect()
+    let times = due::next_times(state, &mut ScheduleCache::default(), handle, NEXT_SHOWN);
+    times.into_iter().map(|at| time::timestamp(at.0)).collect()
 }
 
 fn latest_runs(state: &State, job: JobHandle, limit: usize) -> Vec<v1::RunView> {
@@ -112,20 +101,24 @@ fn latest_runs(state: &State, job: JobHandle, limit: usize) -> Vec<v1::RunView> 
 
 /// Returns the latest `limit` schedule outcomes, newest first.
 pub(in crate::api) fn outcomes(state: &State, job: JobHandle, limit: usize) -> Vec<v1::OutcomeView> {
-    let of_job = state.tables().outcomes().range((job, Timestamp(0))..=(job, Timestamp::MAX));
-    of_job
-        .rev()
+    state
+        .outcomes_back_from(job, runs::ALL_DATES)
         .take(limit)
-        .map(|((_, logical_date), outcome)| {
+        .map(|(logical_date, outcome)| {
             let (run, skipped, run_state) = match outcome.kind {
+                OutcomeKind::Run(Outcome::EARLIER_RUN) => {
+                    let result = if outcome.succeeded { "succeeded" } else { "failed" };
+                    (String::new(), i32::from(v1::SkipReason::Unspecified), result.to_owned())
+                }
                 OutcomeKind::Run(id) => {
                     (id.to_string(), i32::from(v1::SkipReason::Unspecified), state_of(state, id))
                 }
                 OutcomeKind::Skipped(reason) => (String::new(), reason.to_proto(), String::new()),
             };
 
+            let state = if outcome.stale { "stale".to_owned() } else { run_state };
             let logical_date = Some(time::timestamp(logical_date.0));
-            v1::OutcomeView { logical_date, run, skipped, count: outcome.count, state: run_state }
+            v1::OutcomeView { logical_date, run, skipped, count: outcome.count, state }
         })
         .collect()
 }

@@ -15,7 +15,6 @@ use berth_state::State;
 use berth_types::code::Code;
 use berth_types::command::ResolvedData;
 use berth_types::command::reply::Rejection;
-use berth_types::encoding::level;
 use berth_types::id::{DatasetHandle, JobHandle, TenantHandle};
 use berth_types::job_spec::{Input, JobSpec};
 use berth_types::name::pluralize;
@@ -136,7 +135,7 @@ pub(super) fn lost_events(state: &State, job: JobHandle, spec: &JobSpec) -> Opti
     // At higher levels, the job keeps that record.
     let has_polled =
         count_seen_files(state, job) > 0 || state.tables().poller_checkpoints().get(&job).is_some();
-    if state.tables().header.feature_level > level::BASE || spec.events.is_some() || !has_polled {
+    if !state.is_at_level_1() || spec.events.is_some() || !has_polled {
         return None;
     }
 
@@ -291,7 +290,7 @@ mod tests {
         assert!(lost_events(&state, job, &without_events).is_none());
         assert!(repeated_files(&state, tenant, &renamed).unwrap().message.contains("`load`"));
 
-        tables.header.feature_level = level::BASE;
+        tables.header.feature_level = berth_types::encoding::level::BASE;
         let unfinalized = State::from_tables(tables);
         assert!(lost_events(&unfinalized, job, &without_events).unwrap().message.contains("finalize"));
         assert!(lost_events(&unfinalized, job, &original).is_none());

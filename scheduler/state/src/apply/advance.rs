@@ -49,7 +49,7 @@ fn handle_timer(cx: &mut Change<'_>, timer: Timer) {
     match timer {
         // Firing a schedule needs time zone data, so the leader computes the scheduled times and proposes
         // them as commands.
-        Timer::Fire(_) => {}
+        Timer::Fire(_) | Timer::Ledger(_) => {}
         Timer::Retry(task) => runs::end_backoff(cx, task),
         Timer::Cancel(run) | Timer::Timeout(run) => runs::sweep_run(cx, run, timer),
         Timer::Kill(run) => runs::kill_attempts_of(cx, run),

@@ -1,8 +1,17 @@
 //! The `RaiseLevel` command: raises the cluster's feature level, which enables features from a newer release.
 
 use berth_types::command::reply::Reply;
+use berth_types::encoding::level;
 
+use crate::State;
 use crate::store::Change;
+
+impl State {
+    /// Returns true until the upgrade from the first release has been finalized. The rules in `level1.rs` files apply then.
+    pub fn is_at_level_1(&self) -> bool {
+        self.tables.header.feature_level == level::BASE
+    }
+}
 
 /// Raises the cluster's feature level. The level never decreases, because the state may already contain
 /// data that requires it.

@@ -28,7 +28,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use berth_types::encoding::level;
 use berth_types::id::{DatasetHandle, JobHandle, RunHandle};
 use berth_types::model::{
     Materialization, RevisionId, Run, RunState, RunWait, Stale, StaleCause, Window, WorkItem,
@@ -138,7 +137,7 @@ pub(crate) fn mark_readers(cx: &mut Change<'_>, input: Window, from: RevisionId)
 /// never succeed.
 pub(crate) fn files_arrived(cx: &mut Change<'_>, job: JobHandle, files: &[(String, Timestamp)]) {
     let Some(dataset) = cx.state.dataset_of(job) else { return };
-    if cx.state.tables.header.feature_level == level::BASE {
+    if cx.state.is_at_level_1() {
         return;
     }
 

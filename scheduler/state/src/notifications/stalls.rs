@@ -44,7 +44,7 @@ pub fn is_same_cause(state: &State, one: &StallCause, other: &StallCause, reads:
         return true;
     }
 
-    let between = state.tables.outcomes().range((one.job, after)..(one.job, before)).take(SEARCHED_MAX);
+    let between = state.outcomes_in(one.job, after..=before - Millis(1)).take(SEARCHED_MAX);
     !between.inspect(|_| *reads += 1).any(|(_, outcome)| outcome.succeeded && !outcome.ad_hoc)
 }
 
@@ -55,6 +55,17 @@ pub fn channels_to_tell(state: &State, job: JobHandle, stall: &Stall, reads: &mu
     channels.retain(|channel| stall.needs_person() && !stall.channels.contains(channel));
     if channels.is_empty() {
         return channels;
+    }
+
+    // A job inherits a hung run's stall one check later, by which time that can be over.
+    let is_inherited_hang = stall.cause.kind == StallKind::Hung && stall.cause.job != job;
+    let is_open = |theirs: &Stall| theirs.cause == stall.cause && theirs.needs_person();
+    let culprit = state.tables.jobs().get(stall.cause.job);
+    if is_inherited_hang
+        && !state.is_at_level_1()
+        && !culprit.is_some_and(|culprit| culprit.stalls().iter().any(is_open))
+    {
+        return Vec::new();
     }
 
     // The same name is another channel in another tenant.
@@ -154,7 +165,7 @@ pub(crate) fn record_stalls(cx: &mut Change<'_>, reports: Vec<StallReport>) -> R
 
         cx.spend_on_reads(obsolete.len());
         for StalledDate { date, key, .. } in obsolete {
-            runs::close_date(cx, job, date, key);
+            runs::release_date(cx, job, date, key);
         }
 
         let before = cx.state.job(job).stalls().to_vec();
@@ -268,7 +279,7 @@ fn dismiss_date(cx: &mut Change<'_>, job: JobHandle, stalled: StalledDate) {
     }
 
     // The date may have got another run since the check. A run with its own parameters does not stand for the date.
-    let outcome = cx.state.tables.outcomes().get(&(job, date));
+    let outcome = cx.state.outcome(job, date);
     let is_given_up = match (run, cx.state.date_status(job, date)) {
         (_, DateStatus::Succeeded) | (None, DateStatus::Unfinished(_)) => false,
         (None, DateStatus::Missing | DateStatus::Failed(_)) => true,

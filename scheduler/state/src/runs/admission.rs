@@ -18,6 +18,8 @@ pub(super) mod admit;
 pub(super) mod needs;
 pub(super) mod past;
 
+use std::borrow::Cow;
+
 use berth_types::id::{JobHandle, RunHandle, RunId};
 use berth_types::job_spec::{JoinPolicy, RunLimit, UpstreamJobs, UpstreamResult};
 use berth_types::model::{BatchState, Interval, Outcome, ParamsKey, Run, RunCause, RunState, RunWait};
@@ -173,19 +175,20 @@ pub fn required_upstream<'a>(state: &'a State, run: &Run) -> Option<&'a Upstream
 /// Returns the upstream jobs of a run whose times the leader has to find in the timetables.
 pub fn upstream_by_timetable<'a>(state: &'a State, run: &Run) -> Option<&'a UpstreamJobs> {
     let after = state.spec(run.spec).after.as_ref().filter(|after| after.on == UpstreamResult::Succeeded)?;
-    let is_joined = stands_for_upstream_date(run) && !run.ad_hoc;
+    let is_joined = stands_for_upstream_date(state, run) && !run.ad_hoc;
     let needs_timetable = after.join == JoinPolicy::Window
         || (is_joined && joins_by_timetable(state, run.job, after, run.logical_date));
     needs_timetable.then_some(after)
 }
 
 /// Returns false if no upstream run corresponds to the logical date of a run without a schedule.
-fn stands_for_upstream_date(run: &Run) -> bool {
+fn stands_for_upstream_date(state: &State, run: &Run) -> bool {
     match run.cause {
         RunCause::After(_) | RunCause::Backfill { .. } => true,
         RunCause::Manual(_) | RunCause::Parent { .. } => !run.ad_hoc,
-        RunCause::Schedule { .. }
-        | RunCause::Inputs { .. }
+        // It was still waiting when an edit removed the schedule.
+        RunCause::Schedule { .. } => state.spec(run.spec).schedule.is_none() && !state.is_at_level_1(),
+        RunCause::Inputs { .. }
         | RunCause::Repair { .. }
         | RunCause::Instance { .. }
         | RunCause::TriggerEvents { .. } => false,
@@ -203,26 +206,25 @@ pub fn required_dates<'a>(
     run: &'a Run,
     after: &UpstreamJobs,
     position: usize,
-) -> &'a [Timestamp] {
+) -> Cow<'a, [Timestamp]> {
     if let Some(times) = current_interval(state, run).and_then(|interval| interval.times.get(position)) {
-        return times;
+        return Cow::Borrowed(times);
     }
 
     let same_date = std::slice::from_ref(&run.logical_date);
-    match (after.join, run.cause) {
+    Cow::Borrowed(match (after.join, run.cause) {
         (JoinPolicy::Window, _) => &[],
         // The upstream jobs need not share any dates, so use the last one that each had by then.
         (JoinPolicy::Latest, RunCause::Backfill { .. }) if after.jobs.len() > 1 => {
             let upstream = state.job_named(state.job(run.job).tenant, &after.jobs[position]);
-            let last = upstream.and_then(|job| {
-                state.tables.outcomes().range((job, Timestamp(0))..=(job, run.logical_date)).next_back()
-            });
-            last.map_or(same_date, |((_, date), _)| std::slice::from_ref(date))
+            let last = upstream
+                .and_then(|job| state.outcomes_back_from(job, Timestamp(0)..=run.logical_date).next());
+            return Cow::Owned(vec![last.map_or(run.logical_date, |(date, _)| date)]);
         }
         (JoinPolicy::Latest, RunCause::Backfill { .. }) => same_date,
-        (JoinPolicy::SameRun, _) if stands_for_upstream_date(run) => same_date,
+        (JoinPolicy::SameRun, _) if stands_for_upstream_date(state, run) => same_date,
         (JoinPolicy::SameRun | JoinPolicy::Latest, _) => &[],
-    }
+    })
 }
 
 fn upstream_hold(state: &State, run: &Run) -> Option<Hold> {
@@ -245,7 +247,9 @@ pub fn unmet_dates<'a>(
     position: usize,
 ) -> impl Iterator<Item = (Timestamp, DateStatus)> + 'a {
     let upstream = state.job_named(state.job(run.job).tenant, &after.jobs[position]);
-    required_dates(state, run, after, position).iter().filter_map(move |&date| {
+    let dates = required_dates(state, run, after, position);
+    (0..dates.len()).filter_map(move |at| {
+        let date = dates[at];
         let Some(upstream) = upstream else { return Some((date, DateStatus::Missing)) };
         let input = input_of(state, run, upstream, date, &mut 0);
         let is_provided = if is_judged_as_whole(state, upstream, date, input) {
@@ -280,12 +284,12 @@ pub(super) fn is_judged_as_whole(
     input: Option<&Outcome>,
 ) -> bool {
     let follows_data = input.is_none_or(|input| input.succeeded || input.params_key == ParamsKey::DEFAULTS);
-    follows_data && input == state.tables.outcomes().get(&(upstream, date))
+    follows_data && input == state.outcome(upstream, date)
 }
 
 /// Returns true if a job's result for a logical date is available to the jobs that run after it. For a job
 /// that declares data, this is the same test that `inputs` applies.
-pub(crate) fn provides(state: &State, job: JobHandle, date: Timestamp, after: &UpstreamJobs) -> bool {
+pub fn provides(state: &State, job: JobHandle, date: Timestamp, after: &UpstreamJobs) -> bool {
     let tasks = after.tasks_of(&state.job(job).name);
     if !tasks.is_empty() {
         return are_tasks_done(state, job, date, tasks);
@@ -320,8 +324,16 @@ fn next_gap(state: &State, run: &Run) -> Option<Timestamp> {
 fn is_decided(state: &State, handle: JobHandle, time: Timestamp) -> bool {
     let job = state.job(handle);
     let spec = state.spec(job.spec);
+    if state.due_date(handle, time).is_some() {
+        return !state.owes(handle, time);
+    }
     if spec.schedule.is_some() || spec.after.is_none() {
         return job.superseded.is_empty() && job.cursor.is_none_or(|cursor| cursor.last >= time);
+    }
+
+    if state.is_up_to_ledger(handle, time) {
+        return state.ledger(handle).is_some_and(|ledger| time <= ledger.until())
+            && !state.owes(handle, time);
     }
 
     // The job inherits its times. One that was passed over may still get a run while the upstream runs are under way.
@@ -329,9 +341,7 @@ fn is_decided(state: &State, handle: JobHandle, time: Timestamp) -> bool {
     let mut history = later().take(GAP_READS_MAX).chain(later().rev().take(GAP_READS_MAX));
     let is_passed = time + DAY_MARGIN < job.created || history.any(|(_, outcome)| !outcome.ad_hoc);
     let is_under_way = |upstream| matches!(state.date_status(upstream, time), DateStatus::Unfinished(_));
-    is_passed
-        && state.tables.open_dates().get(&((handle, time), ParamsKey::DEFAULTS)).is_none()
-        && !ancestors(state, handle).take(GAP_READS_MAX).any(is_under_way)
+    is_passed && !state.owes(handle, time) && !ancestors(state, handle).take(GAP_READS_MAX).any(is_under_way)
 }
 
 /// Returns true if no upstream job has produced anything in the interval of a run with `join: window`.
@@ -497,7 +507,7 @@ fn admission_cost(state: &State, run: &Run) -> usize {
         reads += value_reads(run.params.as_deref()) * (upstream + times);
         for (position, name) in after.jobs.iter().enumerate() {
             let Some(job) = state.job_named(state.job(run.job).tenant, name) else { continue };
-            for &date in required_dates(state, run, after, position) {
+            for &date in required_dates(state, run, after, position).iter() {
                 input_of(state, run, job, date, &mut reads);
             }
         }

@@ -50,6 +50,7 @@ impl Index {
             let spec = &tables.specs().get(job.spec).expect("a job's spec exists").spec;
             self.add_dependencies(job.tenant, handle, &job.name, spec);
             self.charge_job(tables, handle);
+            self.track_ledger(tables, handle);
         }
         for class in tables.specs().iter().flat_map(|(_, spec)| spec.classes.iter()) {
             table::retain(&mut self.runs.class_users, *class);
@@ -236,6 +237,17 @@ impl Index {
         }
         for name in spec.called_jobs().filter(|name| *name != own_name) {
             self.runs.callers.insert((tenant, name.clone(), job));
+        }
+    }
+
+    /// Updates `jobs_without_ledger` after a job's spec or its ledger has changed.
+    pub(in crate::runs) fn track_ledger(&mut self, tables: &Tables, handle: JobHandle) {
+        let job = tables.jobs().get(handle).expect("a tracked job exists");
+        let follows =
+            !job.deleted && tables.specs().get(job.spec).is_some_and(|record| record.spec.after.is_some());
+        let lacks_ledger = follows && tables.ledgers().get(&handle).is_none();
+        if lacks_ledger || self.jobs_without_ledger().contains(&handle) {
+            set_membership(&mut self.runs.jobs_without_ledger, handle, lacks_ledger);
         }
     }
 

@@ -21,18 +21,18 @@ use std::sync::Arc;
 use berth_types::command::Submit;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::encoding::level;
 use berth_types::id::{JobHandle, RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec;
 use berth_types::job_spec::{JobSpec, Schedule, Values};
 use berth_types::model::{Author, Job, OutcomeKind, PastSchedule, RunCause, SpecRecord, Stopping, Timer};
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
 use self::after::check_after;
 use self::control::resolve_job;
 use self::versions::{current_version, record_source, record_version};
 use super::admission::admit::{ALL_DATES, fill_free_slots, retime, wake_job};
 use super::charges::{check_queue_limit, check_room_for_run};
+use super::ledger::{apply_to_ledger, resume_owed_dates, take_held_requests};
 use super::run::kill::kill_attempts_of;
 use super::run::stop::{Termination, terminate_run};
 use super::run::{RunRequest, check_run_capacity, dated_request, request_run};
@@ -150,6 +150,10 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
         (Some(job), Some(spec)) => {
             let enabled = !stays_stopped(cx, job, &spec, &submit);
             let changed = update_job(cx, job, &spec, enabled);
+            let is_chosen = !cx.state.is_at_level_1() && !submit.is_rollback;
+            if cx.state.job(job).has_chosen_overlap != is_chosen {
+                tables::jobs::update_unindexed(cx.state, job, |job| job.has_chosen_overlap = is_chosen);
+            }
             (job, changed)
         }
         (Some(job), None) => (job, false),
@@ -233,7 +237,7 @@ fn check_spec(
     cx.state.check_calendar(tenant, spec)?;
     check_volumes(cx, tenant, spec)?;
     if let Some(job) = existing
-        && cx.state.tables.header.feature_level > level::BASE
+        && !cx.state.is_at_level_1()
     {
         cx.state.check_pending_events(job, spec)?;
     }
@@ -281,6 +285,13 @@ fn activate_draft(cx: &mut Change<'_>, handle: JobHandle) -> bool {
 
     let now = cx.now;
     tables::jobs::update(cx.state, handle, |job| job.updated = now);
+    if spec.after.is_some() && !cx.state.is_at_level_1() {
+        // The jobs after it inherit dates from now on too.
+        let at = store::unique_timestamp(cx);
+        retime(cx, handle, at);
+        apply_to_ledger(cx, handle, false);
+    }
+
     let job = cx.state.job(handle);
     let version = job.version;
     if job.enabled && job.pause.is_none() {
@@ -409,6 +420,7 @@ fn add_job(
         suspended_count: None,
         evicted_until: None,
         retimed,
+        has_chosen_overlap: !cx.state.is_at_level_1(),
     };
 
     tables::jobs::insert(cx.state, handle, record);
@@ -416,6 +428,7 @@ fn add_job(
     cx.state.index.add_dependencies(tenant, handle, &spec.name, spec);
 
     hooks::begin_schedule(cx, handle, spec.schedule.as_ref(), cx.now);
+    apply_to_ledger(cx, handle, false);
     cx.emit(StateEvent::JobApplied { job: handle, version: 1 });
     handle
 }
@@ -461,10 +474,17 @@ fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabl
         retime(cx, handle, at);
     }
 
-    let was_triggered =
-        was_enabled && !cx.state.job(handle).draft && (old.schedule.is_some() || old.after.is_some());
-    if was_triggered && old.after != spec.after {
-        hooks::rejoin_current_day(cx, handle, old.after.as_ref());
+    let had_triggers = !cx.state.job(handle).draft && (old.schedule.is_some() || old.after.is_some());
+    if old.after != spec.after {
+        // These requests were made for the former upstream jobs.
+        take_held_requests(cx, handle);
+        apply_to_ledger(cx, handle, had_triggers);
+        if cx.state.is_at_level_1() && had_triggers && was_enabled {
+            hooks::rejoin_current_day(cx, handle, old.after.as_ref());
+        }
+    }
+    if enabled && !was_enabled {
+        resume_owed_dates(cx, handle);
     }
     wake_job(cx, handle);
     cx.emit(StateEvent::JobApplied { job: handle, version });
@@ -486,18 +506,26 @@ fn replace_schedule(
         return;
     }
 
+    let hands_over =
+        cx.state.job(handle).cursor.is_some() && old_when != new_when && !cx.state.is_at_level_1();
     hooks::end_schedule(cx, handle, old);
     let until = cx.now;
     let is_correction = new.is_some() && !has_used_schedule(cx, handle);
     tables::jobs::update(cx.state, handle, |job| {
         if !same_count {
             job.suspended_count = None;
+            job.superseded.iter_mut().for_each(|schedule| schedule.shares_count = false);
         }
 
         // `past_schedules` tells which times were scheduled in the past. Leave out a schedule that was never
         // in force: that of a draft, or one that is replaced before any date has come from it.
         if is_correction {
             job.past_schedules.clear();
+            if hands_over {
+                // It keeps its last instant, so that the current period is not lost if its new time has passed.
+                job.past_schedules.push(PastSchedule { when: new_when.cloned(), until: until - Millis(1) });
+                job.past_schedules.push(PastSchedule { when: old_when.cloned(), until });
+            }
         } else if old_when.is_some() && old_when != new_when && !job.draft {
             job.past_schedules.push(PastSchedule { when: old_when.cloned(), until });
         }
@@ -532,7 +560,7 @@ fn has_used_schedule(cx: &mut Change<'_>, job: JobHandle) -> bool {
         !outcome.ad_hoc && had_schedule(outcome.kind)
     });
     cx.spend_on_reads(reads);
-    is_used || cx.state.job(job).evicted_until.is_some()
+    is_used || cx.state.job(job).evicted_until.is_some() || cx.state.index.span_counts().get(job) > 0
 }
 
 fn replace_spec(cx: &mut Change<'_>, before: SpecHandle, spec: &Arc<JobSpec>) -> SpecHandle {

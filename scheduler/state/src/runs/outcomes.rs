@@ -13,17 +13,17 @@
 //! has other values than the job's automatic runs get, and never becomes the main outcome of a regular date.
 
 pub(super) mod join;
+mod level1;
 pub(super) mod record;
+pub(super) mod spans;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use berth_types::encoding::level;
 use berth_types::id::{JobHandle, RunId};
 use berth_types::job_spec::{Control, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult};
 use berth_types::model::{
-    Job, OpenDate, Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState, StalledDate,
+    Interval, Job, OpenDate, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState, StalledDate,
     StepState, Window,
 };
 use berth_types::reason::SkipReason;
@@ -35,10 +35,10 @@ use crate::{State, hooks, store};
 const VISITED_JOBS_MAX: usize = 1_000;
 /// Maximum number of downstream jobs whose own downstream jobs are searched for. One job alone can have thousands.
 const DESCENDANTS_MAX: usize = 10_000;
+/// Maximum number of dates that are searched for the nearest that are not ad hoc.
+const NEIGHBORS_MAX: usize = 16;
 /// Maximum number of jobs to visit when following only one upstream job of each.
 const CHAIN_MAX: usize = 32;
-/// Number of a date's outcomes with other values that are searched for one that a user has requested.
-const VARIANTS_MAX: usize = 8;
 /// Two times of one calendar day are closer than this, whatever their time zones.
 pub const DAY_MARGIN: Millis = Millis::from_secs(52 * 3600);
 
@@ -63,7 +63,7 @@ pub enum Timezone {
 
 impl State {
     pub fn date_status(&self, job: JobHandle, date: Timestamp) -> DateStatus {
-        status_of(self, self.tables.outcomes().get(&(job, date)))
+        status_of(self, self.outcome(job, date))
     }
 
     /// Returns true if a backfill has nothing to do for a date.
@@ -79,8 +79,7 @@ impl State {
                 && record.evicted_until.is_none_or(|until| date > until)
                 && self.date_status(downstream, date) == DateStatus::Missing
         };
-        let has_triggered =
-            self.tables.outcomes().get(&(job, date)).is_none_or(|outcome| !outcome.no_downstream);
+        let has_triggered = self.outcome(job, date).is_none_or(|outcome| !outcome.no_downstream);
 
         is_current(self, job, date)
             && (no_downstream || has_triggered || !self.triggered_by(job).any(lacks_run))
@@ -113,13 +112,49 @@ impl State {
     }
 }
 
-/// Returns the logical date and ID of the run of `job` whose interval contains an upstream job's logical date.
-pub fn run_of_interval(state: &State, job: JobHandle, date: Timestamp) -> Option<(Timestamp, RunId)> {
-    let ((_, own_date), outcome) =
-        state.tables.outcomes().range((job, date)..=(job, Timestamp::MAX)).next()?;
-    let OutcomeKind::Run(id) = outcome.kind else { return None };
-    let interval = state.run(state.run_with_id(id)?).interval.as_ref()?;
-    (interval.from < date).then_some((*own_date, id))
+/// Returns the logical dates and IDs of the runs of `job` whose periods have needed a date of `upstream`. There are two if
+/// an empty period has borrowed it.
+pub fn runs_of_period(
+    state: &State,
+    job: JobHandle,
+    upstream: JobHandle,
+    date: Timestamp,
+) -> Vec<(Timestamp, RunId)> {
+    let due = state.due_date(upstream, date).map_or(date, |record| record.due);
+    let with_interval = |(own_date, outcome): (Timestamp, &Outcome)| {
+        let OutcomeKind::Run(id) = outcome.kind else { return None };
+        let run = state.run(state.run_with_id(id)?);
+        Some((own_date, id, run, run.interval.as_deref()?))
+    };
+
+    // A run that has started at feature level 1 knows only where its period begins.
+    let next = state.outcomes_in(job, due..=Timestamp::MAX).next().and_then(with_interval);
+    if state.is_at_level_1() || next.is_some_and(|(.., interval)| interval.times.is_empty()) {
+        return Vec::from_iter(
+            next.filter(|(.., interval)| interval.from < due).map(|(date, id, ..)| (date, id)),
+        );
+    }
+
+    // Of a compacted run, only its date is known, which ends its period.
+    let is_regular = |(_, outcome): &(Timestamp, &Outcome)| !outcome.ad_hoc;
+    let before = || {
+        state.outcomes_back_from(job, Timestamp(0)..=due - Millis(1)).take(NEIGHBORS_MAX).filter(is_regular)
+    };
+    let after = || state.outcomes_in(job, due..=Timestamp::MAX).take(NEIGHBORS_MAX).filter(is_regular);
+    if let Some((own_date, &Outcome { kind: OutcomeKind::Run(id), .. })) = after().next()
+        && state.run_with_id(id).is_none()
+        && (before().next().is_some() || own_date.since(due) < DAY_MARGIN)
+    {
+        return vec![(own_date, id)];
+    }
+
+    let has_needed = |(_, _, run, interval): &(Timestamp, RunId, &Run, &Interval)| {
+        let names = state.spec(run.spec).after.iter().flat_map(|after| &after.jobs);
+        let times = names.zip(&interval.times).find(|(name, _)| **name == state.job(upstream).name);
+        times.is_some_and(|(_, times)| Some(&date) >= times.first() && Some(&date) <= times.last())
+    };
+    let nearest = before().take(1).chain(after().take(2)).filter_map(with_interval);
+    nearest.filter(has_needed).map(|(date, id, ..)| (date, id)).collect()
 }
 
 /// Returns the dates for which a job is due and has no run, oldest first.
@@ -132,7 +167,8 @@ pub fn open_dates(
     open.map(|(&((_, date), key), open)| (StalledDate { date, run: None, key }, open))
 }
 
-/// Returns the open dates of the chain of single upstream jobs before `job`, for which it is due too.
+/// Returns the open dates of the chain of single upstream jobs before `job`, for which it is due too, unless its ledger
+/// decides that.
 pub fn inherited_open_dates<'a>(
     state: &'a State,
     job: JobHandle,
@@ -149,8 +185,12 @@ pub fn inherited_open_dates<'a>(
     let mut dates = BTreeMap::new();
     for (stalled, open) in chain.take(CHAIN_MAX).flat_map(|upstream| open_dates(state, upstream)) {
         *reads += 1;
-        let is_closed = state.tables.outcomes().get(&(job, stalled.date)).is_some_and(closes_date);
-        if open.values.is_none() && stalled.date >= record.created && !is_closed {
+        let is_closed = state.outcome(job, stalled.date).is_some_and(closes_date);
+        if open.values.is_none()
+            && stalled.date >= record.created
+            && !is_closed
+            && !state.is_up_to_ledger(job, stalled.date)
+        {
             dates.entry(stalled).or_insert(open);
         }
     }
@@ -159,7 +199,10 @@ pub fn inherited_open_dates<'a>(
 
 /// Returns true if nothing more is owed for a date with this outcome: it has had a run, or was skipped on purpose.
 pub fn closes_date(outcome: &Outcome) -> bool {
-    !matches!(outcome.kind, OutcomeKind::Skipped(SkipReason::Upstream | SkipReason::Full))
+    !matches!(
+        outcome.kind,
+        OutcomeKind::Skipped(SkipReason::Upstream | SkipReason::Full | SkipReason::NotTriggered)
+    )
 }
 
 /// Returns the jobs that have a `wait_for_run` task for `job`. Adds the number of tasks visited to `reads`.
@@ -215,7 +258,7 @@ pub fn status_of(state: &State, outcome: Option<&Outcome>) -> DateStatus {
 
 /// Returns the outcome of a date for one set of parameters.
 pub fn outcome_for(state: &State, job: JobHandle, date: Timestamp, key: ParamsKey) -> Option<&Outcome> {
-    let main = state.tables.outcomes().get(&(job, date)).filter(|main| main.params_key == key);
+    let main = state.outcome(job, date).filter(|main| main.params_key == key);
     main.or_else(|| state.tables.other_outcomes().get(&((job, date), key)))
 }
 
@@ -230,7 +273,7 @@ pub(crate) fn params_key(state: &State, run: &Run) -> ParamsKey {
 /// Returns true if a run is ad hoc, or repeats the date of one that was.
 pub(crate) fn is_ad_hoc(state: &State, run: &Run) -> bool {
     let may_repeat = run.cause.is_explicit() || run.cause.batch().is_some();
-    let outcome = || state.tables.outcomes().get(&(run.job, run.logical_date));
+    let outcome = || state.outcome(run.job, run.logical_date);
     run.ad_hoc || (may_repeat && outcome().is_some_and(|outcome| outcome.ad_hoc))
 }
 
@@ -265,7 +308,7 @@ pub(crate) fn is_dated_variant(state: &State, run: &Run) -> bool {
 
     // Changing a job's defaults can make an ordinary run's values look like a variant's. The run is not
     // reclassified if it is already the date's main outcome, or repeats an outcome that was no variant.
-    let main = state.tables.outcomes().get(&(run.job, run.logical_date));
+    let main = state.outcome(run.job, run.logical_date);
     let repeated = outcome_for(state, run.job, run.logical_date, params_key(state, run));
     main.is_none_or(|main| main.kind != OutcomeKind::Run(run.id))
         && repeated.is_none_or(|outcome| outcome.variant)
@@ -280,7 +323,7 @@ fn is_done(state: &State, job: JobHandle, date: Timestamp) -> bool {
 /// Returns true if a date is done, its data was written, and no upstream job has been rerun for it since.
 pub(super) fn is_current(state: &State, job: JobHandle, date: Timestamp) -> bool {
     is_done(state, job, date)
-        && state.tables.outcomes().get(&(job, date)).is_none_or(|outcome| !outcome.stale)
+        && state.outcome(job, date).is_none_or(|outcome| !outcome.stale)
         && window_of(state, job, date).is_none_or(|window| hooks::is_materialized(state, window))
 }
 
@@ -295,8 +338,8 @@ pub(super) fn is_readable(state: &State, job: JobHandle, date: Timestamp) -> boo
 pub fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
     let mut found = BTreeSet::new();
     let mut pending = vec![job];
-    let is_base_level = state.tables.header.feature_level == level::BASE;
-    while found.len() < (if is_base_level { VISITED_JOBS_MAX } else { DESCENDANTS_MAX })
+    let limit = if state.is_at_level_1() { VISITED_JOBS_MAX } else { DESCENDANTS_MAX };
+    while found.len() < limit
         && let Some(job) = pending.pop()
     {
         for downstream in state.downstream_of(job) {
@@ -310,7 +353,7 @@ pub fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
 
 /// Returns true if these tasks of a job have succeeded for a date, whatever became of the rest of their run.
 pub(crate) fn are_tasks_done(state: &State, job: JobHandle, date: Timestamp, tasks: &[String]) -> bool {
-    state.tables.outcomes().get(&(job, date)).is_some_and(|outcome| has_succeeded(state, outcome, tasks))
+    state.outcome(job, date).is_some_and(|outcome| has_succeeded(state, outcome, tasks))
 }
 
 /// Returns true if these tasks of an outcome's run have succeeded, or the whole run if `tasks` is empty.
@@ -423,13 +466,16 @@ pub fn timezone_of(
     let spec = state.spec(record.spec);
     let of_data = spec.data.as_ref().map(|data| &data.timezone).filter(|zone| !zone.is_empty());
 
-    if let Some(outcome) = run_that_fixes_timezone(state, job, date) {
-        return outcome.timezone.clone();
+    if (spec.schedule.is_some() || of_data.is_none())
+        && let Some(zone) = stored_timezone(state, job, date)
+    {
+        return zone.clone();
     }
 
     let zone = match (&spec.schedule, of_data, fallback) {
         (Some(schedule), ..) => past_timezone(record, date).unwrap_or(&schedule.when.timezone),
         (None, Some(zone), _) => zone,
+        (None, None, _) if let Some(zone) = former_timezone(state, job, date) => zone,
         (None, None, Timezone::Inherited(zone)) => return zone,
         (None, None, Timezone::OfSource) if spec.after.is_none() => return None,
         (None, None, Timezone::OfSource) => {
@@ -445,46 +491,29 @@ pub fn timezone_of(
     (!zone.is_empty()).then(|| Arc::new(zone.clone()))
 }
 
-/// Returns the outcome of a date that has had a run, if an edit may have given its job another inherited time zone since.
-///
-/// The date keeps the zone of that run, so that it stays on its day. Without a run of its own, the job uses that of its
-/// first upstream job.
-pub fn run_that_fixes_timezone(state: &State, mut job: JobHandle, date: Timestamp) -> Option<&Outcome> {
-    for _ in 0..CHAIN_MAX {
-        let record = state.job(job);
-        let spec = state.spec(record.spec);
-        let after = spec.after.as_ref()?;
-        let has_own_zone = spec.schedule.is_some() || spec.data.is_some();
-        if has_own_zone || record.retimed == Timestamp(0) || date >= record.retimed + DAY_MARGIN {
-            return None;
-        }
-
-        let main = state.tables.outcomes().get(&(job, date));
-        let run = main.filter(|outcome| matches!(outcome.kind, OutcomeKind::Run(_)));
-        if let Some(outcome) = run.or_else(|| requested_variant(state, job, date)) {
-            return Some(outcome);
-        }
-        job = state.job_named(record.tenant, after.jobs.first()?)?;
+/// Returns the time zone that a date has had since it became due or first ran, if an edit may have given its job another.
+fn stored_timezone(state: &State, job: JobHandle, date: Timestamp) -> Option<&Option<Arc<String>>> {
+    if state.is_at_level_1() {
+        return level1::run_that_fixes_timezone(state, job, date).map(|outcome| &outcome.timezone);
     }
-    None
+    if state.job(job).retimed == Timestamp(0) {
+        return None;
+    }
+
+    let run = || state.outcome(job, date).filter(|outcome| matches!(outcome.kind, OutcomeKind::Run(_)));
+    run().map(|outcome| &outcome.timezone).or_else(|| Some(&state.due_date(job, date)?.timezone))
 }
 
-/// Returns an outcome of a date, besides the main one, that goes back to a user's request for that date. A child run
-/// merely has the date of its parent.
-pub fn requested_variant(state: &State, job: JobHandle, date: Timestamp) -> Option<&Outcome> {
-    let keys = ((job, date), ParamsKey::DEFAULTS)..=((job, date), ParamsKey::MAX);
-    let variants = state.tables.other_outcomes().range(keys).map(|(_, outcome)| outcome);
-    variants.take(VARIANTS_MAX).find(|outcome| !outcome.ad_hoc && is_requested(state, outcome))
-}
+/// Returns the time zone of the schedule that a job had at a date, if it inherits its dates now, but not this one.
+fn former_timezone(state: &State, job: JobHandle, date: Timestamp) -> Option<&String> {
+    let record = state.job(job);
+    let zone = past_timezone(record, date).filter(|_| date > record.created && !state.is_at_level_1())?;
+    state.spec(record.spec).after.as_ref()?;
 
-fn is_requested(state: &State, outcome: &Outcome) -> bool {
-    let OutcomeKind::Run(id) = outcome.kind else { return false };
-
-    let cause = match state.run_with_id(id) {
-        Some(run) => Some(state.run(run).cause),
-        None => state.tables.summaries().get(&id).map(|summary| summary.cause),
-    };
-    matches!(cause, Some(RunCause::Manual(_) | RunCause::After(RootCause::Manual)))
+    let has_date = |other: JobHandle| other != job && state.outcome(other, date).is_some();
+    let is_inherited =
+        state.is_up_to_ledger(job, date) || ancestors(state, job).take(CHAIN_MAX).any(has_date);
+    (!is_inherited).then_some(zone)
 }
 
 /// Returns true if a run for this date has ended, even if it is being repeated.
@@ -496,21 +525,6 @@ pub fn has_had_result(state: &State, job: JobHandle, date: Timestamp) -> bool {
         }
         DateStatus::Failed(_) | DateStatus::Succeeded => true,
     }
-}
-
-/// Returns the dates in a range that have outcomes besides the main one.
-pub fn dates_with_other_values(
-    state: &State,
-    job: JobHandle,
-    range: RangeInclusive<Timestamp>,
-) -> impl Iterator<Item = Timestamp> {
-    let (first, last) = range.into_inner();
-    let first_from = move |from: Timestamp| {
-        let (((other, date), _), _) =
-            state.tables.other_outcomes().range(((job, from), ParamsKey::DEFAULTS)..).next()?;
-        (*other == job && *date <= last).then_some(*date)
-    };
-    std::iter::successors(first_from(first), move |date| first_from(*date + Millis(1)))
 }
 
 /// Returns the time zone of the schedule that was in force at `date`, or `None` if that is the current one.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::{iter, slice};
 
 use berth_types::blob::Digest;
-use berth_types::encoding::{hash, level};
+use berth_types::encoding::hash;
 use berth_types::id::TaskHandle;
 use berth_types::job_spec::{Count, StepResult, json};
 use berth_types::model::{OutputPage, Outputs, Step, StepState, Task, TaskState};
@@ -367,7 +367,7 @@ impl<'a> StepOutput<'a> {
 /// Fails if the task with this index, or without one any task of the step, counts as succeeded although nobody knows
 /// what it has written. Leaving such a task out would pass a part of a list for all of it.
 pub(super) fn check_known(state: &State, step: &Step, index: Option<u32>) -> Result<(), Error> {
-    if state.tables.header.feature_level == level::BASE {
+    if state.is_at_level_1() {
         return Ok(());
     }
 

@@ -19,7 +19,6 @@
 //! each of them gets one more attempt, which only cancels the job. `remote_cancels` has the step's deadline for that.
 
 use berth_types::command::event::StateEvent;
-use berth_types::encoding::level;
 use berth_types::id::{AttemptHandle, RunHandle, RunId, StepHandle, TenantHandle};
 use berth_types::job_spec::{CLEANUP_TIMEOUT, FailureKind, ProgramSpec, TaskSpec};
 use berth_types::model::transition::Phased;
@@ -182,11 +181,11 @@ pub(super) fn allows_retry(state: &State, spec: &TaskSpec, task: &Task, reason: 
 /// there are any, so that the step cannot end yet.
 pub(super) fn cancel_open_jobs(cx: &mut Change<'_>, handle: StepHandle) -> bool {
     let step = cx.state.step(handle).clone();
-    if !is_remote(cx.state, &step) || cx.state.tables.header.feature_level == level::BASE {
+    if !is_remote(cx.state, &step) || cx.state.is_at_level_1() {
         return false;
     }
     if let Some(until) = tables::remote_cancels::remove(cx.state, &handle) {
-        cx.disarm(until, Timer::Cancel(step.run));
+        disarm_deadline(cx, step.run, until);
         return false;
     }
     if step.failed == 0 {
@@ -199,6 +198,7 @@ pub(super) fn cancel_open_jobs(cx: &mut Change<'_>, handle: StepHandle) -> bool 
         let task = cx.state.tables.tasks().get(step.task(index))?;
         let TaskState::Ended(reason) = &task.state else { return None };
         let is_open = (is_stopped || *reason == EndReason::UpstreamFailed)
+            && !reason.is_success()
             && cx.state.running_remote_job(task).is_some();
         is_open.then(|| (step.task(index), reason.clone()))
     });
@@ -223,9 +223,17 @@ pub(super) fn cancel_open_jobs(cx: &mut Change<'_>, handle: StepHandle) -> bool 
     true
 }
 
+/// Removes the timer for a step's deadline, unless another step of the run has the same one.
+fn disarm_deadline(cx: &mut Change<'_>, run: RunHandle, until: Timestamp) {
+    let has_deadline = |step| cx.state.tables.remote_cancels().get(&step) == Some(&until);
+    if !cx.state.run(run).step_handles().any(has_deadline) {
+        cx.disarm(until, Timer::Cancel(run));
+    }
+}
+
 /// Lets the open steps of a run that is being killed end without cancelling their jobs.
 pub(super) fn give_up_jobs(cx: &mut Change<'_>, run: RunHandle) {
-    if cx.state.tables.header.feature_level == level::BASE {
+    if cx.state.is_at_level_1() {
         return;
     }
 
@@ -237,7 +245,7 @@ pub(super) fn give_up_jobs(cx: &mut Change<'_>, run: RunHandle) {
 
         let now = cx.now;
         if let Some(until) = tables::remote_cancels::insert(cx.state, handle, now) {
-            cx.disarm(until, Timer::Cancel(run));
+            disarm_deadline(cx, run, until);
         }
         cx.arm(now, Timer::Cancel(run));
     }
@@ -274,8 +282,8 @@ pub(super) fn state_after_cancel(cx: &Change<'_>, step: &Step, reason: EndReason
 /// Returns the key of a job that may be running, and that starting a step over would submit a second time.
 pub(super) fn job_in_the_way(state: &State, step: &Step) -> Option<String> {
     // After a restore, retries that have already happened are replayed.
-    let is_checked = state.tables.header.feature_level > level::BASE && !state.is_frozen();
-    if !is_checked || step.failed == 0 || !is_remote(state, step) {
+    let is_checked = !state.is_at_level_1() && !state.is_frozen();
+    if !is_checked || !is_remote(state, step) {
         return None;
     }
     (0..step.opened).find_map(|index| state.abandoned_remote_job(step, index))

@@ -30,7 +30,6 @@ use std::sync::Arc;
 use berth_types::command::RetryRun;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::encoding::level;
 use berth_types::id::{RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::model::transition::Phased;
 use berth_types::model::{
@@ -95,8 +94,7 @@ fn check_not_replaced(cx: &mut Change<'_>, handle: RunHandle) -> Result<(), Reje
     let is_substitute =
         |other: &&Run| covers_date(state, other) && (run.no_downstream || !other.no_downstream);
 
-    if let Some(&Outcome { kind: OutcomeKind::Run(other), succeeded: true, .. }) =
-        state.tables.outcomes().get(&(job, date))
+    if let Some(&Outcome { kind: OutcomeKind::Run(other), succeeded: true, .. }) = state.outcome(job, date)
         && let Some(other) = state.run_with_id(other).map(|other| state.run(other)).filter(is_substitute)
         && matches!(other.state, RunState::Ended { at, .. } if at > ended)
         && is_current(state, job, date)
@@ -104,6 +102,18 @@ fn check_not_replaced(cx: &mut Change<'_>, handle: RunHandle) -> Result<(), Reje
         return Err(Rejection::InUse(format!(
             "cannot retry run {id}: run {} has succeeded for the same date since; to repeat that work, add `--from TASK`",
             other.id
+        )));
+    }
+
+    // A span keeps no ID. Had this run ended later, the date would not have succeeded.
+    let is_folded_success = |outcome: &Outcome| {
+        outcome.kind == OutcomeKind::Run(Outcome::EARLIER_RUN)
+            && (run.no_downstream || !outcome.no_downstream)
+    };
+    let has_failed = state.run_result(id).is_some_and(|reason| !reason.is_success());
+    if has_failed && state.outcome(job, date).is_some_and(is_folded_success) && is_current(state, job, date) {
+        return Err(Rejection::InUse(format!(
+            "cannot retry run {id}: another run has succeeded for the same date since; to repeat that work, add `--from TASK`"
         )));
     }
 
@@ -215,6 +225,7 @@ fn retryable_run(cx: &Change<'_>, id: RunId) -> Result<RunHandle, Rejection> {
 fn is_steady(cx: &Change<'_>, run: &Run) -> bool {
     let is_steady = |step: &Step| {
         step.to_retry() == 0
+            && !cx.state.cancels_remote_jobs(step)
             && (cx.state.task_spec(step).service.is_none() || step.size == 0 || step.first_failure.is_none())
     };
     run.state == RunState::Active
@@ -430,7 +441,7 @@ fn remove_earlier_outputs(cx: &mut Change<'_>, run: RunHandle, handle: StepHandl
 
 /// Replaces the outputs of a task whose success is not that of an attempt. Its run may have finished.
 pub(super) fn assume_outputs(cx: &mut Change<'_>, task: TaskHandle, outputs: Outputs) {
-    if cx.state.tables.header.feature_level == level::BASE {
+    if cx.state.is_at_level_1() {
         return;
     }
 

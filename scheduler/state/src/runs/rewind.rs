@@ -11,6 +11,8 @@ use berth_types::id::JobHandle;
 use berth_types::model::{Cursor, Job, OutcomeKind, RunState, RunWait, TaskState, Timer};
 use berth_types::time::{Millis, Timestamp};
 
+use super::ledger::rewind_ledger;
+use super::outcomes::spans::last_folded_date;
 use super::records::update_schedule;
 use super::run::timeout::times_out_at;
 use super::tables;
@@ -37,10 +39,10 @@ pub(crate) fn rearm_run_timeouts(cx: &mut Change<'_>, now: Timestamp) {
 ///
 /// The schedule will pass the times after the new cursor again. Those that were skipped are forgotten, so
 /// that they can run. Those that ran keep their outcomes (recorded results), which is what prevents a second
-/// run. An evicted outcome cannot do that, so the cursor never moves before `evicted_until`.
+/// run. An evicted outcome or a span cannot do that, so the cursor never moves before those.
 pub(crate) fn rewind_job(cx: &mut Change<'_>, handle: JobHandle, shift: Shift) {
     let job = cx.state.job(handle);
-    let last = shift.to.max(job.evicted_until.unwrap_or_default());
+    let last = shift.to.max(job.evicted_until.max(last_folded_date(cx.state, handle)).unwrap_or_default());
     let count = cx.state.spec(job.spec).schedule.as_ref().and_then(|schedule| schedule.count);
 
     let future = cx.state.tables.outcomes().range((handle, last + Millis(1))..=(handle, Timestamp::MAX));
@@ -64,6 +66,7 @@ pub(crate) fn rewind_job(cx: &mut Change<'_>, handle: JobHandle, shift: Shift) {
         job.suspended_count = refund(job.suspended_count);
         rewind_job_times(job, shift);
     });
+    rewind_ledger(cx, handle, shift);
 }
 
 fn rewind_job_times(job: &mut Job, shift: Shift) {

@@ -398,7 +398,7 @@ fn record_date_result(
         EndReason::Skipped(SkipReason::AlreadySucceeded) => {}
         // Neither a skip nor a failure replaces the outcome of another run.
         EndReason::Skipped(reason)
-            if is_outcome(cx, handle) || cx.state.tables.outcomes().get(&(job, logical_date)).is_none() =>
+            if is_outcome(cx, handle) || cx.state.outcome(job, logical_date).is_none() =>
         {
             record_skip(cx, job, logical_date, reason, 1);
         }

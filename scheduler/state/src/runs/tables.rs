@@ -21,10 +21,10 @@ use berth_types::id::{
     StepHandle, TaskHandle, TenantHandle,
 };
 use berth_types::model::{
-    Attempt, AttemptImage, AttemptState, BlockedOn, ControlAttempt, ControlSubject, DoneTask, FileLocation,
-    ImagePins, Job, JobVersion, OpenDate, Outcome, Outputs, ParamsKey, Preemption, Progress, PublishedPort,
-    RequestClass, Reservation, Run, RunState, RunSummary, RunWait, Semaphore, SpecRecord, Step, StepState,
-    Task, TaskState, TenantDay, Usage, Volume, Window,
+    Attempt, AttemptImage, AttemptState, BlockedOn, ControlAttempt, ControlSubject, DoneTask, DueDate,
+    FileLocation, ImagePins, Job, JobVersion, Ledger, OpenDate, Outcome, OutcomeSpan, Outputs, OwedRange,
+    ParamsKey, Preemption, Progress, PublishedPort, RequestClass, Reservation, Run, RunState, RunSummary,
+    RunWait, Semaphore, SpecRecord, Step, StepState, Task, TaskState, TenantDay, Usage, Volume, Window,
 };
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -73,6 +73,23 @@ tables! {
     23: open_dates: ColdTable<((JobHandle, Timestamp), ParamsKey), OpenDate> {
         charge memory = |&((job, _), _), open, state| Some((state.job(job).tenant, open.memory()));
     },
+    /// The older outcomes, by job and last date. No date is both here and in `outcomes`.
+    82: outcome_spans: ColdTable<(JobHandle, Timestamp), OutcomeSpan> {
+        index pub(crate) span_counts: Counter<JobHandle> = |&(job, _), _| Some((job, 1));
+        charge memory = |&(job, _), span, state| Some((state.job(job).tenant, span.memory()));
+    },
+    83: ledgers: ColdTable<JobHandle, Ledger> {
+        charge memory = |&job, ledger, state| Some((state.job(job).tenant, ledger.memory()));
+    },
+    /// The dates that jobs have inherited, by job and logical date.
+    84: due_dates: ColdTable<(JobHandle, Timestamp), DueDate> {
+        /// Those that became due after their logical date, by job, that time and logical date.
+        index pub late_dates: OrdSet<(JobHandle, Timestamp, Timestamp)> =
+            |&(job, date), record| (record.due > date).then_some((job, record.due, date));
+        index pub(crate) due_date_counts: Counter<JobHandle> = |&(job, _), _| Some((job, 1));
+        charge memory = |&(job, _), record, state| Some((state.job(job).tenant, record.memory()));
+    },
+    85: owed_ranges: ColdTable<JobHandle, OwedRange>,
     /// Runs that have not been compacted.
     8: runs: HotTable<RunHandle, Run> {
         /// Runs that have not been compacted.
@@ -210,6 +227,8 @@ tables! {
     joins {
         /// Downstream jobs, keyed by upstream job name.
         pub downstream: OrdSet<(TenantHandle, String, JobHandle)>,
+        /// The jobs that have had `after` since before feature level 2, and have no ledger yet.
+        pub jobs_without_ledger: OrdSet<JobHandle>,
         /// The jobs whose tasks run or wait for another job, keyed by that job's name.
         pub callers: OrdSet<(TenantHandle, String, JobHandle)>,
         /// The jobs that are templates, and those that are instances, by tenant and name.

@@ -178,6 +178,12 @@ impl<K: Ord + Clone + Canonical, V: Clone + Canonical> ColdTable<K, V> {
         self.map.get_key_value(key)
     }
 
+    /// Returns the first record at or after a key. Unlike an iterator, this does not allocate.
+    pub(crate) fn get_next(&self, key: &K) -> Option<(&K, &V)> {
+        count_access();
+        self.map.get_next(key)
+    }
+
     /// Inserts or replaces a record, and returns the previous one.
     pub fn insert(&mut self, key: K, record: V) -> Option<V> {
         count_access();

@@ -17,7 +17,7 @@
 //! new run, a retry or a skip) is queued as a work item. A result whose period only the timetables can tell becomes
 //! a `PendingJoin`, until the leader has looked it up (`docs/design/schedules.md#periods`).
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -43,10 +43,6 @@ const OPEN_JOINS_MAX: usize = 1_000;
 const PENDING_JOINS_MIN: usize = 64;
 /// Maximum number of dates that are searched for a newer success, or for the previous date.
 const NEARBY_DATES_MAX: usize = 16;
-/// Maximum number of dates that stay due when a job gets other upstream jobs.
-pub const KEPT_DATES_MAX: usize = 100;
-/// Maximum number of former upstream jobs, direct or indirect, that are searched for those dates.
-const FORMER_JOBS_MAX: usize = 32;
 
 /// The input of `join: same_run`. See [`WorkItem::Join`].
 #[derive(Debug, Clone, Copy)]
@@ -61,13 +57,13 @@ pub(crate) struct DateJoin {
 }
 
 impl DateJoin {
-    fn of(state: &State, job: JobHandle, upstream: RunHandle) -> DateJoin {
+    pub(super) fn of(state: &State, job: JobHandle, upstream: RunHandle) -> DateJoin {
         let run = state.run(upstream);
         let ad_hoc = runs::is_ad_hoc(state, run);
         DateJoin { upstream, job, logical_date: run.logical_date, ad_hoc, is_new: false }
     }
 
-    fn pending(self, cx: &Change<'_>) -> PendingJoin {
+    pub(super) fn pending(self, cx: &Change<'_>) -> PendingJoin {
         let outdates = if self.is_new { runs::existing_runs(cx).end } else { RunHandle(0) };
         let input = JoinInput::Succeeded { run: self.upstream, outdates };
         PendingJoin {
@@ -153,15 +149,21 @@ pub(super) fn pass_step_result(cx: &mut Change<'_>, step: StepHandle, from: JobH
     let Step { run: handle, position, .. } = *cx.state.step(step);
     let Run { job, logical_date, no_downstream, .. } = *cx.state.run(handle);
 
-    let mut reads = 0;
-    let has_tasks = |downstream: &JobHandle| !runs::required_tasks(cx.state, job, *downstream).is_empty();
-    let dependents = cx.state.downstream_of(job).inspect(|_| reads += 1).filter(has_tasks);
-    let mut followers = Followers::new(Followed::Step(step), dependents, from);
-    cx.spend_on_reads(reads);
+    // At feature level 1, each follower is charged for in its turn, which stored logs depend on.
+    let visits_all = cx.state.is_at_level_1();
+    let mut passed = 0;
+    let mut is_visited = |downstream: &JobHandle| {
+        let is_visited = visits_all || !runs::required_tasks(cx.state, job, *downstream).is_empty();
+        passed += usize::from(!is_visited);
+        is_visited
+    };
+    let mut followers =
+        Followers::new(Followed::Step(step), cx.state.downstream_of(job).filter(&mut is_visited), from);
+    cx.spend_on_reads(passed);
 
     let mut is_required = false;
     while let Some(downstream) = followers.next(cx) {
-        cx.spend_on_reads(runs::required_tasks(cx.state, job, downstream).len());
+        cx.spend_on_reads(1 + runs::required_tasks(cx.state, job, downstream).len());
         let run = cx.state.run(handle);
         let tasks = runs::required_tasks(cx.state, job, downstream);
         let depends_on_step =
@@ -203,7 +205,7 @@ fn pass_success(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstr
             }
         }
         JoinPolicy::Window => {
-            if let Some((date, used)) = runs::run_of_interval(cx.state, job, date) {
+            for (date, used) in runs::runs_of_period(cx.state, job, run.job, date) {
                 runs::mark_outdated(cx, job, date, ParamsKey::DEFAULTS, used, retries);
             }
         }
@@ -256,114 +258,9 @@ pub(crate) fn wake_gap_readers(cx: &mut Change<'_>, job: JobHandle, date: Timest
 }
 
 /// Returns the last date in a job's history before `date` that is not ad hoc, unless it is far back.
-fn previous_regular_date(state: &State, job: JobHandle, date: Timestamp) -> Option<Timestamp> {
-    let earlier = state.tables.outcomes().range((job, Timestamp(0))..(job, date));
-    earlier.rev().take(NEARBY_DATES_MAX).find(|(_, outcome)| !outcome.ad_hoc).map(|((_, date), _)| *date)
-}
-
-/// Joins the current day again after a job has got other upstream jobs. They may have succeeded or failed for it
-/// already, while the former triggers had yet to start its run. A day that has had a run is not repeated. The dates that
-/// the former upstream jobs were due for stay due.
-pub(crate) fn rejoin_current_day(cx: &mut Change<'_>, job: JobHandle, former: Option<&UpstreamJobs>) {
-    const HALF_DAY: Millis = Millis::from_secs(12 * 3600);
-    let spec = Arc::clone(cx.state.spec(cx.state.job(job).spec));
-    let Some(after) = spec.after.as_ref().filter(|after| after.joins_by_date()) else { return };
-
-    if let Some(former) = former {
-        keep_awaited_dates(cx, job, former);
-    }
-
-    for name in &after.jobs {
-        let state = &*cx.state;
-        let record = state.job(job);
-        let Some(upstream) = state.job_named(record.tenant, name) else { continue };
-        let Some(date) = previous_regular_date(state, upstream, cx.now) else { continue };
-
-        let is_current = cx.now.since(date) < HALF_DAY + HALF_DAY && date >= record.created;
-        let is_daily =
-            previous_regular_date(state, upstream, date).is_none_or(|other| date.since(other) > HALF_DAY);
-        let is_closed = state.tables.outcomes().get(&(job, date)).is_some_and(runs::closes_date);
-        if !is_current || !is_daily || is_closed {
-            continue;
-        }
-
-        let outcome = state.tables.outcomes().get(&(upstream, date)).filter(|outcome| !outcome.no_downstream);
-        let Some(&Outcome { kind: OutcomeKind::Run(id), .. }) = outcome else { continue };
-        // The tasks that the job depends on can have succeeded in a run that has failed.
-        let has_failed_for_job = !runs::provides(state, upstream, date, after);
-        let join = match (runs::status_of(state, outcome), state.run_with_id(id)) {
-            (DateStatus::Succeeded, Some(run)) => DateJoin::of(state, job, run).pending(cx),
-            (DateStatus::Failed(_), _) if has_failed_for_job => {
-                PendingJoin { job, upstream, time: date, input: JoinInput::Failed }
-            }
-            _ => continue,
-        };
-        ask_leader(cx, after, join, false);
-    }
-}
-
-/// Opens the dates for which a job's `former` upstream jobs, or those before them, are behind.
-///
-/// A date is open only once a direct upstream job has a result for it, and the new upstream jobs may have had theirs
-/// already. Only the leader can tell which days several jobs share, so this can open a day that was not due. The health
-/// check then reports one day too many, which is better than one too few.
-fn keep_awaited_dates(cx: &mut Change<'_>, job: JobHandle, former: &UpstreamJobs) {
-    let state = &*cx.state;
-    let record = state.job(job);
-    let joined_by = |after: &UpstreamJobs| {
-        let names = if after.joins_by_date() { &after.jobs[..] } else { &[] };
-        Vec::from_iter(names.iter().filter_map(|name| state.job_named(record.tenant, name)))
-    };
-
-    let mut reads = 0;
-    let mut backlogs = Vec::new();
-    let mut visited = BTreeSet::new();
-    let mut pending = VecDeque::from(joined_by(former));
-    while visited.len() < FORMER_JOBS_MAX
-        && let Some(upstream) = pending.pop_front()
-    {
-        if visited.insert(upstream) {
-            let mut dates = unfinished_dates(state, upstream, &mut reads);
-            dates.retain(|date| (record.created..=cx.now).contains(date));
-            backlogs.push(dates);
-            pending.extend(state.spec(state.job(upstream).spec).after.iter().flat_map(joined_by));
-        }
-    }
-
-    cx.spend_on_reads(reads + pending.len());
-
-    // The jobs take turns with their newest dates, so that a frequent one cannot crowd out the days of another.
-    let mut kept = BTreeSet::new();
-    while backlogs.iter().any(|dates| !dates.is_empty()) {
-        for date in backlogs.iter_mut().filter_map(BTreeSet::pop_last) {
-            if kept.len() < KEPT_DATES_MAX {
-                kept.insert(date);
-            }
-        }
-    }
-    for date in kept.into_iter().rev() {
-        runs::open_date(cx, job, date);
-    }
-}
-
-/// Returns some of the regular dates for which a job is open, or has an unfinished run that will trigger other jobs.
-fn unfinished_dates(state: &State, job: JobHandle, reads: &mut usize) -> BTreeSet<Timestamp> {
-    let mut dates = BTreeSet::new();
-    for run in state.index.active_runs_of(job).rev().take(KEPT_DATES_MAX).map(|run| state.run(run)) {
-        *reads += 1;
-        let is_regular = !runs::is_ad_hoc(state, run) && runs::params_key(state, run) == ParamsKey::DEFAULTS;
-        if is_regular && !run.no_downstream {
-            dates.insert(run.logical_date);
-        }
-    }
-
-    for (open, _) in runs::open_dates(state, job).rev().take(KEPT_DATES_MAX) {
-        *reads += 1;
-        if open.key == ParamsKey::DEFAULTS {
-            dates.insert(open.date);
-        }
-    }
-    dates
+pub(super) fn previous_regular_date(state: &State, job: JobHandle, date: Timestamp) -> Option<Timestamp> {
+    let earlier = state.outcomes_back_from(job, Timestamp(0)..=date).skip_while(|(other, _)| *other == date);
+    earlier.take(NEARBY_DATES_MAX).find(|(_, outcome)| !outcome.ad_hoc).map(|(date, _)| date)
 }
 
 /// Withdraws from jobs with `join: latest` the successes that a retry undoes. `is_rerun` tells whether the step at
@@ -452,7 +349,7 @@ struct Matched {
 }
 
 /// Leaves an upstream result to the leader if only the timetables can tell its period. Returns true if it did.
-fn ask_leader(cx: &mut Change<'_>, after: &UpstreamJobs, join: PendingJoin, ad_hoc: bool) -> bool {
+pub(super) fn ask_leader(cx: &mut Change<'_>, after: &UpstreamJobs, join: PendingJoin, ad_hoc: bool) -> bool {
     let is_pending = !ad_hoc && runs::joins_by_timetable(cx.state, join.job, after, join.time);
     if after.jobs.len() > 1 || is_pending {
         let reads = runs::ancestors(cx.state, join.job).count();
@@ -538,7 +435,7 @@ pub(crate) fn resolve_join(
     match (date, after.join) {
         _ if !is_retained || needs.overflowed => abandon_join(cx, join),
         (Some(_), _) => join_same_date(cx, after, join, Some(&Matched { dates, outdates })),
-        (None, JoinPolicy::Latest) if !needs.times.is_empty() => {}
+        (None, _) if !needs.times.is_empty() => {}
         (None, JoinPolicy::Latest) => join_latest(cx, job, after, run),
         (None, _) => join_same_date(cx, after, join, None),
     }
@@ -553,7 +450,12 @@ fn pass_absence(cx: &mut Change<'_>, after: &UpstreamJobs, join: PendingJoin, ad
 
 /// Skips a date of a downstream job. After a failure, the date stays open, because a retry would let it run.
 fn record_absence(cx: &mut Change<'_>, join: PendingJoin, date: Timestamp, ad_hoc: bool) {
-    let upstream = cx.state.tables.outcomes().get(&(join.upstream, join.time));
+    if !ad_hoc && runs::awaits_entry(cx.state, join.job, date) && cx.state.due_date(join.job, date).is_none()
+    {
+        return;
+    }
+
+    let upstream = cx.state.outcome(join.upstream, join.time);
     if upstream.is_some_and(|outcome| outcome.kind == OutcomeKind::Skipped(SkipReason::Dismissed)) {
         return skip_downstream(cx, join.job, date, ad_hoc, SkipReason::Dismissed);
     }
@@ -604,7 +506,7 @@ pub(crate) fn resume_join(cx: &mut Change<'_>, join: DateJoin) {
 /// outdated.
 fn abandon_join(cx: &mut Change<'_>, join: DateJoin) {
     let DateJoin { job, logical_date, ad_hoc, is_new, .. } = join;
-    let main = cx.state.tables.outcomes().get(&(job, logical_date));
+    let main = cx.state.outcome(job, logical_date);
     let Some(&Outcome { kind: OutcomeKind::Run(_), params_key: key, .. }) = main else {
         let outcome = Outcome { ad_hoc, ..Outcome::new(OutcomeKind::Skipped(SkipReason::Full)) };
         return runs::record_skipped_outcome(cx, job, logical_date, outcome);
@@ -649,7 +551,8 @@ fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin, mat
         }
 
         if let Some(used) = run_for_date(cx.state, job, date, key) {
-            existing.push((key, used));
+            // A span keeps no ID, but that of a triggered run is known.
+            existing.push((key, if used == Outcome::EARLIER_RUN { id } else { used }));
         } else if cx.state.has_run(id) {
             existing.push((key, id));
         } else if is_ready {
@@ -707,7 +610,7 @@ fn makes_due(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin, is_match
     // A job without a timetable can run for any date. The others have this date only if their history shows it.
     let mut reads = 0;
     let is_shared = after.jobs.iter().filter_map(|name| state.job_named(record.tenant, name)).all(|other| {
-        if state.tables.outcomes().get(&(other, join.logical_date)).is_some_and(|outcome| !outcome.ad_hoc) {
+        if state.outcome(other, join.logical_date).is_some_and(|outcome| !outcome.ad_hoc) {
             return true;
         }
         reads += runs::ancestors(state, other).count();
@@ -776,9 +679,8 @@ fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstre
 
 /// Returns true if a run's job has succeeded for a later date that is no longer ahead.
 fn has_newer_success(state: &State, run: &Run) -> bool {
-    let later =
-        state.tables.outcomes().range((run.job, run.logical_date + Millis(1))..=(run.job, Timestamp::MAX));
-    let mut past = later.take(NEARBY_DATES_MAX).take_while(|((_, date), _)| *date <= state.time());
+    let later = state.outcomes_in(run.job, run.logical_date + Millis(1)..=state.time());
+    let mut past = later.take(NEARBY_DATES_MAX);
     past.any(|(_, outcome)| outcome.succeeded && !outcome.ad_hoc)
 }
 
@@ -814,7 +716,7 @@ pub(crate) fn create_downstream_run(cx: &mut Change<'_>, request: &DownstreamReq
     let DownstreamRequest { upstream, job, id, root, logical_date, ad_hoc, .. } = *request;
     let Some(record) = cx.state.tables.jobs().get(job).filter(|job| !job.deleted) else { return };
     if !record.enabled || record.pause.is_some() {
-        return skip_downstream(cx, job, logical_date, ad_hoc, SkipReason::Paused);
+        return defer_or_skip(cx, request);
     }
     if runs::check_run_capacity(cx, job).is_err() {
         return skip_downstream(cx, job, logical_date, ad_hoc, SkipReason::Full);
@@ -833,6 +735,19 @@ pub(crate) fn create_downstream_run(cx: &mut Change<'_>, request: &DownstreamReq
     let request =
         RunRequest { params, moved_to, ad_hoc, ..RunRequest::new(RunCause::After(root), logical_date) };
     runs::request_run_with_id(cx, id, job, RunRequest { upstream: Some(upstream), timezone, ..request });
+}
+
+/// Handles a request for a job that is paused or stopped. That skips a date only if it was not owed before.
+fn defer_or_skip(cx: &mut Change<'_>, request: &DownstreamRequest) {
+    let DownstreamRequest { job, logical_date, ad_hoc, .. } = *request;
+    if !cx.state.is_at_level_1() {
+        let values = runs::inherited_params(cx, request);
+        let key = values.map(|values| ParamsKey::of(cx.state.spec(cx.state.job(job).spec), Some(&values)));
+        if key.is_some_and(|key| runs::hold_request(cx, request, key)) || cx.state.owes(job, logical_date) {
+            return;
+        }
+    }
+    skip_downstream(cx, job, logical_date, ad_hoc, SkipReason::Paused);
 }
 
 /// Returns the run of a job for a date and these values, whatever started it, if it has succeeded or may still succeed.
@@ -855,8 +770,12 @@ fn skip_downstream(
     // Never overwrite an existing outcome. Otherwise a job that is reachable by several paths would be
     // visited once per path. Only a date that is still owed can be skipped again, on purpose.
     let is_on_purpose = matches!(reason, SkipReason::Paused | SkipReason::Dismissed);
-    let existing = cx.state.tables.outcomes().get(&(job, logical_date));
-    if existing.is_none_or(|outcome| is_on_purpose && !runs::closes_date(outcome)) {
+    let existing = cx.state.outcome(job, logical_date);
+    let is_replaced = |outcome: &Outcome| {
+        outcome.kind == OutcomeKind::Skipped(SkipReason::NotTriggered)
+            || (is_on_purpose && !runs::closes_date(outcome))
+    };
+    if existing.is_none_or(is_replaced) {
         cx.spend_saturating(1);
         let outcome = Outcome { ad_hoc, ..Outcome::new(OutcomeKind::Skipped(reason)) };
         runs::record_skipped_outcome(cx, job, logical_date, outcome);
@@ -883,7 +802,7 @@ pub(super) fn pass_skip(cx: &mut Change<'_>, job: JobHandle, logical_date: Times
 
     let downstream_jobs: Vec<JobHandle> = cx.state.triggered_by(job).collect();
     cx.spend_on_reads(downstream_jobs.len());
-    let ad_hoc = cx.state.tables.outcomes().get(&(job, logical_date)).is_some_and(|outcome| outcome.ad_hoc);
+    let ad_hoc = cx.state.outcome(job, logical_date).is_some_and(|outcome| outcome.ad_hoc);
 
     let skip = Followed::Skip { job, date: logical_date };
     let mut followers = Followers::new(skip, downstream_jobs.into_iter(), from);

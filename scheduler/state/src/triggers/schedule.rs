@@ -28,13 +28,15 @@ use crate::{State, runs};
 /// leader records their outcomes later, because `apply` never computes scheduled times itself.
 pub(crate) fn end_schedule(cx: &mut Change<'_>, job: JobHandle, schedule: Option<&Schedule>) {
     let now = cx.now;
+    let is_at_level_1 = cx.state.is_at_level_1();
     runs::update_schedule(cx, job, |job| {
         let Some((schedule, cursor)) = schedule.zip(job.cursor.take()) else { return };
         job.suspended_count = cursor.remaining;
         if cursor.last < now && cursor.next.is_some_and(|next| next <= now) {
             let Cursor { generation, last, .. } = cursor;
             let when = schedule.when.clone();
-            job.superseded.push(Superseded { generation, when, last, until: now });
+            let shares_count = cursor.remaining.is_some() && !is_at_level_1;
+            job.superseded.push(Superseded { generation, when, last, until: now, shares_count });
         }
     });
 }
@@ -86,6 +88,10 @@ fn apply_fire(cx: &mut Change<'_>, fire: Fire) -> bool {
         return false;
     }
 
+    if let Some(entry) = &fire.entry {
+        return super::ledger::enter(cx, &fire, entry);
+    }
+
     let Some(job) = cx.state.tables.jobs().get(fire.job) else { return false };
     if let Some(at) = job.superseded.iter().position(|old| matches_cursor(&fire, old.generation, old.last)) {
         return fire_superseded(cx, fire, at);
@@ -99,10 +105,25 @@ fn apply_fire(cx: &mut Change<'_>, fire: Fire) -> bool {
     let mut last = cursor.last;
     let mut next = fire.next;
     let mut left = cursor.remaining;
+    let made_up = fire.decisions.iter().take_while(|decision| decision.logical_date <= cursor.last);
+    for &decision in made_up {
+        let is_owed =
+            !cx.state.is_at_level_1() && cx.state.outcome(fire.job, decision.logical_date).is_none();
+        if is_owed && left != Some(0) {
+            cx.spend_saturating(1);
+            left = left.map(|left| left - 1);
+            decide(cx, fire.job, cursor.generation, decision, None);
+        }
+    }
+
     let mut before = cursor.last;
     for (decision, following) in with_following_time(&fire) {
         if decision.logical_date <= last {
             continue;
+        }
+        // A time of the former schedule may have used up the count since the leader made this decision.
+        if left == Some(0) && !cx.state.is_at_level_1() {
+            break;
         }
         // The clock may have been set back since the leader made this decision.
         if decision.due() > cx.now || !cx.try_spend() {
@@ -156,7 +177,7 @@ fn without_fired(
 /// are skipped. As an exception, a time that has only just passed still runs if the job still has a
 /// schedule.
 fn fire_superseded(cx: &mut Change<'_>, fire: Fire, at: usize) -> bool {
-    let Superseded { mut last, until, .. } = cx.state.job(fire.job).superseded[at].clone();
+    let Superseded { mut last, until, shares_count, .. } = cx.state.job(fire.job).superseded[at].clone();
     let mut next = fire.next;
     for (decision, following) in with_following_time(&fire) {
         let logical_date = decision.logical_date;
@@ -168,6 +189,9 @@ fn fire_superseded(cx: &mut Change<'_>, fire: Fire, at: usize) -> bool {
         }
 
         let before = std::mem::replace(&mut last, logical_date);
+        if shares_count && !use_up_count(cx, fire.job, decision.count) {
+            continue;
+        }
         let Some(decision) = without_fired(cx, fire.job, decision, before) else {
             continue;
         };
@@ -182,6 +206,20 @@ fn fire_superseded(cx: &mut Change<'_>, fire: Fire, at: usize) -> bool {
     });
     wake_downstream(cx, fire.job, ALL_DATES);
     true
+}
+
+/// Deducts times of a former schedule from the `count` that the current one continues. Returns false if none was left.
+fn use_up_count(cx: &mut Change<'_>, job: JobHandle, times: u32) -> bool {
+    let mut was_left = true;
+    runs::update_schedule(cx, job, |job| {
+        let left = job.cursor.as_mut().map_or(&mut job.suspended_count, |cursor| &mut cursor.remaining);
+        was_left = *left != Some(0);
+        *left = left.map(|left| left.saturating_sub(times));
+        if let Some(cursor) = job.cursor.as_mut().filter(|cursor| cursor.remaining == Some(0)) {
+            cursor.next = None;
+        }
+    });
+    was_left
 }
 
 /// Returns true if the job is enabled, not paused, and has a schedule.
@@ -261,7 +299,7 @@ fn jitter_delay(
 /// Returns true if a job's schedule has created a run for this time.
 pub fn has_fired(state: &State, job: JobHandle, logical_date: Timestamp) -> bool {
     let id = run_id(state, job, RunCause::Schedule { generation: 0 }, logical_date);
-    let outcome = state.tables.outcomes().get(&(job, logical_date));
+    let outcome = state.outcome(job, logical_date);
     state.has_run(id) || outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Run(id))
 }
 

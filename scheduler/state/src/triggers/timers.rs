@@ -20,7 +20,7 @@ pub fn timers_by_tenant(
 ) -> BTreeMap<Option<TenantHandle>, VecDeque<(Timestamp, Timer)>> {
     let due = state.tables().timers().iter().map(|(key, ())| *key).take_while(|(at, _)| *at <= now);
     let mut groups: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
-    for (at, timer) in due.filter(|(_, timer)| !matches!(timer, Timer::Fire(_))).take(SCANNED_MAX) {
+    for (at, timer) in due.filter(|(_, timer)| !timer.needs_calendar()).take(SCANNED_MAX) {
         groups.entry(owner_of(state, timer)).or_default().push_back((at, timer));
     }
     groups
@@ -31,6 +31,7 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
     let owner_of_step = |step| state.owner_of_run(tables.steps().get(step)?.run);
     match timer {
         Timer::Fire(job)
+        | Timer::Ledger(job)
         | Timer::StopJob(job)
         | Timer::Service(job)
         | Timer::Resume(job)
@@ -78,7 +79,7 @@ pub fn next_timer(state: &State) -> Option<Timestamp> {
 /// Returns true if any timer other than a schedule timer is due, meaning that
 /// [`berth_types::command::Command::Advance`] has work to do.
 pub fn advance_needed(state: &State, now: Timestamp) -> bool {
-    timers_due(state, now).any(|timer| !matches!(timer, Timer::Fire(_)))
+    timers_due(state, now).any(|timer| !timer.needs_calendar())
 }
 
 /// Returns the timers that are due, oldest first.

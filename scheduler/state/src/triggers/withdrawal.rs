@@ -1,11 +1,11 @@
 //! Makes the runs of downstream jobs stale when a success that they have read no longer holds, because a user has marked
 //! a task as failed, or a rerun has failed. That continues through all jobs further downstream, in work items.
 
-use berth_types::encoding::level;
 use berth_types::id::{JobHandle, RunHandle, RunId};
 use berth_types::job_spec::{JoinPolicy, UpstreamJobs, UpstreamResult};
 use berth_types::model::{
-    JoinInput, Outcome, OutcomeKind, OutcomeRef, ParamsKey, PendingJoin, Run, RunCause, RunState, WorkItem,
+    JoinInput, Outcome, OutcomeKind, OutcomeRef, ParamsKey, PendingJoin, RootCause, Run, RunCause, RunState,
+    WorkItem,
 };
 use berth_types::time::Timestamp;
 
@@ -16,22 +16,23 @@ use crate::{State, runs};
 /// Passes on that a run, or one of its tasks, has failed. `had_succeeded` is set if the run is known to have succeeded
 /// before. Only then are the runs affected that may have started without that success.
 pub(crate) fn withdraw_result(cx: &mut Change<'_>, handle: RunHandle, had_succeeded: bool) {
-    if cx.state.tables.header.feature_level == level::BASE {
+    if cx.state.is_at_level_1() {
         return;
     }
     let Some(run) = cx.state.tables.runs().get(handle) else { return };
 
     let (result, cause) = (result_of(cx.state, run), run.cause);
     withdraw_later(cx, result, had_succeeded);
-
-    // A parent has taken the success for that of its own task.
-    if had_succeeded
-        && let RunCause::Parent { run: parent, .. } = cause
-        && let Some(parent) = cx.state.run_with_id(parent).map(|parent| cx.state.run(parent))
-    {
-        let (result, id) = (result_of(cx.state, parent), parent.id);
-        outdate(cx, result, id);
+    if had_succeeded {
+        outdate_parent(cx, cause);
     }
+}
+
+/// Makes the run stale that has taken a child run's success for that of its own task.
+fn outdate_parent(cx: &mut Change<'_>, cause: RunCause) {
+    let RunCause::Parent { run: id, .. } = cause else { return };
+    let Some(parent) = cx.state.run_with_id(id) else { return };
+    outdate(cx, result_of(cx.state, cx.state.run(parent)), id);
 }
 
 fn result_of(state: &State, run: &Run) -> OutcomeRef {
@@ -64,20 +65,20 @@ pub(crate) fn withdraw(cx: &mut Change<'_>, result: OutcomeRef, had_succeeded: b
             continue;
         }
 
-        if after.jobs.len() > 1 {
+        let is_left_to_leader =
+            !outcome.ad_hoc && runs::joins_by_timetable(cx.state, job, after, result.date);
+        if after.jobs.len() > 1 || is_left_to_leader {
             let reads = runs::ancestors(cx.state, job).count();
-            let is_left_to_leader =
-                !outcome.ad_hoc && runs::joins_by_timetable(cx.state, job, after, result.date);
             cx.spend_on_reads(reads);
-            if is_left_to_leader {
-                let input = JoinInput::Withdrawn { key: result.key, had_succeeded };
-                tables::pending_joins::insert(
-                    cx.state,
-                    PendingJoin { job, upstream: result.job, time: result.date, input },
-                    (),
-                );
-                continue;
-            }
+        }
+        if is_left_to_leader {
+            let input = JoinInput::Withdrawn { key: result.key, had_succeeded };
+            tables::pending_joins::insert(
+                cx.state,
+                PendingJoin { job, upstream: result.job, time: result.date, input },
+                (),
+            );
+            continue;
         }
         outdate_readers(cx, job, result, None, had_succeeded);
     }
@@ -107,13 +108,24 @@ pub(super) fn outdate_readers(
     let state = &*cx.state;
     let Some((after, input)) = lost_input(state, job, result) else { return };
 
+    // No success has preceded a scheduled run, so a job that has run for its date had other triggers then.
+    let OutcomeKind::Run(id) = input.kind else { return };
+    let run = state.run_with_id(id).map(|run| state.run(run));
+    if !had_succeeded
+        && run.is_some_and(|run| run.root_cause() == RootCause::Schedule && run.retries.is_none())
+    {
+        return;
+    }
+
     // Runs that take the latest success of each job may have used another date's.
     let is_certain = had_succeeded || after.join != JoinPolicy::Latest || after.jobs.len() == 1;
-    let found = || date_of_reader(state, job, after, result.date, input).filter(|_| is_certain);
-    let Some(date) = period.or_else(found) else { return };
+    let dates = match period {
+        Some(date) => vec![date],
+        None if is_certain => dates_of_readers(state, job, after, result, input),
+        None => return,
+    };
 
-    let OutcomeKind::Run(id) = input.kind else { return };
-    let given = state.run_with_id(id).and_then(|run| state.run(run).params.as_deref());
+    let given = run.and_then(|run| run.params.as_deref());
     let inherited = runs::inherited_from(state, job, given.or(input.params.as_deref()));
     let key = ParamsKey::of(state.spec(state.job(job).spec), Some(&inherited));
 
@@ -126,11 +138,15 @@ pub(super) fn outdate_readers(
     // The reader has other values if it has a schedule, or takes them from its other upstream jobs.
     let has_own_values =
         after.join == JoinPolicy::Window || (after.jobs.len() > 1 && key == ParamsKey::DEFAULTS);
-    let heir = runs::outcome_for(state, job, date, key);
-    let main = state.tables.outcomes().get(&(job, date));
-    let main = main.filter(|main| has_own_values && !input.variant && main.params_key != key);
+    let outcomes_of = |date| {
+        let heir = runs::outcome_for(state, job, date, key);
+        let main = state
+            .outcome(job, date)
+            .filter(|main| has_own_values && !input.variant && main.params_key != key);
+        heir.into_iter().chain(main).map(move |outcome| (date, outcome))
+    };
 
-    let readers = heir.into_iter().chain(main).filter_map(|outcome| {
+    let readers = dates.into_iter().flat_map(outcomes_of).filter_map(|(date, outcome)| {
         let OutcomeKind::Run(id) = outcome.kind else { return None };
         let run = state.run_with_id(id).map(|run| state.run(run));
         let has_started = run.is_some_and(|run| run.started.is_some() || run.retries.is_some());
@@ -144,25 +160,25 @@ pub(super) fn outdate_readers(
     }
 }
 
-/// Returns the date of the run of `job` that has read an upstream job's result for `time`.
-fn date_of_reader(
+/// Returns the dates of the runs of `job` that have read an upstream job's result.
+fn dates_of_readers(
     state: &State,
     job: JobHandle,
     after: &UpstreamJobs,
-    time: Timestamp,
+    result: OutcomeRef,
     input: &Outcome,
-) -> Option<Timestamp> {
-    let next_date = || {
-        let mut later = state.tables.outcomes().range((job, time)..=(job, Timestamp::MAX));
-        later.next().map(|((_, date), _)| *date)
-    };
-
+) -> Vec<Timestamp> {
     match after.join {
-        JoinPolicy::Window if input.ad_hoc => None,
-        JoinPolicy::Window => runs::run_of_interval(state, job, time).map(|(date, _)| date),
+        JoinPolicy::Window if input.ad_hoc => Vec::new(),
+        JoinPolicy::Window => runs::runs_of_period(state, job, result.job, result.date)
+            .into_iter()
+            .map(|(date, _)| date)
+            .collect(),
         // The run has the newest date of the successes that it has used.
-        JoinPolicy::Latest if after.jobs.len() > 1 => next_date(),
-        JoinPolicy::SameRun | JoinPolicy::Latest => Some(time),
+        JoinPolicy::Latest if after.jobs.len() > 1 => {
+            state.outcomes_in(job, result.date..=Timestamp::MAX).take(1).map(|(date, _)| date).collect()
+        }
+        JoinPolicy::SameRun | JoinPolicy::Latest => vec![result.date],
     }
 }
 
@@ -170,7 +186,11 @@ fn outdate(cx: &mut Change<'_>, result: OutcomeRef, id: RunId) {
     // A retry that the user has asked for still follows the run.
     let run = cx.state.run_with_id(id).map(|run| cx.state.run(run));
     let retries = run.is_some_and(|run| run.retry_pending && !matches!(run.state, RunState::Ended { .. }));
+    let cause = run.map(|run| run.cause);
 
     runs::mark_outdated(cx, result.job, result.date, result.key, id, retries);
     withdraw_later(cx, result, true);
+    if let Some(cause) = cause {
+        outdate_parent(cx, cause);
+    }
 }

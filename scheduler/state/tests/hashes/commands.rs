@@ -205,6 +205,7 @@ fn a_fire() -> Fire {
         job: JobHandle(1),
         generation: 2,
         expected: Timestamp(3),
+        entry: None,
         decisions: vec![
             FireDecision { logical_date: Timestamp(4), skip: None, count: 1, moved_to: None },
             FireDecision {

@@ -11,6 +11,7 @@ mod control;
 mod data;
 mod identities;
 mod kv;
+mod ledgers;
 mod notifications;
 mod params;
 mod pools;
@@ -50,6 +51,7 @@ impl Hashes {
         data::add(&mut hashes);
         identities::add(&mut hashes);
         kv::add(&mut hashes);
+        ledgers::add(&mut hashes);
         hashes
     }
 

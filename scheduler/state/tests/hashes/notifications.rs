@@ -57,7 +57,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     };
     hashes.add("job stalls", &Job { stalls: Some(Arc::new(vec![stall])), ..a_job() });
     let values = Some(Arc::new([("customer".to_owned(), "x".to_owned())].into()));
-    hashes.add("open date", &OpenDate { since: Timestamp(1), values });
+    hashes.add("open date", &OpenDate { since: Timestamp(1), values, held: None });
     hashes.add("reply dismissed", &Reply::Dismissed { dates: 1, remaining: 2 });
 
     hashes.add("tenant notify", &Tenant { notify: specs::notify(), ..a_tenant() });

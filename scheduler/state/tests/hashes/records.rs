@@ -319,6 +319,7 @@ pub(crate) fn a_job() -> Job {
         suspended_count: Some(13),
         template: None,
         evicted_until: Some(Timestamp(14)),
+        has_chosen_overlap: false,
     }
 }
 

@@ -110,7 +110,7 @@ impl Fires {
         for (_, logical_date) in
             self.decided.range((handle, Timestamp(schedule.last.0 + 1))..=(handle, schedule.until))
         {
-            let outcome = after.tables().outcomes().get(&(handle, *logical_date));
+            let outcome = after.outcome(handle, *logical_date);
             let Some(outcome) = outcome else {
                 return Err(format!("{handle:?} has no outcome for {logical_date:?}"));
             };
@@ -178,6 +178,7 @@ fn schedules(state: &State, job: &Job) -> Vec<Superseded> {
         when: schedule.when.clone(),
         last: cursor.last,
         until: Timestamp::MAX,
+        shares_count: false,
     });
     job.superseded.iter().cloned().chain(current).collect()
 }

@@ -4,6 +4,8 @@
 
 mod deadlocks;
 mod drafts;
+mod history;
+mod periods;
 mod reasons;
 mod remedies;
 
@@ -20,7 +22,7 @@ use berth_types::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{NotificationEvent, RunState};
 use berth_types::reason::EndReason;
-use berth_types::time::{Millis, Timestamp};
+use berth_types::time::{DayOrTime, Millis, Timestamp};
 
 use super::{NOTHING, check_jobs};
 use crate::due;
@@ -94,8 +96,13 @@ impl Site {
         reply
     }
 
-    /// Does the work of the leader and the node.
     fn settle(&mut self) {
+        self.work();
+        check_jobs(&mut self.cluster, &mut self.calendar);
+    }
+
+    /// Does the work of the leader and the node, except for the health check.
+    fn work(&mut self) {
         loop {
             self.cluster.advance_all();
             let state = &self.cluster.state;
@@ -124,7 +131,7 @@ impl Site {
                     self.cluster.end(attempt, EndReason::Succeeded);
                 }
             } else {
-                return check_jobs(&mut self.cluster, &mut self.calendar);
+                return;
             }
         }
     }
@@ -208,6 +215,13 @@ impl Site {
             .filter(|(_, outcome)| outcome.succeeded)
             .map(|((_, date), _)| date.rfc3339()[5..16].to_owned())
             .collect()
+    }
+
+    fn dates_on(&mut self, job: &str, day: &str) -> Vec<Timestamp> {
+        let day = DayOrTime::Day(timestamp(day));
+        Timetable::of(&self.cluster.state, self.job(job))
+            .requested_dates(&mut self.calendar, day, day, 10)
+            .unwrap()
     }
 
     fn health(&self, job: &str) -> String {
@@ -438,9 +452,9 @@ fn day_that_an_edit_has_moved_into_a_finished_period_is_needed_by_the_next() {
 
     site.until("2027-03-08T16");
     assert_eq!(site.succeeded("weekly"), ["03-01T15:30"]);
-    assert_contains(&site.health("weekly"), "`berth job run default/daily --as-of 2027-03-01T11:00:00Z`");
+    assert_contains(&site.health("weekly"), "`berth job run default/daily --as-of 2027-03-01T17:00:00Z`");
 
-    site.run("daily", "2027-03-01T11", None);
+    site.run("daily", "2027-03-01T17", None);
     assert_eq!(site.succeeded("weekly"), ["03-01T15:30", "03-08T15:30"]);
 }
 
@@ -456,10 +470,7 @@ fn day_keeps_its_time_zone_when_its_run_has_expired_or_is_repeated() {
     site.apply("next", &["after: [us]"]);
 
     // The only run was for 2 March in Tokyo.
-    let timetable = Timetable::of(&site.cluster.state, site.job("next"));
-    let mut calendar = LimitedCalendar::for_run(&mut site.calendar);
-    let dates =
-        ["2027-03-01T00", "2027-03-02T00"].map(|day| timetable.dates_on(&mut calendar, timestamp(day)));
+    let dates = ["2027-03-01T00", "2027-03-02T00"].map(|day| site.dates_on("next", day));
     assert_eq!(dates, [[timestamp("2027-03-01T19")], [timestamp("2027-03-01T20")]]);
 
     let repeated = site.run("next", "2027-03-01T20", None);
@@ -495,7 +506,7 @@ fn edit_of_after_keeps_the_days_that_were_due() {
     site.failing.clear();
 
     site.apply("last", &["after: [mondays]"]);
-    assert_contains(&site.health("last"), "its date 2027-03-01T03:00:00Z has no run");
+    assert_contains(&site.health("last"), "its date 2027-03-01T02:00:00Z has no run");
 
     // The current upstream job has no Tuesday.
     site.apply("middle", &["after: [mondays]"]);
@@ -516,12 +527,8 @@ fn day_that_has_had_a_run_is_requested_under_its_date() {
     site.until("2027-03-02T12");
     site.apply("next", &["after: [late]"]);
 
-    let timetable = Timetable::of(&site.cluster.state, site.job("next"));
-    let range = timestamp("2027-03-01T00")..=timestamp("2027-03-03T00");
-    let times = timetable.requested_times(&mut site.calendar, range, 10).unwrap();
-    assert_eq!(times, ["2027-03-01T02", "2027-03-02T20"].map(timestamp));
-    let moved = timetable.former_times(&mut site.calendar, &times.into_iter().collect()).unwrap();
-    assert_eq!(Vec::from_iter(moved), [(timestamp("2027-03-02T20"), timestamp("2027-03-02T02"))]);
+    let dates = ["2027-03-01T00", "2027-03-02T00"].map(|day| site.dates_on("next", day));
+    assert_eq!(dates, [[timestamp("2027-03-01T02")], [timestamp("2027-03-02T02")]]);
 }
 
 #[test]
@@ -541,17 +548,18 @@ fn retry_of_a_date_from_before_an_edit_still_outdates_what_has_read_it() {
 }
 
 #[test]
-fn period_needs_a_day_that_an_edit_has_left_without_a_time() {
+fn period_needs_a_day_that_an_edit_has_made_up_for() {
     let mut site = Site::new("2027-03-01T00");
     site.apply("load", &[&cron("0 5 * * *")]);
     site.apply("report", &[&cron("0 6 * * *"), "after: [load]"]);
     site.until("2027-03-02T04");
-    let remedy = "berth job run default/load --as-of 2027-03-02T00:00:00Z";
-    assert_contains(&site.apply("load", &[&cron("0 3 * * *")]), remedy);
+    site.failing.insert("load");
+    site.apply("load", &[&cron("0 3 * * *")]);
+    site.failing.clear();
 
     site.until("2027-03-02T07");
-    assert_contains(&site.health("report"), remedy);
-    site.run("load", "2027-03-02T00", None);
+    assert_contains(&site.health("report"), "needs job load for 2027-03-02T03:00:00Z, which has failed");
+    site.run("load", "2027-03-02T03", None);
     assert_eq!(site.succeeded("report"), ["03-01T06:00", "03-02T06:00"]);
 }
 
@@ -614,7 +622,7 @@ fn edit_that_moves_no_day_out_of_its_period_adds_no_need() {
     site.pause("daily", "2027-03-02T07");
     site.until("2027-03-03T07");
     site.apply("daily", &["after: [three]"]);
-    site.run("daily", "2027-03-02T03", None);
+    site.run("daily", "2027-03-02T02", None);
     assert_eq!(site.succeeded("report"), ["03-02T06:00", "03-03T06:00"]);
 }
 
@@ -799,15 +807,16 @@ fn join_without_a_common_period_is_reported_until_it_has_one() {
 }
 
 #[test]
-fn change_of_order_is_announced_and_its_day_waits_for_its_input() {
+fn each_day_waits_for_its_input_after_a_change_of_order() {
     let mut site = Site::new("2027-03-26T00");
     site.apply("fx", &[&cron("30 4 * * *")]);
     assert_eq!(site.apply("later", &[&cron_in("0 7 * * *", "Europe/Berlin"), "after: [fx]"]), "");
-    let warning = site.apply("report", &[&cron_in("0 6 * * *", "Europe/Berlin"), "after: [fx]"]);
-    assert_contains(&warning, "from 2027-03-28T04:00:00Z, default/report is due before job fx");
+    assert_eq!(site.apply("report", &[&cron_in("0 6 * * *", "Europe/Berlin"), "after: [fx]"]), "");
 
-    site.until("2027-03-28T04:15");
-    assert!(matches!(site.status("report", "2027-03-28T04"), DateStatus::Unfinished(_)));
+    for day in ["2027-03-28", "2027-03-29"] {
+        site.until(&format!("{day}T04:15"));
+        assert!(matches!(site.status("report", &format!("{day}T04")), DateStatus::Unfinished(_)));
+    }
     site.until("2027-03-29T12");
     assert_eq!(site.succeeded("report"), ["03-26T05:00", "03-27T05:00", "03-28T04:00", "03-29T04:00"]);
     assert_eq!(site.sent(), NOTHING);
@@ -1008,10 +1017,10 @@ fn days_for_which_the_former_upstream_jobs_were_behind_stay_due() {
         site.failing.insert("old");
         site.until("2027-03-04T12");
         site.apply("report", &["after: [new]"]);
-        assert_eq!(site.succeeded("report"), ["03-04T06:00"], "{former}");
-        assert_contains(&site.health("report"), "--from 2027-03-01T06:00:00Z --until 2027-03-03T06:00:00Z");
+        assert_eq!(site.succeeded("report"), ["03-04T02:00"], "{former}");
+        assert_contains(&site.health("report"), "--from 2027-03-01T02:00:00Z --until 2027-03-03T02:00:00Z");
 
-        site.backfill("report", &["2027-03-01T06", "2027-03-02T06", "2027-03-03T06"]);
+        site.backfill("report", &["2027-03-01T02", "2027-03-02T02", "2027-03-03T02"]);
         site.until("2027-03-05T12");
         assert_eq!((site.succeeded("report").len(), site.health("report")), (5, String::new()), "{former}");
     }
@@ -1087,11 +1096,9 @@ fn frequent_upstream_job_does_not_crowd_out_the_days_of_another() {
     site.failing.extend(["hourly", "daily"]);
     site.until("2027-03-08T12");
 
-    let warnings = site.apply("report", &["after: [new]"]);
-    assert_contains(&warnings, "an edit keeps only 100 of the dates");
-    let newest = open_dates(&site.cluster.state, site.job("report")).map(|(open, _)| open.date).max();
-    assert_eq!(newest, Some(timestamp("2027-03-08T12")));
-    assert_contains(&site.health("report"), "--from 2027-03-01T06:00:00Z --until 2027-03-07T06:00:00Z");
+    site.apply("report", &["after: [new]"]);
+    assert_eq!(site.succeeded("report"), ["03-08T02:00"]);
+    assert_contains(&site.health("report"), "--from 2027-03-01T02:00:00Z --until 2027-03-07T02:00:00Z");
 }
 
 #[test]
@@ -1181,9 +1188,7 @@ fn run_with_other_values_does_not_give_a_job_a_day_that_it_never_had() {
 
     site.until("2027-03-06T12");
     site.run("report", "2027-03-06T00", Some("x"));
-    let timetable = Timetable::of(&site.cluster.state, site.job("report"));
-    let mut calendar = LimitedCalendar::for_run(&mut site.calendar);
-    assert_eq!(timetable.dates_on(&mut calendar, timestamp("2027-03-06T00")), []);
+    assert_eq!(site.dates_on("report", "2027-03-06T00"), []);
 }
 
 #[test]
@@ -1217,7 +1222,7 @@ fn day_for_which_a_new_upstream_job_has_failed_stays_due() {
     assert_contains(&site.health("report"), "needs job broken for 2027-03-02T02:00:00Z, which has failed");
 
     site.apply("report", &["after: [old]"]);
-    assert_contains(&site.health("report"), "berth job run default/report --as-of 2027-03-02T09:00:00Z");
+    assert_contains(&site.health("report"), "berth job run default/report --as-of 2027-03-02T02:00:00Z");
 }
 
 #[test]
@@ -1316,7 +1321,7 @@ fn edit_of_after_during_a_run_of_the_former_upstream_job_reports_nothing() {
 
     site.apply("report", &["after: [new]"]);
     site.until("2027-03-04T12");
-    assert_eq!(site.succeeded("report"), ["03-01T02:00", "03-02T06:00", "03-03T06:00", "03-04T06:00"]);
+    assert_eq!(site.succeeded("report"), ["03-01T02:00", "03-02T02:00", "03-03T06:00", "03-04T06:00"]);
     assert!(site.sent().iter().all(|sent| sent.starts_with("old")), "{:?}", site.sent());
 }
 
@@ -1352,7 +1357,7 @@ fn reordering_the_upstream_jobs_leaves_no_date_open() {
     site.until("2027-03-01T12");
     site.apply("both", &["after: [b, a]"]);
     site.until("2027-03-02T00");
-    assert_eq!((site.succeeded("both"), site.sent()), (vec!["03-01T15:00".to_owned()], Vec::new()));
+    assert_eq!((site.succeeded("both"), site.sent()), (vec!["03-01T02:00".to_owned()], Vec::new()));
 }
 
 #[test]
@@ -1391,7 +1396,7 @@ fn waiting_task_follows_an_edit_of_the_schedule_that_its_job_has_or_inherits() {
 }
 
 #[test]
-fn day_that_an_edit_has_left_without_a_time_is_not_replaced_by_the_day_before() {
+fn waiting_task_gets_the_day_that_an_edit_has_made_up_for() {
     let mut site = Site::new("2027-03-09T00");
     site.apply("load", &[&cron("0 20 * * *")]);
     site.apply("report", &[&wait_for("load", "2027-03-10")]);
@@ -1399,8 +1404,7 @@ fn day_that_an_edit_has_left_without_a_time_is_not_replaced_by_the_day_before() 
     let run = site.run("report", "2027-03-10T00", None);
 
     site.apply("load", &[&cron("0 2 * * *")]);
-    assert_contains(&site.health("report"), "berth job run default/load --as-of 2027-03-10T00:00:00Z");
-    site.run("load", "2027-03-10T00", None);
+    assert_eq!(site.succeeded("load"), ["03-09T20:00", "03-10T02:00"]);
     assert_eq!(site.cluster.result_of(run), Some(EndReason::Succeeded));
 }
 

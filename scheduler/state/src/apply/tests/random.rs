@@ -579,6 +579,7 @@ fn make_fire(cluster: &Cluster, job: u8, behind: u64, skip: bool) -> Option<Fire
             moved_to: None,
         }],
         next: Some(logical_date + Millis(7000)),
+        entry: None,
     })
 }
 

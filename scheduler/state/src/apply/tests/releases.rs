@@ -4,6 +4,7 @@
 //! recorded again. Make the change depend on the feature level instead, as CONTRIBUTING.md describes.
 
 mod log;
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::fs;

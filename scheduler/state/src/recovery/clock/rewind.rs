@@ -61,7 +61,7 @@ fn rewind_timers(cx: &mut Change<'_>, shift: Shift) {
 fn rewound_timer(state: &State, at: Timestamp, timer: Timer, shift: Shift) -> Option<Timestamp> {
     let tables = &state.tables;
     Some(match timer {
-        Timer::Fire(_) | Timer::Resume(_) | Timer::Missing { .. } => at,
+        Timer::Fire(_) | Timer::Ledger(_) | Timer::Resume(_) | Timer::Missing { .. } => at,
         Timer::Timeout(run) => {
             // Only the run's own timeout counts from its start. The cleanup timeouts of steps use this timer too.
             let run = tables.runs().get(run).filter(|run| runs::times_out_at(state, run) == Some(at));

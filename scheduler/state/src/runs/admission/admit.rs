@@ -37,6 +37,7 @@ use berth_types::time::{Millis, Timestamp};
 use super::past::depends_on_past;
 use super::{Admission, Hold, admission_cost, busy_cost, next_gap, running_outside_batches};
 use crate::runs::control::awaited::wake_waiters;
+use crate::runs::ledger::outdate_ledger;
 use crate::runs::outcomes::record::record_run;
 use crate::runs::outcomes::{Timezone, is_ad_hoc};
 use crate::runs::retry::resume_step;
@@ -245,6 +246,7 @@ pub(crate) fn retime(cx: &mut Change<'_>, job: JobHandle, at: Timestamp) {
     }
 
     tables::jobs::update_unindexed(cx.state, job, |job| job.retimed = at);
+    outdate_ledger(cx, job);
     wake_runs(cx, job, ALL_DATES, |_| true);
     wake_waiters(cx, job, ALL_DATES);
     for downstream in Vec::from_iter(cx.state.downstream_of(job)) {
@@ -348,7 +350,7 @@ pub(in crate::runs) fn set_run_state(cx: &mut Change<'_>, handle: RunHandle, sta
 }
 
 /// Ends a run that has not started, without running any of its steps.
-fn skip_run(cx: &mut Change<'_>, handle: RunHandle, reason: SkipReason) {
+pub(in crate::runs) fn skip_run(cx: &mut Change<'_>, handle: RunHandle, reason: SkipReason) {
     let steps = cx.state.run(handle).step_handles();
     // Go in reverse, so that no step is marked as an upstream failure.
     for step in steps.rev() {
@@ -362,9 +364,12 @@ fn skip_run(cx: &mut Change<'_>, handle: RunHandle, reason: SkipReason) {
 pub(crate) fn start_run(cx: &mut Change<'_>, handle: RunHandle) {
     set_run_state(cx, handle, RunState::Active);
 
-    // Only admission needs the lists of upstream scheduled times, so free them.
-    if let Some(&Interval { from, .. }) = cx.state.run(handle).interval.as_deref() {
-        let interval = Interval { from, ..Interval::default() };
+    // Only admission needs the lists of upstream times. Their ends tell later which results the run has read.
+    if let Some(interval) = cx.state.run(handle).interval.as_deref() {
+        let ends = |times: &Vec<Timestamp>| times.first().into_iter().chain(times.last()).copied().collect();
+        let times =
+            if cx.state.is_at_level_1() { Vec::new() } else { interval.times.iter().map(ends).collect() };
+        let interval = Interval { from: interval.from, times, ..Interval::default() };
         set_interval(cx, handle, Some(interval));
     }
 

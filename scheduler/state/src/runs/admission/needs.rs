@@ -68,7 +68,7 @@ impl Need {
 
     /// Describes a time of a job as a whole.
     pub fn of_date(state: &State, job: JobHandle, time: Timestamp) -> Need {
-        let outcome = state.tables.outcomes().get(&(job, time));
+        let outcome = state.outcome(job, time);
         let given = outcome.and_then(|outcome| values_of(state, job, outcome));
         Need::with_values(state, job, time, status_of(state, outcome), given)
     }

@@ -77,14 +77,14 @@ fn gap_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
     // The state machine cannot evaluate schedules, so the leader supplies the previous scheduled time.
     let Some(interval) = current_interval(state, run) else { return Some(Hold::Interval) };
     let previous = interval.previous.filter(|date| Some(*date) > state.job(run.job).evicted_until)?;
-    if state.tables.outcomes().get(&(run.job, previous)).is_some() {
+    if state.outcome(run.job, previous).is_some() {
         return None;
     }
 
     // The previous time has no outcome. That is a gap only if the job has an even earlier date, since its
     // first run has nothing to wait for. If an upstream schedule caused this run, the time fell into a pause
     // or before the job existed, so wait only if upstream runs for it are still on their way.
-    let mut history = state.tables.outcomes().range((run.job, Timestamp(0))..(run.job, previous));
+    let mut history = state.outcomes_in(run.job, Timestamp(0)..=previous - Millis(1));
     let leaves_gap = run.cause.root() != RootCause::Schedule
         && history.any(|(_, outcome)| {
             *reads += 1;
@@ -103,7 +103,7 @@ fn has_pending_upstream_run(state: &State, run: &Run, date: Timestamp) -> bool {
 
     let mut has_recent_run = false;
     for source in date_sources(state, job) {
-        let outcome = match state.tables.outcomes().get(&(source, date)) {
+        let outcome = match state.outcome(source, date) {
             Some(outcome) => outcome,
             None if is_matched_by_day => continue,
             None => return false,
@@ -131,15 +131,14 @@ fn has_pending_upstream_run(state: &State, run: &Run, date: Timestamp) -> bool {
 fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timestamp> {
     let Run { job, logical_date, .. } = *run;
     let evicted = state.job(job).evicted_until.filter(|evicted| *evicted < logical_date);
-    let history = state.tables.outcomes().range((job, evicted.unwrap_or_default())..(job, logical_date));
+    let history = state.outcomes_back_from(job, evicted.unwrap_or_default()..=logical_date - Millis(1));
 
     let key = params_key(state, run);
     let sequence = sequence_of(state, run);
     let previous = history
-        .rev()
         .inspect(|_| *reads += 1)
         .filter(|(_, outcome)| !outcome.ad_hoc && was_meant_to_run(state, job, outcome.kind))
-        .find_map(|((_, date), _)| Some((*date, outcome_in_sequence(state, job, sequence, *date)?)))
+        .find_map(|(date, _)| Some((date, outcome_in_sequence(state, job, sequence, date)?)))
         .map(|(date, outcome)| (date, status_of(state, Some(outcome))));
 
     let since = match previous {
@@ -150,8 +149,17 @@ fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timest
         None => Timestamp(0),
     };
 
-    // A date that has succeeded may be about to run again.
+    // An entered date has no outcome while its upstream runs are under way.
     let dates = since..=logical_date - Millis(1);
+    if sequence.is_none_or(|key| key == ParamsKey::DEFAULTS) && since < logical_date {
+        let mut entered =
+            state.tables.due_dates().range((job, since)..(job, logical_date)).rev().inspect(|_| *reads += 1);
+        if let Some(((_, date), _)) = entered.find(|((_, date), _)| state.owes(job, *date)) {
+            return Some(*date);
+        }
+    }
+
+    // A date that has succeeded may be about to run again.
     let unfinished = state.index.running_runs_of(job).chain(state.index.waiting_runs_of(job, dates.clone()));
     for other in unfinished.map(|other| state.run(other)) {
         *reads += 1 + value_reads(other.params.as_deref());
@@ -172,7 +180,7 @@ fn outcome_in_sequence(
     sequence: Option<ParamsKey>,
     date: Timestamp,
 ) -> Option<&Outcome> {
-    let main = state.tables.outcomes().get(&(job, date))?;
+    let main = state.outcome(job, date)?;
     match (sequence, main.kind) {
         (Some(key), OutcomeKind::Run(_)) => outcome_for(state, job, date, key),
         (None, _) | (_, OutcomeKind::Skipped(_)) => Some(main),
@@ -199,17 +207,15 @@ pub fn unmet_past(state: &State, job: JobHandle, run: Option<&Run>, date: Timest
         Need { job, time, status: status_of(state, outcome), values }
     };
 
-    let history = state.tables.outcomes().range((job, Timestamp(0))..=(job, date)).rev().take(PAST_DATES_MAX);
+    let history = state.outcomes_back_from(job, Timestamp(0)..=date).take(PAST_DATES_MAX);
     let mut needs: Vec<Need> = history
         .filter(|(_, outcome)| !outcome.ad_hoc && was_meant_to_run(state, job, outcome.kind))
-        .filter_map(|((_, time), _)| {
-            Some(need(*time, Some(outcome_in_sequence(state, job, sequence, *time)?)))
-        })
+        .filter_map(|(time, _)| Some(need(time, Some(outcome_in_sequence(state, job, sequence, time)?))))
         .take_while(|need| need.status != DateStatus::Succeeded)
         .collect();
     needs.reverse();
 
-    if run.is_some() && state.tables.outcomes().get(&(job, date)).is_none() {
+    if run.is_some() && state.outcome(job, date).is_none() {
         needs.push(need(date, None));
     }
     needs

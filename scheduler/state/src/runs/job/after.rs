@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::command::reply::Rejection;
-use berth_types::encoding::level;
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{AFTER_MAX, JobSpec, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult};
 use berth_types::model::Job;
@@ -217,7 +216,7 @@ fn find_upstream_error(
     }
 
     let others = state.downstream_of(handle).filter(|other| state.job(*other).name != spec.name);
-    let (limit, remedy) = if state.tables.header.feature_level == level::BASE {
+    let (limit, remedy) = if state.is_at_level_1() {
         (AFTER_MAX, "`berth operator upgrade finalize` raises the limit")
     } else {
         (DOWNSTREAM_JOBS_MAX, "let some of them follow a job in between")

@@ -22,8 +22,9 @@ use super::versions::delete_versions;
 use super::{enable_job, replace_spec};
 use crate::hooks;
 use crate::runs::admission::admit::{ALL_DATES, wake_job};
-use crate::runs::outcomes::open_dates;
-use crate::runs::outcomes::record::{close_date, delete_other_outcomes};
+use crate::runs::ledger::delete_ledger;
+use crate::runs::outcomes::record::delete_other_outcomes;
+use crate::runs::outcomes::spans::delete_spans;
 use crate::runs::records::update_schedule;
 use crate::runs::specs::release_spec;
 use crate::runs::tables;
@@ -225,11 +226,8 @@ fn delete_outcomes(cx: &mut Change<'_>, handle: JobHandle) {
         cx.state.index.runs.outcomes_of_job.remove(&(handle, is_old));
     }
     delete_other_outcomes(cx, handle);
-
-    for open in Vec::from_iter(open_dates(cx.state, handle).map(|(open, _)| open)) {
-        cx.spend_saturating(1);
-        close_date(cx, handle, open.date, open.key);
-    }
+    delete_spans(cx, handle);
+    delete_ledger(cx, handle);
 }
 
 /// Removes the record of a deleted job once nothing references it.

@@ -151,7 +151,7 @@ pub(crate) fn join_by_date(
         let Some(upstream) = state.job_named(record.tenant, name) else { return Some(Vec::new()) };
         let date = dates.get(position).copied().unwrap_or(trigger.logical_date);
         let tasks = after.tasks_of(name);
-        let main = state.tables.outcomes().get(&(upstream, date));
+        let main = state.outcome(upstream, date);
         let has_defaults = main.is_none_or(|main| main.params_key == ParamsKey::DEFAULTS);
 
         // With default values, fresh data is as good as a success, even if a run for another date has
@@ -248,7 +248,7 @@ pub(in crate::runs) fn input_of<'a>(
     date: Timestamp,
     reads: &mut usize,
 ) -> Option<&'a Outcome> {
-    let main = state.tables.outcomes().get(&(upstream, date));
+    let main = state.outcome(upstream, date);
     let has_defaults = main.is_some_and(|main| main.params_key == ParamsKey::DEFAULTS);
     if run.params.is_none() && has_defaults {
         return main;
@@ -367,7 +367,7 @@ fn matching_outcomes<'a>(
         }
     }
 
-    let main = state.tables.outcomes().get(&(job, date));
+    let main = state.outcome(job, date);
     let keys = ((job, date), ParamsKey::DEFAULTS)..=((job, date), ParamsKey::MAX);
     let others = state.tables.other_outcomes().range(keys).map(|(_, outcome)| outcome);
     main.into_iter().chain(others).filter(|outcome| agrees(outcome)).collect()

@@ -10,32 +10,26 @@
 //! 2. A run with the default values takes precedence over runs with other values.
 //! 3. Otherwise the latest outcome wins, except that a success gives way to an unsuccessful or stale outcome.
 //!
-//! When a job has too many dates, the oldest is evicted. `Job::evicted_until` then records up to which date a
+//! `spans.rs` keeps the older dates compactly. If a job has to forget some, `Job::evicted_until` records up to which date a
 //! missing outcome means "unknown" rather than "never ran".
 
-use std::sync::Arc;
-
 use berth_types::id::{JobHandle, RunHandle, RunId};
-use berth_types::job_spec::Values;
-use berth_types::model::{Job, OpenDate, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState};
+use berth_types::model::{Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
+use super::spans::{count_record, trim_history, unfold};
 use super::{
-    DateStatus, ancestors, closes_date, is_ad_hoc, is_dated_variant, jobs_waiting_for, open_dates,
-    outcome_for, params_key, status_of, succeeded_tasks,
+    DateStatus, ancestors, closes_date, is_ad_hoc, is_dated_variant, jobs_waiting_for, level1, outcome_for,
+    params_key, status_of, succeeded_tasks,
 };
 use crate::runs::admission::admit::wake_successors;
 use crate::runs::control::awaited::wake_waiters;
+use crate::runs::ledger::{close_date, open_date};
 use crate::runs::run::params::{params_for_joins, value_reads};
 use crate::runs::tables;
 use crate::store::Change;
 use crate::{hooks, store};
-
-/// Number of outcomes that a job retains even if its tenant has used up its share of memory.
-const OUTCOMES_MIN: usize = 2;
-/// Maximum number of open dates per job.
-const OPEN_DATES_MAX: usize = 1_000;
 
 /// Makes a run the outcome of its logical date.
 ///
@@ -124,8 +118,12 @@ pub(in crate::runs) fn is_outcome(cx: &Change<'_>, handle: RunHandle) -> bool {
     let run = cx.state.run(handle);
     let date = (run.job, run.logical_date);
 
-    let is_own = |outcome: &Outcome| outcome.kind == OutcomeKind::Run(run.id);
-    cx.state.tables.outcomes().get(&date).is_some_and(is_own)
+    // A span has no ID. A run that is retried or marked has been its date's outcome before.
+    let is_own = |outcome: &Outcome| {
+        outcome.kind == OutcomeKind::Run(run.id)
+            || (run.retries.is_some() && outcome.kind == OutcomeKind::Run(Outcome::EARLIER_RUN))
+    };
+    cx.state.outcome(run.job, run.logical_date).is_some_and(is_own)
         || cx.state.tables.other_outcomes().get(&(date, params_key(cx.state, run))).is_some_and(is_own)
 }
 
@@ -138,7 +136,7 @@ pub(in crate::runs) fn record_stale(
     id: RunId,
 ) {
     let Some(outcome) = outcome_for(cx.state, job, date, key) else { return };
-    if outcome.succeeded && outcome.kind == OutcomeKind::Run(id) {
+    if outcome.succeeded && [id, Outcome::EARLIER_RUN].map(OutcomeKind::Run).contains(&outcome.kind) {
         let outcome = Outcome { stale: true, ..outcome.clone() };
         record_outcome(cx, job, date, outcome);
     }
@@ -173,57 +171,20 @@ pub(crate) fn record_skipped_outcome(
     hooks::date_skipped(cx, job, logical_date, kind);
 }
 
-/// Records that a job is due for a date, unless it has had a run for it or has skipped it on purpose. The health check
-/// watches the date until then.
-pub(crate) fn open_date(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
-    open_date_with(cx, job, date, &Values::new());
-}
-
-/// Like `open_date`, for the run that would inherit these values.
-pub(crate) fn open_date_with(cx: &mut Change<'_>, job: JobHandle, date: Timestamp, values: &Values) {
-    let key = ParamsKey::of(cx.state.spec(cx.state.job(job).spec), Some(values));
-    let has_defaults = key == ParamsKey::DEFAULTS;
-    let outcome = if has_defaults {
-        cx.state.tables.outcomes().get(&(job, date))
-    } else {
-        outcome_for(cx.state, job, date, key)
-    };
-    if outcome.is_some_and(closes_date) || cx.state.tables.open_dates().get(&((job, date), key)).is_some() {
-        return;
-    }
-
-    // At the limit, the oldest date makes way. It has long been reported, unlike the new one.
-    let count = open_dates(cx.state, job).count();
-    cx.spend_on_reads(count + value_reads(Some(values)));
-    let limit =
-        if store::has_memory(cx.state, cx.state.job(job).tenant) { OPEN_DATES_MAX } else { OUTCOMES_MIN };
-    let oldest = open_dates(cx.state, job).next().map(|(oldest, _)| oldest);
-    if count >= limit
-        && let Some(oldest) = oldest
-    {
-        close_date(cx, job, oldest.date, oldest.key);
-    }
-
-    let open = OpenDate { since: cx.now, values: (!has_defaults).then(|| Arc::new(values.clone())) };
-    tables::open_dates::insert(cx.state, ((job, date), key), open);
-}
-
-pub(crate) fn close_date(cx: &mut Change<'_>, job: JobHandle, date: Timestamp, key: ParamsKey) {
-    // Most jobs have no open dates, and a lookup copies nothing.
-    if cx.state.tables.open_dates().get(&((job, date), key)).is_some() {
-        tables::open_dates::remove(cx.state, &((job, date), key));
-    }
-}
-
-/// Stores an outcome, and evicts an older one if the job has too many.
-fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, outcome: Outcome) {
+/// Stores an outcome. Unlike `record_skip`, this passes nothing on to downstream jobs.
+pub(in crate::runs) fn record_outcome(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    logical_date: Timestamp,
+    outcome: Outcome,
+) {
     wake_successors(cx, job, logical_date);
     hooks::wake_gap_readers(cx, job, logical_date);
 
     let Outcome { kind, params_key: key, .. } = outcome;
     remove_other_outcome(cx, job, logical_date, key);
     let has_default_run = || {
-        let main = cx.state.tables.outcomes().get(&(job, logical_date));
+        let main = cx.state.outcome(job, logical_date);
         main.is_some_and(|main| {
             main.params_key == ParamsKey::DEFAULTS
                 && main.kind != kind
@@ -240,6 +201,7 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
     }
 
     let may_hide_others = outcome.succeeded && key != ParamsKey::DEFAULTS;
+    let was_folded = unfold(cx, job, logical_date);
     if let Some(replaced) = tables::outcomes::insert(cx.state, (job, logical_date), outcome) {
         let is_other_run = replaced.kind != kind && matches!(replaced.kind, OutcomeKind::Run(_));
         if is_other_run && replaced.params_key != key {
@@ -248,54 +210,14 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
         if may_hide_others {
             promote_worst_outcome(cx, job, logical_date);
         }
-        return;
-    }
-
-    count_new_date(cx, job, logical_date);
-}
-
-/// Counts a date that has just got its first outcome, and evicts the oldest one if that exceeds the job's allowance.
-///
-/// Dates before the job's retained history have a separate allowance. Otherwise, the outcomes of a backfill of
-/// old dates would be evicted at once, before downstream jobs could use them.
-fn count_new_date(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp) {
-    let Job { tenant, evicted_until, .. } = *cx.state.job(job);
-    let is_old = evicted_until.is_some_and(|until| logical_date <= until);
-    let count = cx.state.index.runs.outcomes_of_job.entry((job, is_old)).or_default();
-    *count += 1;
-    let count = *count;
-
-    let limits = cx.state.limits;
-    let mut reads = 0;
-    let mut is_followed = || {
-        cx.state.downstream_of(job).next().is_some()
-            || !jobs_waiting_for(cx.state, job, &mut reads).is_empty()
-    };
-    let is_allowed =
-        count <= limits.outcomes_per_job || (count <= limits.outcomes_per_upstream_job && is_followed());
-    cx.spend_on_reads(reads);
-    if is_allowed && (count <= OUTCOMES_MIN || store::has_memory(cx.state, tenant)) {
-        return;
-    }
-
-    // Evict the oldest outcome that counts toward the same allowance.
-    let first = match evicted_until {
-        Some(until) if !is_old => until + Millis(1),
-        Some(_) | None => Timestamp(0),
-    };
-    let dates = cx.state.tables.outcomes().range((job, first)..).map(|((_, date), _)| *date);
-    let mut dates = dates.filter(|date| !is_old || *date != logical_date);
-    let oldest = dates.next().expect("the job has too many outcomes");
-    drop(dates);
-
-    *cx.state.index.runs.outcomes_of_job.entry((job, is_old)).or_default() -= 1;
-    let evicted = tables::outcomes::remove(cx.state, &(job, oldest)).expect("the outcome was just found");
-    if !is_old {
-        tables::jobs::update_unindexed(cx.state, job, |job| job.evicted_until = Some(oldest));
-        // The new outcome was itself the oldest, so it now belongs to the allowance for old dates.
-        if oldest == logical_date {
-            record_outcome(cx, job, logical_date, evicted);
+        if was_folded {
+            trim_history(cx, job);
         }
+    } else if cx.state.is_at_level_1() {
+        level1::count_new_date(cx, job, logical_date);
+    } else {
+        count_record(cx, job, logical_date, 1);
+        trim_history(cx, job);
     }
 }
 

@@ -11,7 +11,6 @@
 //! stack, and queues what exceeds the Raft log entry's work budget for a later entry.
 
 use berth_types::command::event::StateEvent;
-use berth_types::encoding::level;
 use berth_types::id::{StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, TaskRole, TriggerDecision};
 use berth_types::model::{RunState, Step, StepState, StepTimes, WorkItem};
@@ -162,7 +161,7 @@ pub(crate) fn open_with_size(cx: &mut Change<'_>, handle: StepHandle, size: u32)
 /// to wait for gets none, so that it succeeds without running.
 fn size_of(cx: &Change<'_>, step: &Step) -> Result<u32, EndReason> {
     check_inherited_params(cx.state, step)?;
-    if cx.state.tables.header.feature_level > level::BASE
+    if !cx.state.is_at_level_1()
         && let Some(unexpanded) = cx.state.task_spec(step).unexpanded_constraint()
     {
         return Err(assignment::Error::Unexpanded(unexpanded).end_reason());

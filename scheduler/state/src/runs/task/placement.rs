@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Placement, Reserve};
-use berth_types::encoding::level;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantHandle};
 use berth_types::job_spec::{CONTROL_ARRAY_MAX, Control, GANG_MAX};
 use berth_types::model::{
@@ -222,7 +221,7 @@ fn check_launch(cx: &mut Change<'_>, Placed { attempt, volume_failure }: Placed)
     let assignment::Trial { error, work } = assignment::try_launch(cx.state, attempt);
     if let Some(cause) = error {
         let mut result = AttemptResult { at: cx.now, ..AttemptResult::from_reason(cause.end_reason()) };
-        if cx.state.tables.header.feature_level > level::BASE {
+        if !cx.state.is_at_level_1() {
             result.source = FailureSource::Values;
         }
         attempt_ended(cx, attempt, result);

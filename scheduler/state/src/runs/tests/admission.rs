@@ -588,7 +588,7 @@ fn skipped_and_paused_times_block_the_report_unless_it_allows_gaps() {
 
         if !allow_gaps {
             assert!(
-                jobs.why("report").contains("10:02:00Z (and 1 later time), which has no run"),
+                jobs.why("report").contains("10:02:00Z (and 1 later time), which was skipped by `overlap`"),
                 "{}",
                 jobs.why("report")
             );

@@ -5,9 +5,9 @@
 use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
-    AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, ImagePins, Interval, Job,
-    JobVersion, LatestJoin, Materialization, NodeFacts, OpenDate, Outcome, PendingJoin, Secret, Semaphore,
-    SpecRecord, Tenant, TriggerEvent,
+    AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, DueDate, ImagePins, Interval, Job,
+    JobVersion, LatestJoin, Ledger, Materialization, NodeFacts, OpenDate, Outcome, OutcomeSpan, PendingJoin,
+    Secret, Semaphore, SpecRecord, Tenant, TriggerEvent,
 };
 use berth_types::time::business::BusinessCalendar;
 
@@ -50,7 +50,26 @@ impl Memory for LatestJoin {
 
 impl Memory for OpenDate {
     fn memory(&self) -> u64 {
-        96 + self.values.as_ref().map_or(0, footprint)
+        96 + self.values.as_ref().map_or(0, footprint) + self.held.as_ref().map_or(0, footprint)
+    }
+}
+
+/// Includes the job's [`berth_types::model::OwedRange`].
+impl Memory for Ledger {
+    fn memory(&self) -> u64 {
+        384
+    }
+}
+
+impl Memory for DueDate {
+    fn memory(&self) -> u64 {
+        96
+    }
+}
+
+impl Memory for OutcomeSpan {
+    fn memory(&self) -> u64 {
+        16 + self.outcome.memory()
     }
 }
 

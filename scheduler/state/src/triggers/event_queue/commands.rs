@@ -17,7 +17,6 @@ use std::sync::Arc;
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Emit, Submit};
-use berth_types::encoding::level;
 use berth_types::id::{JobHandle, RunHandle, RunId, TenantHandle};
 use berth_types::job_spec::{EVENTS_PARAM, JobSpec, POLLER_SUFFIXES};
 use berth_types::model::{
@@ -258,7 +257,7 @@ pub(crate) fn sync_event_queue(cx: &mut Change<'_>, spec: &JobSpec) -> Result<()
     let events = if spec.is_template() { None } else { spec.events.as_ref() };
     match (events, queue) {
         (None, None) => return Ok(()),
-        (None, Some(_)) if cx.state.tables.header.feature_level == level::BASE => remove_event_queue(cx, job),
+        (None, Some(_)) if cx.state.is_at_level_1() => remove_event_queue(cx, job),
         // The job remembers what it has received, in case it gets `events` back.
         (None, Some(_)) => {}
         (Some(_), None) => {
@@ -303,7 +302,7 @@ pub(crate) fn remove_poller(cx: &mut Change<'_>, job: JobHandle) {
     if let Some(poller) = poller_of(cx.state, job) {
         runs::disable_job(cx, poller);
         runs::remove_job(cx, poller);
-        if cx.state.tables.header.feature_level == level::BASE {
+        if cx.state.is_at_level_1() {
             tables::poller_checkpoints::remove(cx.state, &job);
         }
     }

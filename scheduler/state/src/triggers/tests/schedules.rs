@@ -39,11 +39,8 @@ fn fire(cluster: &mut Cluster, job: JobHandle, logical_date: Timestamp) -> Fire 
     cluster.now = cluster.now.max(logical_date);
     let cursor = cluster.state.job(job).cursor.unwrap();
     Fire {
-        job,
-        generation: cursor.generation,
-        expected: cursor.last,
         decisions: vec![FireDecision { logical_date, skip: None, count: 1, moved_to: None }],
-        next: Some(logical_date + MINUTE),
+        ..Fire::new(job, cursor.generation, cursor.last, Some(logical_date + MINUTE))
     }
 }
 

@@ -16,7 +16,7 @@ const FOLLOWERS: usize = 1_000;
 const ACCESSES_PER_FOLLOWER: usize = 32;
 
 fn follower(name: &str, upstream: &str) -> JobSpec {
-    JobSpec { after: Some(UpstreamJobs::from_entries(&[upstream])), ..instant_job(name) }
+    JobSpec { after: Some(UpstreamJobs::from_entries([upstream])), ..instant_job(name) }
 }
 
 /// Returns the job `load`, and a cluster in which many jobs run after `upstream`.

@@ -15,7 +15,7 @@
 
 use berth_calendar::ScheduleCache;
 use berth_types::fixtures::timestamp;
-use berth_types::time::RequestedDate;
+use berth_types::time::{DayOrTime, RequestedDate};
 
 use super::facts::{TASK, parsed};
 use super::*;
@@ -64,8 +64,8 @@ impl Jobs {
     /// Returns a job's scheduled times between two minutes, including both.
     pub(super) fn scheduled_minutes(&self, job: &str, from: u64, until: u64) -> Vec<u64> {
         let timetable = Timetable::of(&self.cluster.state, self.handle(job));
-        let range = Timestamp(from * MINUTE)..=Timestamp(until * MINUTE);
-        let times = timetable.requested_times(&mut SimpleCalendar, range, usize::MAX).unwrap();
+        let [from, until] = [from, until].map(|minute| DayOrTime::Time(Timestamp(minute * MINUTE)));
+        let times = timetable.requested_dates(&mut SimpleCalendar, from, until, usize::MAX).unwrap();
         times.iter().map(|time| time.0 / MINUTE).collect()
     }
 }
@@ -144,7 +144,7 @@ fn schedule_that_was_never_used_does_not_govern_the_past() {
 /// `load` inherits its schedule through a chain of 31 jobs. `ACCESSES` counts table accesses, and 30 for each
 /// of the 200 times are too few to walk that chain every time.
 #[test]
-fn former_times_do_not_search_the_upstream_jobs_for_each_time() {
+fn dates_after_an_edit_do_not_search_the_upstream_jobs_for_each_time() {
     const NOW: &str = "2026-12-20T12";
     let mut cluster = Cluster::new();
     apply_at(&mut cluster, NOW, "load", "");
@@ -155,12 +155,11 @@ fn former_times_do_not_search_the_upstream_jobs_for_each_time() {
     }
     let job = apply_at(&mut cluster, NOW, "load", "after: [c30]");
 
-    let first = timestamp("2026-12-18T01");
-    let times = (0..200u64).map(|minute| Timestamp(first.0 + minute * 60_000)).collect();
+    let [from, until] = ["2026-12-19T01", "2026-12-19T04:19"].map(|time| DayOrTime::Time(timestamp(time)));
     let timetable = Timetable::of(&cluster.state, job);
     ACCESSES.set(0);
-    let moved = timetable.former_times(&mut ScheduleCache::default(), &times).unwrap();
-    assert_eq!(moved.len(), 200);
+    let dates = timetable.requested_dates(&mut ScheduleCache::default(), from, until, 1_000).unwrap();
+    assert_eq!(dates.len(), 200);
     assert!(ACCESSES.get() < 30 * 200, "{}", ACCESSES.get());
 }
 
@@ -168,16 +167,13 @@ fn former_times_do_not_search_the_upstream_jobs_for_each_time() {
 fn day_that_succeeded_without_a_schedule_stays_done_in_any_zone() {
     // Without a schedule, the day's run is at midnight UTC. In New York, that is still 17 December.
     let former = timestamp("2026-12-18");
-    for (zone, same_day, day_before) in [
-        ("Europe/London", RunDate::Scheduled(former), "2026-12-17T22"),
-        (NEW_YORK, RunDate::Moved { time: timestamp("2026-12-19T03"), former }, "2026-12-18T03"),
-    ] {
+    for (zone, day_before) in [("Europe/London", "2026-12-17T22"), (NEW_YORK, "2026-12-18T03")] {
         let mut cluster = Cluster::new();
         apply_at(&mut cluster, "2026-12-20T12", "load", "");
         succeed_at(&mut cluster, "2026-12-18");
         let job = apply_at(&mut cluster, "2026-12-20T12:01", "load", &cron("0 22 * * *", zone));
 
-        assert_eq!(run_date(&cluster, job, "2026-12-18"), Ok(same_day));
+        assert_eq!(run_date(&cluster, job, "2026-12-18"), Ok(RunDate::Scheduled(former)));
         assert_eq!(run_date(&cluster, job, "2026-12-17"), Ok(RunDate::Scheduled(timestamp(day_before))));
     }
 }
@@ -259,23 +255,6 @@ fn schedule_has_no_times_beyond_its_count() {
     for paused in [true, false] {
         jobs.pause("a", paused);
         assert_eq!(jobs.scheduled_minutes("a", START + 1, START + 9), [START + 1, START + 2]);
-    }
-}
-
-#[test]
-fn moving_a_daily_time_across_the_present_is_noticed() {
-    // The edit is at 02:30 in New York. Columns: old hour, new hour, and how many scheduled times that day
-    // has as a result. An hourly schedule is not a move.
-    for (old, new, expected) in
-        [("3", "2", Some(0)), ("2", "3", Some(2)), ("3", "4", Some(1)), ("2", "*", None)]
-    {
-        let mut cluster = Cluster::new();
-        apply_at(&mut cluster, "2026-12-10T12", "load", &cron(&format!("0 {old} * * *"), NEW_YORK));
-        succeed_at(&mut cluster, if old == "2" { "2026-12-10T07" } else { "2026-12-10T08" });
-        let job =
-            apply_at(&mut cluster, "2026-12-20T07:30", "load", &cron(&format!("0 {new} * * *"), NEW_YORK));
-        let found = Timetable::of(&cluster.state, job).day_of_move(&mut ScheduleCache::default());
-        assert_eq!(found, expected.map(|times| (timestamp("2026-12-20"), times)), "{old} to {new}");
     }
 }
 

@@ -361,7 +361,15 @@ impl Checker {
                 });
             }
             Action::Backfill { job, age, max_parallel, rerun } => {
-                let id = self.jobs.backfill(JOBS[job], minute - age - 3..=minute - age, max_parallel, rerun);
+                // The API selects only dates that the job has, and others would count as those of former triggers.
+                let (from, until) = (minute - age - 3, minute - age);
+                let is_edited = ["other", "both"].contains(&JOBS[job]);
+                let dates = if is_edited {
+                    self.jobs.scheduled_minutes(JOBS[job], from, until)
+                } else {
+                    (from..=until).collect()
+                };
+                let id = self.jobs.backfill(JOBS[job], dates, max_parallel, rerun);
                 if rerun {
                     self.model.rerun_batches.insert(id);
                 }
