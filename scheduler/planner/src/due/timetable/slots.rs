@@ -119,7 +119,7 @@ impl<'a> Timetable<'a> {
         let mut slots = Vec::new();
         for stretch in stretches {
             let derived = self.derived_times(calendar, stretch.clone(), usize::MAX);
-            slots.extend(self.merge(calendar, stretch, derived));
+            slots.extend(self.merge(calendar, stretch, &derived));
         }
         slots.sort_by_key(|slot| slot.date);
         slots.dedup_by_key(|slot| slot.date);
@@ -204,7 +204,7 @@ impl<'a> Timetable<'a> {
                 derived.extend(self.derived_times(calendar, end + Millis(1)..=last, usize::MAX));
             }
 
-            let merged = self.merge(calendar, first..=last, derived).into_iter();
+            let merged = self.merge(calendar, first..=last, &derived).into_iter();
             slots.extend(merged.filter(|slot| (from..=end).contains(&slot.date) && is_selected(slot)));
             if end == until {
                 break;
@@ -286,15 +286,15 @@ impl<'a> Timetable<'a> {
         &self,
         calendar: &mut LimitedCalendar<'_>,
         range: RangeInclusive<Timestamp>,
-        derived: Vec<Timestamp>,
+        derived: &[Timestamp],
     ) -> Vec<Slot> {
-        let mut stored = self.stored_dates(calendar, &range, &derived);
+        let mut stored = self.stored_dates(calendar, &range, derived);
         let mut by_day: Option<BTreeMap<Timestamp, Vec<Timestamp>>> = None;
         let retimed = self.state.job(self.job).retimed;
         let has_runs = stored.values().any(|stored| stored.origin == Origin::Run);
 
         let mut slots = Vec::new();
-        for time in derived {
+        for &time in derived {
             if let Some(stored) = stored.get_mut(&time) {
                 stored.is_listed = true;
                 continue;
@@ -310,7 +310,9 @@ impl<'a> Timetable<'a> {
                 let by_day = by_day.get_or_insert_with(|| self.group_by_day(calendar, &stored));
                 let same_day = by_day.get(&day.unwrap_or_else(|| self.day_of(calendar, time)));
                 let replaces = |date: &&Timestamp| {
-                    stored[*date].replaces(**date, day.is_some(), is_complete, time <= retimed)
+                    // A frequent date that the present triggers have too stands only for itself.
+                    (day.is_some() || derived.binary_search(date).is_err())
+                        && stored[*date].replaces(**date, day.is_some(), is_complete, time <= retimed)
                 };
                 let candidates = same_day.into_iter().flatten().filter(replaces);
                 if let Some(date) = candidates
