@@ -252,7 +252,7 @@ fn manual_runs_respect_limits_and_count_for_backfills() {
         // While the job is paused, neither the waiting run nor the rest of the backfill starts.
         berth(cluster, "job pause daily", exit::OK, &[])?;
         release(cluster, "go")?;
-        wait_for_reason(cluster, "daily", &["berth job resume daily"]).await?;
+        wait_for_reason(cluster, "daily", &["berth job resume default/daily"]).await?;
         ensure!(log(cluster, "daily")?.len() == 3, "a paused job started a run");
 
         // In the end, each day has run once: the backfill does not repeat the manual run of March 2.
