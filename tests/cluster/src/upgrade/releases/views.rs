@@ -21,8 +21,12 @@ const GROWING: [&str; 4] = ["audit", "run list", "notify deliveries", "operator 
 /// The jobs that were started after the views were recorded, and the one that polls a directory, whose files are new
 /// once they are unpacked.
 const CHANGED_JOBS: [&str; 2] = ["last-", "g4-seen-files"];
+/// The jobs that the release left with a lost day, which is now reported, or with a second time on a day that has run.
+const CORRECTED_JOBS: [&str; 3] = ["f1-overlap-skipped", "f2-moved-later-ahead", "retime-second-up"];
+/// The keys that list failed upstream dates. They now omit those that the job's `health` describes, or that nothing waits for.
+const SHORTENED_KEYS: [&str; 2] = ["upstream_failures", "job_waits"];
 /// For the commands with each prefix, the keys that describe the running cluster instead of what it stores.
-const LIVE_KEYS: [(&str, &[&str]); 7] = [
+const LIVE_KEYS: [(&str, &[&str]); 8] = [
     ("tenant list", &["placements", "running", "used", "active_runs", "queued"]),
     ("token list", &["last_used_ms"]),
     ("pool list", &["used", "pending"]),
@@ -31,6 +35,7 @@ const LIVE_KEYS: [(&str, &[&str]); 7] = [
         &["attempts", "used", "epoch", "executors", "cgroup.mode", "arch", "berth.level", "berth.version"],
     ),
     ("operator members", &["match_index"]),
+    ("operator doctor", &["problems"]),
     ("service list", &["leader"]),
     ("why", &["quota"]),
 ];
@@ -170,6 +175,11 @@ impl View {
                 Ok(())
             }
             (Value::Array(recorded), Value::Array(current)) => self.compare_lists(recorded, current),
+            // An explanation may be worded anew, but keeps its remedies.
+            (Value::String(old), Value::String(new)) if !remedies(old).is_empty() => {
+                ensure!(remedies(new).is_superset(&remedies(old)), "{recorded} has become {current}");
+                Ok(())
+            }
             _ => {
                 ensure!(recorded == current, "{recorded} has become {current}");
                 Ok(())
@@ -201,10 +211,19 @@ impl View {
     }
 
     fn is_live(&self, key: &str) -> bool {
-        LIVE_KEYS.iter().any(|(command, keys)| self.command.starts_with(command) && keys.contains(&key))
+        SHORTENED_KEYS.contains(&key)
+            || LIVE_KEYS
+                .iter()
+                .any(|(command, keys)| self.command.starts_with(command) && keys.contains(&key))
     }
 }
 
 fn is_changed_job(text: &str) -> bool {
-    CHANGED_JOBS.iter().any(|job| text.contains(job))
+    CHANGED_JOBS.iter().chain(&CORRECTED_JOBS).any(|job| text.contains(job))
+}
+
+/// Returns the commands in a message, with jobs named without their tenants.
+fn remedies(text: &str) -> BTreeSet<Vec<&str>> {
+    let commands = text.split('`').filter(|part| part.starts_with("berth "));
+    commands.map(|command| command.split(' ').filter_map(|word| word.rsplit('/').next()).collect()).collect()
 }
