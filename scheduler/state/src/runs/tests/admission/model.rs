@@ -477,8 +477,11 @@ impl Checker {
         let succeeded = model.succeeded.clone();
 
         for name in JOBS {
-            let active =
-                state.index().runs_of(self.jobs.handle(name)).map(|handle| (handle, state.run(handle)));
+            // One action can start several runs, in an order that does not show. Only a forced one may have been the last.
+            let mut runs = Vec::from_iter(state.index().runs_of(self.jobs.handle(name)));
+            runs.sort_by_key(|run| model.forced.contains(run) && !model.retried.contains(run));
+
+            let active = runs.into_iter().map(|handle| (handle, state.run(handle)));
             for (handle, run) in active.filter(|(_, run)| run.state == RunState::Active) {
                 if model.running.insert(handle, name).is_some() {
                     continue;
