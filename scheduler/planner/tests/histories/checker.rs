@@ -95,6 +95,8 @@ pub(crate) struct Checker {
     /// When each run that has succeeded began its work, and when it ended.
     successes: BTreeMap<RunKey, Range<u64>>,
     starts: BTreeMap<RunKey, u64>,
+    /// What each run needed when it started, whatever was edited since.
+    inputs: BTreeMap<RunKey, Vec<Slot>>,
     working: BTreeSet<RunKey>,
     /// The days for which a run has succeeded or failed.
     results: BTreeSet<Slot>,
@@ -103,13 +105,16 @@ pub(crate) struct Checker {
     /// The days whose runs a schedule has requested, and that have yet to start.
     fired: BTreeSet<Slot>,
     dismissed: BTreeSet<Slot>,
+    /// The days that have been shown as stalled.
+    stalled: BTreeSet<Slot>,
     skipped: BTreeMap<Slot, Excuse>,
     /// For each job with `on: failed` or `on: ended` and each date, the number of results that it has yet to run for.
     unhandled: BTreeMap<Slot, i64>,
     /// The due days that have not succeeded or been excused yet.
     open: BTreeSet<Slot>,
-    /// The days of frequent jobs of which `overlap` has skipped a time, and which have yet to be judged.
-    thinned_days: BTreeSet<Slot>,
+    /// The days of frequent jobs of which `overlap` has skipped a time, and which have yet to be judged, with
+    /// the zone that the job had then.
+    thinned_days: BTreeSet<(Slot, &'static str)>,
     /// Since when each suspicion has lasted.
     suspicions: BTreeMap<(&'static str, Slot), u64>,
 }
@@ -136,11 +141,13 @@ impl Checker {
             progress: BTreeMap::new(),
             successes: BTreeMap::new(),
             starts: BTreeMap::new(),
+            inputs: BTreeMap::new(),
             working: BTreeSet::new(),
             results: BTreeSet::new(),
             retried: BTreeSet::new(),
             fired: BTreeSet::new(),
             dismissed: BTreeSet::new(),
+            stalled: BTreeSet::new(),
             skipped: BTreeMap::new(),
             unhandled: BTreeMap::new(),
             open: BTreeSet::new(),
@@ -211,7 +218,8 @@ impl Checker {
                 self.skipped.insert((job, slot), Excuse::Missed);
             } else if can_overlap && self.working.iter().any(|((other, _), _)| *other == job) {
                 self.skipped.insert((job, slot), Excuse::Overlap);
-                self.thinned_days.insert((job, day_in(record.rule().unwrap().zone, slot)));
+                let zone = record.rule().unwrap().zone;
+                self.thinned_days.insert(((job, day_in(zone, slot)), zone));
             }
         }
         self.open.extend(added);
@@ -228,16 +236,24 @@ impl Checker {
             self.skipped.remove(&slot);
             self.open.insert(slot);
         }
-        let mut dropped = std::mem::take(&mut self.days.dropped);
-        dropped.retain(|slot| owed.contains(slot));
 
-        for slot in self.fired.clone() {
-            if self.days.drop_waiting(slot) {
-                self.fired.remove(&slot);
-                self.progress.remove(&default_run(slot));
-                dropped.push(slot);
+        // A day that one job drops is lacking in the jobs after it.
+        let mut dropped = Vec::new();
+        for job in 0..self.days.jobs.len() {
+            if self.days.jobs[job].joined().is_empty() {
+                continue;
+            }
+
+            self.days.drop_lacking(job);
+            for slot in Vec::from_iter(self.fired.iter().copied().filter(|slot| slot.0 == job)) {
+                if self.days.drop_waiting(slot) {
+                    self.fired.remove(&slot);
+                    self.progress.remove(&default_run(slot));
+                    dropped.push(slot);
+                }
             }
         }
+        dropped.extend(self.days.dropped.drain(..).filter(|slot| owed.contains(slot)));
         dropped
     }
 
@@ -364,6 +380,7 @@ impl Checker {
             return;
         }
 
+        self.inputs.entry(run.clone()).or_default().extend(self.days.needs(*slot));
         for need in self.days.needs(*slot) {
             if self.may_lack(*slot, need) || (self.is_revived(need) && record.rule().is_some()) {
                 continue;
@@ -430,9 +447,9 @@ impl Checker {
     fn is_stale(&self, run: &RunKey) -> bool {
         let Some(own) = self.successes.get(run) else { return false };
         let is_newer = |input: RunKey| self.successes.get(&input).is_some_and(|input| input.end > own.start);
-        self.days
-            .needs(run.0)
-            .into_iter()
+        let former = self.inputs.get(run).into_iter().flatten().copied();
+        former
+            .chain(self.days.needs(run.0))
             .any(|need| is_newer(default_run(need)) || is_newer((need, run.1.clone())))
     }
 
@@ -445,6 +462,11 @@ impl Checker {
             (Some(due), None) => self.is_passed_on(need, &due) && self.is_triggered(need, may_be_ahead),
         };
         self.days.jobs[slot.0].joined().iter().any(|&upstream| is_supplied((upstream, slot.1)))
+    }
+
+    fn is_behind_pause(&self, slot: Slot, now: u64) -> bool {
+        let mut needs = self.days.needs(slot).into_iter().filter(|need| !self.is_done(*need));
+        needs.any(|need| self.is_paused(need.0, now) || self.is_behind_pause(need, now))
     }
 
     fn is_passed_on(&self, slot: Slot, due: &Due) -> bool {
@@ -605,6 +627,9 @@ impl Checker {
     /// else is. `shows_skip` tells whether the job's history has a reason for a day.
     pub(crate) fn check_days(&mut self, now: u64, reports: &[Report], shows_skip: impl Fn(Slot) -> bool) {
         let earlier = std::mem::take(&mut self.suspicions);
+        self.stalled
+            .extend(reports.iter().flat_map(|report| report.slots.iter().map(|slot| (report.job, *slot))));
+
         for slot in self.open.clone() {
             let Some(due) = self.days.get(slot).filter(|_| !self.is_done(slot)) else {
                 self.open.remove(&slot);
@@ -615,6 +640,12 @@ impl Checker {
                 let needs_reason =
                     due.is_inherited() && self.progress(slot).is_none() && !self.is_paused(slot.0, now);
                 if reports.iter().any(|report| report.job == slot.0 && report.slots.contains(&slot.1)) {
+                    continue;
+                }
+
+                // A day that has stalled stays owed. While a job on the way to its cause is paused, nothing is reported.
+                let is_behind_pause = || self.is_behind_pause(slot, now);
+                if needs_reason && self.stalled.contains(&slot) && !shows_skip(slot) && is_behind_pause() {
                     continue;
                 }
                 if needs_reason && !shows_skip(slot) && due.at > self.ledgers_since {
@@ -683,8 +714,9 @@ impl Checker {
 
     /// Checks that a frequent job of which `overlap` has skipped a whole day says so.
     fn check_thinned_days(&mut self, now: u64, reports: &[Report], earlier: &BTreeMap<(&str, Slot), u64>) {
-        for (job, day) in self.thinned_days.clone().into_iter().filter(|(_, day)| day + 2 * DAY <= now) {
-            let zone = self.days.jobs[job].rule().unwrap().zone;
+        for ((job, day), zone) in
+            self.thinned_days.clone().into_iter().filter(|((_, day), _)| day + 2 * DAY <= now)
+        {
             let mut times = self.days.due_between(job, day - DAY, day + 2 * DAY);
             times.retain(|due| day_in(zone, due.time) == day);
 
@@ -693,10 +725,10 @@ impl Checker {
                 report.job == job && times.iter().any(|due| report.slots.contains(&due.slot))
             };
             if !times.iter().all(is_skipped) {
-                self.thinned_days.remove(&(job, day));
+                self.thinned_days.remove(&((job, day), zone));
             } else if reports.iter().any(is_shown) {
                 self.count("lost day");
-                self.thinned_days.remove(&(job, day));
+                self.thinned_days.remove(&((job, day), zone));
             } else if !self.is_paused(job, now) {
                 self.suspect("lost a whole day in silence", (job, day), "", now, earlier);
             }

@@ -195,6 +195,7 @@ impl Days {
         for (job, expected) in expected.iter().enumerate() {
             if !self.jobs[job].joined().is_empty() {
                 self.follow_edit(job, expected.first().map_or(u64::MAX, |due| due.slot));
+                self.drop_lacking(job);
             }
         }
     }
@@ -256,7 +257,10 @@ impl Days {
         }
 
         self.inherit(job, self.now, expected);
+    }
 
+    /// Takes away the inherited days without a run that a job's upstream jobs no longer have.
+    pub(crate) fn drop_lacking(&mut self, job: usize) {
         let without_run = self.listed[job].values().filter(|due| !due.has_run && !due.is_withdrawn);
         let lacking = without_run.filter(|due| due.is_inherited() && !self.is_shared(job, due.slot));
         for slot in Vec::from_iter(lacking.map(|due| due.slot)) {
