@@ -467,7 +467,9 @@ impl Draft<'_, '_, '_> {
         let mut dates = BTreeSet::from_iter(
             rows.filter(|(_, record)| record.dropped.is_none()).map(|((_, date), _)| *date),
         );
-        dates.retain(|date| !has_run(state, job, *date));
+
+        // A date of a former schedule can run without the upstream jobs that lack it, and stays in its period.
+        dates.retain(|date| !has_run(state, job, *date) && !self.own.was_scheduled(self.calendar, *date));
 
         // The runs of a schedule that the job no longer has now wait for the upstream jobs' days.
         let waiting =

@@ -263,7 +263,9 @@ fn overlooked_time(
     end: Timestamp,
 ) -> Option<Timestamp> {
     let upstream = other.job();
-    let is_entered = state.ledger(upstream).is_some_and(|ledger| ledger.covers(end - DAILY_GAP_MAX));
+    let is_entered = state
+        .ledger(upstream)
+        .is_some_and(|ledger| ledger.covers(end - DAILY_GAP_MAX) || ledger.covers(end - Millis(1)));
     if is_entered || !level1::may_have_moved(state, upstream, end - Millis(1)) {
         return None;
     }
@@ -273,7 +275,8 @@ fn overlooked_time(
     let is_settled =
         |outcome: &Outcome| outcome.succeeded || outcome.kind == OutcomeKind::Skipped(SkipReason::Dismissed);
     let is_derived = !state.ledger(upstream).is_some_and(|ledger| ledger.covers(date))
-        && !other.was_scheduled(calendar, date);
+        && !other.was_scheduled(calendar, date)
+        && other.is_derived(calendar, date);
     let is_late = state.due_date(upstream, date).is_some_and(|record| record.due > date);
     (is_derived && !is_late && !state.outcome(upstream, date).is_some_and(is_settled)).then_some(date)
 }

@@ -1,5 +1,5 @@
-//! Reads the open dates that have no record in a ledger, such as those of feature level 1. They have no day, and an edit
-//! has left them under the time of a former upstream job.
+//! Reads the open dates that have no record in a ledger, such as those of feature level 1 and those that only
+//! a backfill has opened. They have no day, and an edit has left them under the time of a former upstream job.
 
 use berth_state::runs::DAY_MARGIN;
 use berth_state::{State, runs};
@@ -17,7 +17,6 @@ pub(crate) fn may_have_moved(state: &State, job: JobHandle, date: Timestamp) -> 
         && date < record.retimed + DAY_MARGIN
         && state.spec(record.spec).schedule.is_none()
         && state.due_date(job, date).is_none()
-        && !state.ledger(job).is_some_and(|ledger| ledger.covers(date))
         && runs::has_timetable(state, job)
 }
 
@@ -34,20 +33,28 @@ pub(crate) fn current_dates(
         return vec![open.date];
     }
 
+    // A date in the ledger's time was never due. Only another date of its own day can take its place.
+    let was_never_due = state.ledger(job).is_some_and(|ledger| ledger.covers(open.date));
     let Some(day) = timetable.daily_day(calendar, open.date) else {
-        let is_dropped = open.date <= record.retimed
+        let is_dropped = !was_never_due
+            && open.date <= record.retimed
             && !runs::date_sources(state, job).is_empty()
             && timetable.times(calendar, open.date..=open.date, 1).is_empty();
         return if is_dropped { Vec::new() } else { vec![open.date] };
     };
 
     let mut dates_on = |day| period::dates_on(state, calendar, timetable, day);
-    if dates_on(day).contains(&open.date) {
+    let of_day = dates_on(day);
+    if of_day.contains(&open.date) || (was_never_due && of_day.is_empty()) {
         return vec![open.date];
     }
 
     // In the job's former time zone, the date may have been on another day.
-    let days = if open.key == ParamsKey::DEFAULTS { vec![day - DAY, day, day + DAY] } else { vec![day] };
+    let days = if open.key == ParamsKey::DEFAULTS && !was_never_due {
+        vec![day - DAY, day, day + DAY]
+    } else {
+        vec![day]
+    };
     let mut dates = Vec::from_iter(days.into_iter().flat_map(dates_on));
     dates.retain(|date| {
         let is_retained = *date >= record.created && Some(*date) > record.evicted_until;

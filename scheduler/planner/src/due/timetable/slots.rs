@@ -264,7 +264,12 @@ impl<'a> Timetable<'a> {
     /// Returns true if the job inherits its dates now, but has this one from a schedule of its own.
     pub(crate) fn was_scheduled(&self, calendar: &mut LimitedCalendar<'_>, date: Timestamp) -> bool {
         let former = self.former_source_at(date);
-        former.is_some_and(|former| former.next_after(calendar, date - Millis(1)) == Some(date))
+        former.is_some_and(|former| former.has_time(calendar, date))
+    }
+
+    /// Returns true if the present triggers give the job this date, whatever is stored about its day.
+    pub(crate) fn is_derived(&self, calendar: &mut LimitedCalendar<'_>, date: Timestamp) -> bool {
+        !self.derived_times(calendar, date..=date, 1).is_empty()
     }
 
     /// Returns the zone of the schedule that a job had at a time, if it inherits its dates now.
@@ -382,6 +387,12 @@ impl<'a> Timetable<'a> {
             }
             if !calendar.try_read() {
                 break;
+            }
+
+            // A run for a time that only some of the frequent sources have says nothing about the rest of its day.
+            let is_frequent = self.lead(calendar, date).is_none();
+            if is_frequent && self.sources.iter().any(|source| source.has_time(calendar, date)) {
+                continue;
             }
 
             // A child run has the date of its parent, and an event's run has the time of the event.

@@ -94,6 +94,11 @@ impl<'a> Source<'a> {
         self.eras.iter().filter(differs).rfind(has_lasted).map(|era| era.until)
     }
 
+    /// Returns true if a time is one of the job's logical dates.
+    pub(super) fn has_time(&self, calendar: &mut LimitedCalendar<'_>, time: Timestamp) -> bool {
+        self.next_after(calendar, time - Millis(1)) == Some(time)
+    }
+
     /// Returns the job's first logical date after a time.
     pub(super) fn next_after(
         &self,
