@@ -2,5 +2,6 @@
 //! and the files of erased tenants.
 
 pub(crate) mod disk_quota;
+pub(crate) mod disks;
 pub(crate) mod erasure;
 pub(crate) mod run_dirs;

@@ -224,7 +224,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     let contact = ContactFile::open(journal_id(&data_dir)?, &data_dir, &boot_id);
     let paths = Paths { data_dir: data_dir.clone(), contact: contact.path().to_owned() };
 
-    let run_dirs = RunDirs::new(inventory.run_dirs.clone());
+    let run_dirs = RunDirs::new(inventory.run_dirs.clone(), data_dir.clone());
     let own_run_dirs = config.shared_dir.is_none();
     let quotas = config
         .disk

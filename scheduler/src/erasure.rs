@@ -1,10 +1,11 @@
-//! Deletes the logs, search entries and blobs of erased tenants from this server's disk, and confirms that in the
-//! Raft log (`docs/design/placement.md#erasure`). Every member does this, including standbys.
+//! Deletes the logs, search entries and blobs of erased tenants from this server's disk, purges its Raft log and
+//! snapshots, and confirms that in the log (`docs/design/placement.md#erasure`). Every member does this, including standbys.
 
 use std::io;
 use std::time::Duration;
 
 use berth_proto::v1::ErrorDetail;
+use berth_raft::node::PurgeError;
 use berth_types::command::Command;
 use berth_types::model::DataHost;
 use tokio::time::{Instant, sleep};
@@ -22,10 +23,12 @@ const PASS_BURST: u32 = 10;
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("cannot delete the logs of erased tenants: {0}")]
+    #[error("cannot delete the logs of erased tenants")]
     Logs(#[source] io::Error),
-    #[error("cannot delete the blobs of erased tenants: {0}")]
+    #[error("cannot delete the blobs of erased tenants")]
     Blobs(#[source] io::Error),
+    #[error("cannot remove erased tenants from the Raft log and its snapshots")]
+    RaftFiles(#[source] PurgeError),
     #[error("cannot confirm the erasure of tenants: {}", .0.message)]
     Confirm(Box<ErrorDetail>),
 }
@@ -51,7 +54,10 @@ impl Eraser {
         loop {
             let result = self.catch_up().await;
             if !has_warned && let Err(error) = &result {
-                tracing::warn!(%error, "an erasure is unfinished on this server; retrying");
+                tracing::warn!(
+                    error = error as &dyn std::error::Error,
+                    "an erasure is unfinished on this server; retrying"
+                );
             }
 
             has_warned = result.is_err();
@@ -65,18 +71,23 @@ impl Eraser {
             sleep(self.pace.next_delay(Instant::now())).await;
         }
 
-        let through = self.log.latest().state.last_erasure();
-        if self.erased < through {
-            // A failure of one store must not keep data in the other.
-            let (logs, blobs) = tokio::join!(self.task_logs.erase(), self.blobs.erase());
-            logs.map_err(Error::Logs)?;
-            blobs.map_err(Error::Blobs)?;
-            self.erased = through;
-        }
-
         let member = self.log.node().identity().member;
         let host = DataHost::Server(member);
-        if self.log.latest().state.confirmed_erasures(host) >= through {
+        let view = self.log.latest();
+        let (through, applied) = (view.state.last_erasure(), view.applied);
+        let is_confirmed = view.state.confirmed_erasures(host) >= through;
+        drop(view);
+
+        if self.erased < through {
+            // A failure of one store must not keep data in the others.
+            let purge = async { if is_confirmed { Ok(()) } else { self.log.node().purge(applied).await } };
+            let (logs, blobs, raft) = tokio::join!(self.task_logs.erase(), self.blobs.erase(), purge);
+            logs.map_err(Error::Logs)?;
+            blobs.map_err(Error::Blobs)?;
+            raft.map_err(Error::RaftFiles)?;
+            self.erased = through;
+        }
+        if is_confirmed {
             return Ok(());
         }
 

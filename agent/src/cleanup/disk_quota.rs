@@ -587,7 +587,7 @@ mod tests {
             venv_retention: Some(hour),
             ..Settings::default()
         };
-        let run_dirs = RunDirs::new(home.path().join("runs"));
+        let run_dirs = RunDirs::new(home.path().join("runs"), home.path().to_owned());
         let mut quotas = DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new());
         let users = DiskUsers::default();
         let actions = quotas.evaluate(&users, &|| false);
@@ -617,7 +617,7 @@ mod tests {
 
         let remaining_with = |settings| {
             let settings = Settings { reserve: Some(0), ..settings };
-            let run_dirs = RunDirs::new(home.path().join("runs"));
+            let run_dirs = RunDirs::new(home.path().join("runs"), home.path().to_owned());
             DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new())
                 .evict_layers(&|| false);
             Vec::from_iter(cache_entries(&layers).unwrap().into_iter().map(|entry| entry.tenant))
@@ -663,7 +663,7 @@ mod tests {
         };
 
         let settings = Settings { tenant: Some(1 << 20), reserve: Some(0), ..Settings::default() };
-        let run_dirs = RunDirs::new(home.path().join("runs"));
+        let run_dirs = RunDirs::new(home.path().join("runs"), home.path().to_owned());
         let mut quotas = DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new());
         let actions = quotas.evaluate(&users, &|| false);
 

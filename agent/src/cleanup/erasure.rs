@@ -30,6 +30,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::disk_quota::DiskQuotas;
+use super::disks;
 use super::run_dirs::{self, with_trash};
 use crate::disk::{TRASH, VOLUMES, trash};
 use crate::journal::{LAYERS, UPLOADS, VENVS};
@@ -74,7 +75,7 @@ impl FileErasure {
         for name in [UPLOADS, SPARE_COPIES_DIR, VENVS, HOSTS_DIR] {
             steps.push(in_dir(&self.data_dir.join(name), |dir| self.discard_owned(dir)));
         }
-        steps.push(in_dir(&self.data_dir.join(VOLUMES), |dir| self.discard_volumes(dir)));
+        steps.push(self.on_disk(VOLUMES, &self.data_dir.join(VOLUMES), |dir| self.discard_volumes(dir)));
         steps.push(in_dir(&self.data_dir.join(LAYERS), |dir| self.discard_layers(dir)));
         steps.push(self.erase_run_dirs());
 
@@ -90,6 +91,17 @@ impl FileErasure {
         steps.push(in_dir(&self.data_dir.join(TRASH), |dir| self.empty_trash(dir)));
         steps.push(self.erase_routes());
         steps.into_iter().collect()
+    }
+
+    /// Like [`in_dir`], for a directory that may have a disk of its own, which must then be mounted.
+    fn on_disk(
+        &self,
+        name: &str,
+        dir: &Path,
+        delete: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let mounted = disks::check_mounted(&self.data_dir, name, dir);
+        in_dir(dir, delete).and(mounted.map_err(|source| Error::Files { dir: dir.to_owned(), source }))
     }
 
     fn is_erased(&self, owner: Option<TenantKey>) -> bool {
@@ -139,7 +151,8 @@ impl FileErasure {
         let erasure = self.clone();
         let (sender, receiver) = sync_channel(1);
         let work = move || {
-            let result = in_dir(&erasure.run_dirs, |dir| erasure.discard_run_dirs(dir));
+            let result =
+                erasure.on_disk(disks::RUN_DIRS, &erasure.run_dirs, |dir| erasure.discard_run_dirs(dir));
             drop(lock);
             // After the timeout, nobody waits for the result. The next erasure repeats the work.
             let _ = sender.send(result);
@@ -340,6 +353,25 @@ mod tests {
             stuck.stop.cancel();
             assert_eq!(stuck.run().is_ok(), may_remain, "{name}");
         }
+    }
+
+    #[test]
+    fn erasure_waits_for_a_disk_on_which_the_volumes_have_been() {
+        // Shared memory stands in for the disk, which is unmounted by moving the link's target away.
+        let (home, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+        let (mounted, away) = (disk.path().join("mounted"), disk.path().join("away"));
+        fs::create_dir(&mounted).unwrap();
+        std::os::unix::fs::symlink(&mounted, home.path().join(VOLUMES)).unwrap();
+        disks::check_mounted(home.path(), VOLUMES, &home.path().join(VOLUMES)).unwrap();
+        let files = populate(home.path(), &acme(1));
+
+        fs::rename(&mounted, &away).unwrap();
+        let error = erasure(home.path()).run().unwrap_err().to_string();
+        assert!(error.contains("the disk at /dev/shm is not mounted"), "{error}");
+
+        fs::rename(&away, &mounted).unwrap();
+        erasure(home.path()).run().unwrap();
+        assert!(files.iter().all(|file| !file.exists()));
     }
 
     #[test]

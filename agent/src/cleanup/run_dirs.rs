@@ -39,6 +39,7 @@ pub(super) const TRASH: &str = ".berth-trash";
 #[derive(Debug, Clone)]
 pub(crate) struct RunDirs {
     path: PathBuf,
+    data_dir: PathBuf,
     /// When the next sweep is due. A sweep holds the lock until it finishes, even if its session ends.
     due: Arc<Mutex<Instant>>,
     /// The connection of the latest session.
@@ -46,8 +47,13 @@ pub(crate) struct RunDirs {
 }
 
 impl RunDirs {
-    pub(crate) fn new(path: PathBuf) -> RunDirs {
-        RunDirs { path, due: Arc::new(Mutex::new(Instant::now())), channel: watch::Sender::new(None) }
+    pub(crate) fn new(path: PathBuf, data_dir: PathBuf) -> RunDirs {
+        RunDirs {
+            path,
+            data_dir,
+            due: Arc::new(Mutex::new(Instant::now())),
+            channel: watch::Sender::new(None),
+        }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -83,12 +89,13 @@ impl RunDirs {
             let mut due = Arc::clone(&self.due).lock_owned().await;
             sleep_until(*due).await;
 
-            let path = self.path.clone();
+            let (path, data_dir) = (self.path.clone(), self.data_dir.clone());
             let channel = channel.clone();
             let session = session.clone();
             let work = move || {
                 *due = Instant::now() + SWEEP_INTERVAL;
-                if let Err(error) = sweep(&path, AgentsClient::new(channel), &session) {
+                let mounted = super::disks::check_mounted(&data_dir, super::disks::RUN_DIRS, &path);
+                if let Err(error) = sweep(&path, AgentsClient::new(channel), &session).and(mounted) {
                     tracing::warn!(path = %path.display(), %error, "cannot clean up the directories of old runs");
                 }
             };

@@ -16,7 +16,7 @@ pub(crate) fn preview(preview: &EraseTenantReply) -> String {
         ("tenants", preview.tenants.join(", ")),
         ("contents", contents(preview.contents.as_ref())),
         ("also", "all other records, logs, search entries, and files on nodes".to_owned()),
-        ("remains", "audit events, usage, backups, the Raft log, host paths and external stores".to_owned()),
+        ("remains", "audit events, usage, backups, host paths and external stores".to_owned()),
     ])
 }
 
@@ -56,7 +56,9 @@ pub(crate) fn progress(erasure: &ErasureView) -> String {
         ErasureState::DeletingRecords => {
             format!("stopping work and deleting records ({} left)", contents(erasure.remaining.as_ref()))
         }
-        ErasureState::DeletingFiles => format!("deleting files; waiting for {}", pending_hosts(erasure)),
+        ErasureState::DeletingFiles => {
+            format!("deleting files; waiting for {}{}", pending_hosts(erasure), remaining_files(erasure))
+        }
         ErasureState::Complete => "erased".to_owned(),
     }
 }
@@ -75,6 +77,17 @@ pub(crate) fn remedy(erasure: &ErasureView) -> Option<&'static str> {
 
 fn reservation(erasure: &ErasureView) -> &'static str {
     if erasure.name_reserved { "reserved" } else { "released" }
+}
+
+/// Says what the hosts that have not confirmed may still have.
+fn remaining_files(erasure: &ErasureView) -> String {
+    let places = [
+        (!erasure.pending_servers.is_empty())
+            .then_some("Raft logs, snapshots, task logs and blobs on servers"),
+        (!erasure.pending_nodes.is_empty()).then_some("volumes, run directories, logs and images on nodes"),
+    ];
+    let places = Vec::from_iter(places.into_iter().flatten());
+    if places.is_empty() { String::new() } else { format!(" ({})", places.join("; ")) }
 }
 
 fn pending_hosts(erasure: &ErasureView) -> String {

@@ -85,7 +85,26 @@ async fn remove_images(shared: &Shared, erased: &BTreeSet<String>) -> Result<(),
             removed.and_then(|is_gone| update_record(shared, &name, erased, is_gone).map_err(Error::Records));
         result = result.and(updated);
     }
+
+    for tenant in erased {
+        result = result.and(remove_unrecorded_images(shared, tenant, &needed).await);
+    }
     result
+}
+
+/// Removes the images whose pull a tenant has begun, but which a crash or a full disk has kept from being recorded.
+async fn remove_unrecorded_images(
+    shared: &Shared,
+    tenant: &str,
+    needed: &BTreeSet<String>,
+) -> Result<(), Error> {
+    for name in shared.config.images.begun_pulls(tenant)? {
+        let id = shared.engine.image(&name).await?.and_then(|image| image.id);
+        if id.is_some_and(|id| !needed.contains(&id)) {
+            shared.engine.remove_image(&name).await?;
+        }
+    }
+    Ok(shared.config.images.forget_begun_pulls(tenant)?)
 }
 
 /// Removes a pulled image. Returns true if the engine no longer has it under this name.

@@ -45,7 +45,7 @@ pub(crate) enum Error {
     Image(#[from] images::Error),
     #[error("cannot export the image from the Docker engine: {0}")]
     Export(#[from] io::Error),
-    #[error("cannot read the record of a pulled image: {0}")]
+    #[error("cannot read or write the record of a pulled image: {0}")]
     Record(#[source] io::Error),
 }
 
@@ -192,17 +192,23 @@ impl Lookup<'_> {
         update(&mut pulled);
         pulled.is_public |= is_public;
         pulled.tenants.insert(self.tenant_key());
-        images.record_pull(name, &pulled);
-        Ok(())
+        images.record_pull(name, &pulled).map_err(Error::Record)
     }
 
     /// Has the engine pull an image, and returns it with its digest.
     async fn pull(&self, reference: &Reference) -> Result<(String, ImageInspect), Error> {
         let access = &self.access(reference).await?;
-        let previous = self.inspect(reference).await?;
+        let (config, tenant, requested) =
+            (&self.shared.config.images, self.tenant_key(), reference.to_string());
+        let has_image = self.inspect(reference).await?.is_some();
+        let had_image = config.begin_pull(&tenant, &requested, has_image).map_err(Error::Record)?;
+
         let downloaded = self.download(reference, access).await;
         // From here on, the task reports its own progress.
         let _ = std::fs::remove_file(self.launch.dir.join(PROGRESS_FILE));
+        if !has_image && matches!(downloaded, Err(Error::Image(_))) {
+            config.end_pull(&tenant, &requested).map_err(Error::Record)?;
+        }
         let reported_digest = downloaded?;
 
         let gone = || {
@@ -221,8 +227,8 @@ impl Lookup<'_> {
         let image = self.inspect(&by_digest).await?.ok_or_else(gone)?;
 
         // Record the pull under both names. An image that the engine had before Berth pulled it must stay.
-        let earlier = self.shared.config.images.pulled(&reference.to_string()).map_err(Error::Record)?;
-        let is_removable = previous.is_none() || earlier.is_some_and(|earlier| earlier.is_removable);
+        let earlier = config.pulled(&requested).map_err(Error::Record)?;
+        let is_removable = !had_image || earlier.is_some_and(|earlier| earlier.is_removable);
         for name in [&by_digest, reference] {
             self.record(&name.to_string(), access.is_public, |pulled| {
                 if pulled.digest == digest {
@@ -238,6 +244,7 @@ impl Lookup<'_> {
                 };
             })?;
         }
+        config.end_pull(&tenant, &requested).map_err(Error::Record)?;
         Ok((digest, image))
     }
 
@@ -295,8 +302,7 @@ impl Lookup<'_> {
         };
 
         pulled.tenants.remove(&self.tenant_key());
-        images.record_pull(&reference.to_string(), &pulled);
-        Ok(())
+        images.record_pull(&reference.to_string(), &pulled).map_err(Error::Record)
     }
 
     /// Returns the engine's image with exactly this name. Engines also match names against ID prefixes and

@@ -247,6 +247,32 @@ fn erasure_removes_containers_and_then_the_image_that_nobody_else_has_pulled() {
 }
 
 #[test]
+fn erasure_removes_an_image_whose_pull_could_not_be_recorded() {
+    let Some(fixture) = DockerFixture::new() else { return };
+    let (_registry, address) = Registry::start(fixture.path());
+    let name = push(&fixture, &address);
+
+    let policy = Policy { registries: vec![grant(&address, &["good"])], ..Policy::default() };
+    let secrets = Secrets::new("/nowhere".into(), Some(Arc::new(Logins)));
+    let mut agent = Agent::new(Config { policy, secrets, ..fixture.config() });
+    let mut launch = launch(&fixture, "good", &name);
+    launch.params.container.pull_secret = Some("right".to_owned());
+
+    // A directory in the place of the tag's record makes writing that fail.
+    let obstacle = fixture.path().join("images").join(name.replace('/', "+"));
+    fs::create_dir_all(obstacle.join("occupied")).unwrap();
+    assert_ne!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
+    fs::remove_dir_all(fixture.path().join("images")).unwrap();
+    fs::create_dir(fixture.path().join("images")).unwrap();
+
+    let names = [name];
+    assert!(has_any(&fixture, &names));
+    let eraser = agent.executor.eraser().unwrap();
+    fixture.engine(async |_| eraser.erase([launch.params.labels.tenant_key()].into()).await.unwrap());
+    assert!(!has_any(&fixture, &names));
+}
+
+#[test]
 fn verified_image_starts_while_another_tenant_pulls_it() {
     let Some(fixture) = DockerFixture::new() else { return };
     let (registry, address) = Registry::start(fixture.path());

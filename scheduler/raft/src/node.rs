@@ -19,6 +19,7 @@ mod handle;
 mod input_queue;
 mod log_file;
 pub mod offline;
+mod purge;
 mod replay_cost;
 mod threads;
 mod event_loop;
@@ -29,7 +30,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 
 use berth_tls::Peering;
@@ -53,6 +54,7 @@ use applied_hash::AppliedHash;
 
 pub use budget::Priority;
 pub use handle::NodeHandle;
+pub use purge::PurgeError;
 
 /// Capacity of the node thread's input queue. When it is full, Raft messages are dropped and requests are
 /// rejected as busy. Bytes are bounded separately: by [`budget::Budget`] for proposals and by [`input_queue`]
@@ -169,6 +171,12 @@ impl Node {
         let stop = threads::StopSignal { fatal: Arc::clone(&fatal), shutdown: config.shutdown.clone() };
         let defer_snapshots = Arc::new(AtomicBool::new(false));
         let snapshot_requested = Arc::new(AtomicBool::new(false));
+        let purger = Arc::new(purge::Purger {
+            directory: Mutex::new(config.directory.clone()),
+            log: Arc::clone(&log),
+            snapshots: Arc::clone(&snapshots),
+            snapshot_requested: Arc::clone(&snapshot_requested),
+        });
         let event_loop = event_loop::EventLoop {
             driver,
             inputs,
@@ -220,7 +228,7 @@ impl Node {
             threads::start("raft-node", move || event_loop.run())?,
             peers,
         ];
-        let handle = NodeHandle::new(input_queue, status, applied, transport, identity);
+        let handle = NodeHandle::new(input_queue, status, applied, transport, identity, purger);
         Ok((Self { threads, tasks, fatal }, handle))
     }
 

@@ -5,4 +5,5 @@
 
 pub mod log;
 pub mod recovery;
+mod replaceable;
 pub mod snapshots;

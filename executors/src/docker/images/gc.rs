@@ -22,6 +22,8 @@ use crate::docker::engine::Engine;
 const MIN_IDLE: Duration = Duration::from_secs(600);
 /// The subdirectory with an empty file for each name that last stood for a local build.
 const LOCAL_DIR: &str = "local";
+/// The extension of the directory beside the records that has, for each tenant, a file per name that it has begun to pull.
+const BEGUN: &str = "begun";
 
 /// Image retention settings.
 #[derive(Debug, Clone)]
@@ -65,13 +67,46 @@ struct Image {
 
 impl ImageConfig {
     /// Starts tracking an image that was just pulled.
-    pub(super) fn record_pull(&self, name: &str, image: &PulledImage) {
-        let Some(dir) = &self.dir else { return };
+    pub(super) fn record_pull(&self, name: &str, image: &PulledImage) -> io::Result<()> {
+        let Some(dir) = &self.dir else { return Ok(()) };
         cleanup::remove_file(&dir.join(LOCAL_DIR).join(encoded(name)));
+        self.write_record(name, image)
+    }
 
-        if let Err(error) = self.write_record(name, image) {
-            tracing::warn!(image = name, %error, "cannot record the pull; the image will not be garbage collected");
+    /// Notes that a tenant is about to pull a name, so that an erasure finds the image even if the agent crashes before it
+    /// can record that. `had_image` says whether the engine has the name now. Returns whether it had that before the
+    /// tenant's first pull that has not been recorded.
+    pub(super) fn begin_pull(&self, tenant: &str, name: &str, had_image: bool) -> io::Result<bool> {
+        let Some(dir) = self.begun_dir(tenant) else { return Ok(had_image) };
+        let marker = dir.join(encoded(name));
+        if !had_image {
+            // Without the directory of records, an erasure would not ask the engine.
+            self.dir.iter().chain([&dir]).try_for_each(|dir| berth_durable::create_private_dir(dir))?;
+            berth_durable::write_private_file(&marker, &[])?;
         }
+        Ok(!berth_durable::exists(marker)?)
+    }
+
+    /// Undoes [`ImageConfig::begin_pull`], once the image is recorded or the engine does not have it.
+    pub(super) fn end_pull(&self, tenant: &str, name: &str) -> io::Result<()> {
+        let Some(dir) = self.begun_dir(tenant) else { return Ok(()) };
+        berth_durable::if_exists(berth_durable::remove_file(&dir.join(encoded(name)))).map(drop)
+    }
+
+    /// Returns the names whose pulls a tenant has begun, and which have not been recorded.
+    pub(in crate::docker) fn begun_pulls(&self, tenant: &str) -> io::Result<Vec<String>> {
+        let Some(dir) = self.begun_dir(tenant) else { return Ok(Vec::new()) };
+        let entries = berth_durable::if_exists(fs::read_dir(dir))?.into_iter().flatten();
+        entries.map(|entry| Ok(decoded(&entry?))).collect()
+    }
+
+    pub(in crate::docker) fn forget_begun_pulls(&self, tenant: &str) -> io::Result<()> {
+        let Some(dir) = self.begun_dir(tenant) else { return Ok(()) };
+        berth_durable::if_exists(fs::remove_dir_all(dir)).map(drop)
+    }
+
+    fn begun_dir(&self, tenant: &str) -> Option<PathBuf> {
+        Some(self.dir.as_ref()?.with_extension(BEGUN).join(tenant))
     }
 
     pub(in crate::docker) fn write_record(&self, name: &str, image: &PulledImage) -> io::Result<()> {
@@ -90,7 +125,7 @@ impl ImageConfig {
         let Some(dir) = &self.dir else { return Ok(Vec::new()) };
         let mut records = Vec::new();
         for entry in fs::read_dir(dir)? {
-            let name = entry?.file_name().to_string_lossy().replace('+', "/");
+            let name = decoded(&entry?);
             if let Some(pulled) = self.pulled(&name)? {
                 records.push((name, pulled));
             }
@@ -171,6 +206,10 @@ impl ImageConfig {
 /// Encodes an image name as a file name. Image names cannot contain `+`.
 fn encoded(name: &str) -> String {
     name.replace('/', "+")
+}
+
+fn decoded(entry: &fs::DirEntry) -> String {
+    entry.file_name().to_string_lossy().replace('+', "/")
 }
 
 /// Selects the images to remove.

@@ -1,5 +1,6 @@
 //! The server's handle to its Raft node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use prost::bytes::Bytes;
@@ -13,6 +14,7 @@ use crate::identity::Identity;
 use crate::membership::MemberId;
 use crate::node::budget::Priority;
 use crate::node::input_queue::{InputQueue, NodeInput};
+use crate::node::purge::{PurgeError, Purger};
 use crate::transport::{self, Transport};
 
 /// Timeout for ReadIndex and other lightweight peer requests.
@@ -29,6 +31,7 @@ pub struct NodeHandle<O> {
     applied: watch::Receiver<EntryId>,
     transport: Transport,
     identity: Identity,
+    purger: Arc<Purger>,
 }
 
 impl<O> Clone for NodeHandle<O> {
@@ -39,6 +42,7 @@ impl<O> Clone for NodeHandle<O> {
             applied: self.applied.clone(),
             transport: self.transport.clone(),
             identity: self.identity.clone(),
+            purger: Arc::clone(&self.purger),
         }
     }
 }
@@ -56,8 +60,9 @@ impl<O: Send + 'static> NodeHandle<O> {
         applied: watch::Receiver<EntryId>,
         transport: Transport,
         identity: Identity,
+        purger: Arc<Purger>,
     ) -> Self {
-        Self { input_queue, status, applied, transport, identity }
+        Self { input_queue, status, applied, transport, identity, purger }
     }
 
     /// Appends `data` to the log and waits until it is applied locally. Rejected unless this member is the
@@ -127,6 +132,12 @@ impl<O: Send + 'static> NodeHandle<O> {
     /// entry or a later one.
     pub fn applied(&self) -> watch::Receiver<EntryId> {
         self.applied.clone()
+    }
+
+    /// Rewrites this member's files, so that they contain nothing of the entries up to an applied one, nor of the states
+    /// before it.
+    pub async fn purge(&self, through: EntryId) -> Result<(), PurgeError> {
+        self.purger.purge(through).await
     }
 
     /// Changes the membership, one member at a time, and waits until the change is applied.

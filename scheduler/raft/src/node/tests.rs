@@ -200,6 +200,44 @@ async fn leader_survives_blocked_server_runtime() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn purge_removes_old_entries_from_the_file_and_loses_no_concurrent_write() {
+    let (members, mut running) = start_three().await;
+    let has_marker = |member: u64| {
+        let bytes = std::fs::read(members.path(member).join(super::LOG)).unwrap();
+        bytes.windows(11).any(|window| window == b"marker-4711")
+    };
+    let index = propose(&running, "marker-4711").await;
+    wait(|| running.iter().flatten().all(|member| member.handle.applied().borrow().index >= index)).await;
+    wait(|| (1..=3).all(has_marker)).await;
+
+    let purges = async {
+        for member in running.iter().flatten().cycle().take(9) {
+            let through = *member.handle.applied().borrow();
+            member.handle.purge(through).await.unwrap();
+        }
+    };
+    let writes = async {
+        let mut last = 0;
+        for number in 0..100 {
+            last = propose(&running, &format!("during {number}")).await;
+        }
+        last
+    };
+    let ((), last) = tokio::join!(purges, writes);
+    assert!(!(1..=3).any(has_marker));
+
+    // Each member would refuse to start, or be rejected by its peers, if it had lost a transaction.
+    stop_all(std::mem::take(&mut running)).await;
+    for member in 1..=3 {
+        running.push(Some(members.start(member, members.rebind(member).await)));
+    }
+    let after = propose(&running, "after").await;
+    assert!(after > last);
+    wait(|| running.iter().flatten().all(|member| member.handle.applied().borrow().index >= after)).await;
+    stop_all(running).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failover_preserves_writes() {
     let (members, mut running) = start_three().await;
     for number in 0..50 {

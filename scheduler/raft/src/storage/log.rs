@@ -16,6 +16,7 @@
 
 mod compaction;
 mod peers;
+mod purge;
 mod read;
 mod tail;
 mod commit_marker;
@@ -32,6 +33,7 @@ use redb::{
 use crate::entry::{EntryId, encode_entry, encode_hard_state};
 use crate::identity::Identity;
 use crate::membership::MemberId;
+use crate::storage::replaceable::Replaceable;
 
 use commit_marker::CommitMarker;
 use compaction::Compaction;
@@ -158,17 +160,23 @@ pub struct Recovered {
 /// The log on disk.
 #[derive(Debug)]
 pub struct LogStore {
-    database: Database,
-    commit_marker: CommitMarker,
+    contents: Replaceable<Contents>,
     /// The sequence number of the last durable transaction.
     written: AtomicU64,
     peers: Peers,
     compaction: Compaction,
 }
 
-impl LogStore {
-    /// Opens the log, verifies all checksums and returns its contents.
-    pub fn open(backend: impl StorageBackend) -> Result<(Self, Recovered), Error> {
+/// The two parts of the log's file.
+#[derive(Debug)]
+struct Contents {
+    database: Database,
+    commit_marker: CommitMarker,
+}
+
+impl Contents {
+    /// Also returns the number of the last transaction that was acknowledged.
+    fn open(backend: impl StorageBackend) -> Result<(Self, u64), Error> {
         const OPERATION: &str = "opening the database";
         let (commit_marker, inner) = CommitMarker::split(backend);
         let acknowledged = commit_marker.last().map_err(|error| Error::io(OPERATION, error))?;
@@ -177,11 +185,19 @@ impl LogStore {
             .set_check_integrity_on_open(true)
             .create_with_backend(inner)
             .map_err(|error| Error::new(OPERATION, error))?;
+        Ok((Self { database, commit_marker }, acknowledged))
+    }
+}
+
+impl LogStore {
+    /// Opens the log, verifies all checksums and returns its contents.
+    pub fn open(backend: impl StorageBackend) -> Result<(Self, Recovered), Error> {
+        let (contents, acknowledged) = Contents::open(backend)?;
 
         let written = AtomicU64::new(0);
         let peers = Peers::default();
         let compaction = Compaction::default();
-        let mut store = Self { database, commit_marker, written, peers, compaction };
+        let mut store = Self { contents: Replaceable::new(contents), written, peers, compaction };
 
         let found = store.prepare()?;
         if found < acknowledged {
@@ -191,8 +207,8 @@ impl LogStore {
         }
 
         store.written = AtomicU64::new(found);
-        store.peers = read::peers(&store.database)?;
-        let recovered = read::recover(&store.database)?;
+        store.peers = read::peers(&store.contents.get().database)?;
+        let recovered = read::recover(&store.contents.get().database)?;
         Ok((store, recovered))
     }
 
@@ -227,7 +243,8 @@ impl LogStore {
     /// Creates missing tables, and returns the sequence number of the last transaction.
     fn prepare(&self) -> Result<u64, Error> {
         const OPERATION: &str = "creating tables";
-        let transaction = self.database.begin_write().map_err(|error| Error::new(OPERATION, error))?;
+        let contents = self.contents.get();
+        let transaction = contents.database.begin_write().map_err(|error| Error::new(OPERATION, error))?;
         let found = {
             transaction.open_table(ENTRIES).map_err(|error| Error::new(OPERATION, error))?;
             transaction.open_table(INCARNATIONS).map_err(|error| Error::new(OPERATION, error))?;
@@ -301,7 +318,9 @@ impl LogStore {
         operation: &'static str,
         change: impl FnOnce(&WriteTransaction) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut transaction = self.database.begin_write().map_err(|error| Error::new(operation, error))?;
+        let contents = self.contents.lock().map_err(|error| Error::io(operation, error))?;
+        let mut transaction =
+            contents.database.begin_write().map_err(|error| Error::new(operation, error))?;
         transaction.set_durability(Durability::Immediate).map_err(|error| Error::new(operation, error))?;
         change(&transaction)?;
 
@@ -314,7 +333,7 @@ impl LogStore {
         };
 
         transaction.commit().map_err(|error| Error::new(operation, error))?;
-        self.commit_marker.record(next).map_err(|error| Error::io(operation, error))?;
+        contents.commit_marker.record(next).map_err(|error| Error::io(operation, error))?;
         self.written.store(next, Ordering::Release);
         Ok(())
     }
@@ -325,7 +344,8 @@ impl LogStore {
     pub fn record_incarnation(&self, member: MemberId, incarnation: u64) -> Result<u64, Error> {
         const OPERATION: &str = "recording a peer's incarnation";
         let known = {
-            let reading = self.database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
+            let contents = self.contents.get();
+            let reading = contents.database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
             let table = reading.open_table(INCARNATIONS).map_err(|error| Error::new(OPERATION, error))?;
             table.get(member).map_err(|error| Error::new(OPERATION, error))?.map(|known| known.value())
         };

@@ -12,13 +12,14 @@ mod reading;
 mod receiving;
 mod writing;
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 
 use redb::{
     Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction,
 };
 
 use crate::machine::{CHUNK_BYTES_MAX, StateMachine};
+use crate::storage::replaceable::{Replaceable, copy_rows};
 
 pub use manifest::{Header, InvalidManifestError, Manifest};
 pub use reading::StoredChunk;
@@ -63,7 +64,7 @@ pub enum Error {
     BadChunk { number: u32 },
     /// The state could not be compressed or decompressed.
     #[error("compression failed")]
-    Compression(#[source] std::io::Error),
+    Compression(#[source] io::Error),
     /// A new snapshot failed verification. The previous one is retained.
     #[error("the snapshot at index {index} failed verification and was discarded")]
     Unreadable {
@@ -104,7 +105,7 @@ type Verify = fn(&SnapshotStore, &Manifest) -> Result<(), Error>;
 /// All snapshots of one member.
 #[derive(Debug)]
 pub struct SnapshotStore {
-    database: Database,
+    database: Replaceable<Database>,
     verify: Verify,
 }
 
@@ -112,11 +113,8 @@ impl SnapshotStore {
     /// Opens the store for the state machine `M`. Deletes any local snapshot that was left unfinished.
     pub fn open<M: StateMachine>(backend: impl StorageBackend) -> Result<Self, Error> {
         const OPERATION: &str = "opening the database";
-        let database = Database::builder()
-            .set_cache_size(CACHE_BYTES)
-            .set_check_integrity_on_open(true)
-            .create_with_backend(backend)
-            .map_err(|error| Error::new(OPERATION, error))?;
+        let database =
+            Replaceable::new(open_database(backend).map_err(|error| Error::new(OPERATION, error))?);
         let store = Self { database, verify: |store, manifest| store.restore::<M>(manifest).map(drop) };
 
         store.transaction(OPERATION, Durability::Immediate, |transaction| {
@@ -139,7 +137,8 @@ impl SnapshotStore {
     /// Returns the latest complete snapshot.
     pub fn latest(&self) -> Result<Option<Manifest>, Error> {
         const OPERATION: &str = "looking up the latest snapshot";
-        let transaction = self.database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
+        let database = self.database.get();
+        let transaction = database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
         let table = transaction.open_table(COMPLETE).map_err(|error| Error::new(OPERATION, error))?;
         let last = table.last().map_err(|error| Error::new(OPERATION, error))?;
         last.map(|(_, bytes)| decode_manifest(bytes.value())).transpose()
@@ -148,7 +147,8 @@ impl SnapshotStore {
     /// Returns the complete snapshot at this index.
     pub fn get_complete(&self, index: u64) -> Result<Option<Manifest>, Error> {
         const OPERATION: &str = "looking up a snapshot";
-        let transaction = self.database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
+        let database = self.database.get();
+        let transaction = database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
         let table = transaction.open_table(COMPLETE).map_err(|error| Error::new(OPERATION, error))?;
         let found = table.get(index).map_err(|error| Error::new(OPERATION, error))?;
         found.map(|bytes| decode_manifest(bytes.value())).transpose()
@@ -167,6 +167,28 @@ impl SnapshotStore {
             let mut chunks = transaction.open_table(CHUNKS).map_err(|error| Error::new(OPERATION, error))?;
             chunks.retain(|_, _| false).map_err(|error| Error::new(OPERATION, error))
         })
+    }
+
+    /// Copies the snapshots to an empty backend, calls `install`, and continues there. No trace of deleted ones remains.
+    pub(crate) fn purge(
+        &self,
+        backend: impl StorageBackend,
+        install: impl FnOnce() -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let rewrite = || -> Result<(), redb::Error> {
+            let copy = open_database(backend)?;
+            let original = self.database.lock().map_err(redb::Error::Io)?;
+
+            let (from, to) = (original.begin_read()?, copy.begin_write()?);
+            copy_rows(&from, &to, COMPLETE, ..)?;
+            copy_rows(&from, &to, PARTIAL, ..)?;
+            copy_rows(&from, &to, CHUNKS, ..)?;
+            to.commit()?;
+            drop(from);
+
+            original.replace(copy, install).map_err(redb::Error::Io)
+        };
+        rewrite().map_err(|error| Error::new("rewriting the database", error))
     }
 
     /// Deletes the chunks of an unfinished snapshot.
@@ -229,13 +251,21 @@ impl SnapshotStore {
         durability: Durability,
         change: impl FnOnce(&WriteTransaction) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut transaction = self.database.begin_write().map_err(|error| Error::new(operation, error))?;
+        let database = self.database.lock().map_err(|error| Error::new(operation, redb::Error::Io(error)))?;
+        let mut transaction = database.begin_write().map_err(|error| Error::new(operation, error))?;
         transaction.set_durability(durability).map_err(|error| Error::new(operation, error))?;
 
         let done = change(&transaction)?;
         transaction.commit().map_err(|error| Error::new(operation, error))?;
         Ok(done)
     }
+}
+
+fn open_database(backend: impl StorageBackend) -> Result<Database, redb::DatabaseError> {
+    Database::builder()
+        .set_cache_size(CACHE_BYTES)
+        .set_check_integrity_on_open(true)
+        .create_with_backend(backend)
 }
 
 fn decode_manifest(bytes: &[u8]) -> Result<Manifest, Error> {

@@ -13,7 +13,6 @@ use anyhow::Result;
 const ZSTD_MAGIC: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 
 /// Returns the files under `root` that have `marker` in their name, their bytes, or any Zstandard frame.
-/// Skips the contents of the Raft log and its snapshots, which an erasure does not rewrite.
 pub(crate) fn find(root: &Path, marker: &str) -> Result<Vec<String>> {
     let mut found = printed_paths(Command::new("find").arg(root).args(["-name", &format!("*{marker}*")]))?;
     found.extend(grep(root, marker.as_bytes())?);
@@ -30,7 +29,7 @@ pub(crate) fn find(root: &Path, marker: &str) -> Result<Vec<String>> {
 
 fn grep(root: &Path, bytes: &[u8]) -> Result<Vec<String>> {
     let mut command = Command::new("grep");
-    command.env("LC_ALL", "C").args(["-rlF", "--exclude=raft-*.redb"]);
+    command.env("LC_ALL", "C").arg("-rlF");
     printed_paths(command.arg(OsStr::from_bytes(bytes)).arg(root))
 }
 

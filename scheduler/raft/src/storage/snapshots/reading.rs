@@ -43,7 +43,8 @@ impl SnapshotStore {
     /// Returns one chunk of a complete snapshot, to send to a peer.
     pub fn chunk(&self, index: u64, number: u32) -> Result<StoredChunk, Error> {
         const OPERATION: &str = "reading a chunk";
-        let transaction = self.database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
+        let database = self.database.get();
+        let transaction = database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
         let complete = transaction.open_table(COMPLETE).map_err(|error| Error::new(OPERATION, error))?;
         if complete.get(index).map_err(|error| Error::new(OPERATION, error))?.is_none() {
             return Err(Error::NotFound { index });
@@ -97,7 +98,8 @@ impl SnapshotStore {
 
     pub(super) fn read_chunk(&self, index: u64, number: u32) -> Result<Option<StoredChunk>, Error> {
         const OPERATION: &str = "reading a chunk";
-        let transaction = self.database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
+        let database = self.database.get();
+        let transaction = database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
         let table = transaction.open_table(CHUNKS).map_err(|error| Error::new(OPERATION, error))?;
         let Some(record) = table.get((index, number)).map_err(|error| Error::new(OPERATION, error))? else {
             return Ok(None);

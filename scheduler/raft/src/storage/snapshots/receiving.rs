@@ -117,7 +117,8 @@ impl SnapshotStore {
     fn next_missing(&self, manifest: &Manifest) -> Result<Option<u32>, Error> {
         const OPERATION: &str = "looking for missing chunks";
         let index = manifest.header.entry.index;
-        let transaction = self.database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
+        let database = self.database.get();
+        let transaction = database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
         let table = transaction.open_table(CHUNKS).map_err(|error| Error::new(OPERATION, error))?;
 
         // Chunks arrive in order, so the first missing chunk follows the last stored one.

@@ -1,0 +1,67 @@
+//! Rewrites the log into a new file without its beginning, so that no trace of those entries remains.
+
+use std::io;
+
+use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend};
+
+use super::{
+    Contents, ENTRIES, Error, INCARNATIONS, LogStore, META, START, decode_id, encode_id, verify_checksum,
+};
+use crate::entry::{EntryId, decode_entry};
+use crate::storage::replaceable::copy_rows;
+
+const OPERATION: &str = "rewriting the log";
+
+impl LogStore {
+    /// Returns true if a committed entry is durable here, or has been compacted. No later write then touches it or those
+    /// before it.
+    pub(crate) fn has_stored(&self, entry: EntryId) -> Result<bool, Error> {
+        let start = start_after(&self.contents.get().database, entry);
+        Ok(start.map_err(|error| Error::new(OPERATION, error))?.is_some())
+    }
+
+    /// Copies all that follows an entry to an empty backend, calls `install`, and continues there. Writes wait meanwhile.
+    ///
+    /// A durable snapshot must cover the entry, and [`LogStore::has_stored`] must hold for it.
+    pub(crate) fn purge(
+        &self,
+        through: EntryId,
+        backend: impl StorageBackend,
+        install: impl FnOnce() -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let (copy, _) = Contents::open(backend)?;
+
+        let original = self.contents.lock().map_err(|error| Error::io(OPERATION, error))?;
+        let start = start_after(&original.database, through).map_err(|error| Error::new(OPERATION, error))?;
+        let start = start.ok_or_else(|| Error::corrupt(format!("entry {} is missing", through.index)))?;
+        copy_after(&original.database, &copy.database, start)
+            .map_err(|error| Error::new(OPERATION, error))?;
+
+        copy.commit_marker.record(self.written()).map_err(|error| Error::io(OPERATION, error))?;
+        original.replace(copy, install).map_err(|error| Error::io(OPERATION, error))
+    }
+}
+
+/// Returns where the log starts without the entries up to this one, or `None` if it does not reach that entry.
+fn start_after(database: &Database, through: EntryId) -> Result<Option<EntryId>, redb::Error> {
+    let transaction = database.begin_read()?;
+    let start = transaction.open_table(META)?.get(START)?.and_then(|record| decode_id(record.value()));
+    if start.is_some_and(|start| start.index >= through.index) {
+        return Ok(start);
+    }
+
+    let entries = transaction.open_table(ENTRIES)?;
+    let record = entries.get(through.index)?;
+    let stored = record.and_then(|record| decode_entry(verify_checksum(record.value())?).ok());
+    Ok(stored.filter(|stored| stored.term == through.term).map(|_| through))
+}
+
+fn copy_after(original: &Database, copy: &Database, start: EntryId) -> Result<(), redb::Error> {
+    let (from, to) = (original.begin_read()?, copy.begin_write()?);
+    copy_rows(&from, &to, ENTRIES, start.index + 1..)?;
+    copy_rows(&from, &to, INCARNATIONS, ..)?;
+    copy_rows(&from, &to, META, ..)?;
+
+    to.open_table(META)?.insert(START, encode_id(start).as_slice())?;
+    Ok(to.commit()?)
+}
