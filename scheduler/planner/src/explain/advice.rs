@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_state::State;
 use berth_state::quota::{Excess, Rule};
 use berth_types::command::{Command, UpdateMask};
-use berth_types::id::{NodeHandle, StepHandle};
+use berth_types::id::{NodeHandle, StepHandle, TenantHandle};
 use berth_types::model::{PoolSpec, ReservationKind, Scaling, Timer};
 use berth_types::resources::{self, NamedResources};
 
@@ -232,6 +232,7 @@ pub(super) fn is_paused(excess: &Excess<'_>) -> bool {
 pub(super) fn for_excess(
     state: &State,
     handle: StepHandle,
+    viewer: Option<TenantHandle>,
     excess: &Excess<'_>,
     survey: &Survey<'_>,
     trials: &mut Trials,
@@ -242,7 +243,7 @@ pub(super) fn for_excess(
 
     let mut commands = Vec::new();
     let raise = || {
-        let (copy, raises) = raise_limits(state, handle)?;
+        let (copy, raises) = raise_limits(state, handle, viewer)?;
         commands = raises;
         Some(copy)
     };
@@ -263,8 +264,13 @@ pub(super) fn for_excess(
     [first].into_iter().chain(capacity.first().map(|text| format!("and also {text}"))).collect()
 }
 
-/// Raises each limit that a step's next task exceeds, on a copy of the state. Returns the copy and the commands.
-fn raise_limits(state: &State, handle: StepHandle) -> Option<(State, Vec<String>)> {
+/// Raises each limit that a step's next task exceeds, on a copy of the state. Returns the copy and the commands, or
+/// `None` if they would tell the usage of a tenant that `viewer` cannot see.
+fn raise_limits(
+    state: &State,
+    handle: StepHandle,
+    viewer: Option<TenantHandle>,
+) -> Option<(State, Vec<String>)> {
     let mut copy = state.clone();
     let mut commands = BTreeMap::new();
     for _ in 0..=RAISES_MAX {
@@ -272,6 +278,10 @@ fn raise_limits(state: &State, handle: StepHandle) -> Option<(State, Vec<String>
         let Some(excess) = reserved.excess(&copy, copy.step(handle)) else {
             return Some((copy, commands.into_values().collect()));
         };
+
+        if !state.index().quotas.is_within(excess.owner, viewer) {
+            return None;
+        }
 
         let Excess { tenant, resource, .. } = excess;
         let needed = excess.used.saturating_add(excess.requested);

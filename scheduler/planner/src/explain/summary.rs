@@ -26,11 +26,17 @@ pub struct Explanation {
 
 /// Explains a step, or returns `None` if it is not waiting for placement.
 pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
-    explain_step_with(state, handle, &mut Trials::default())
+    explain_step_with(state, handle, None, &mut Trials::default())
 }
 
-/// Like [`explain_step`], for one of several steps that share a budget of trials.
-pub fn explain_step_with(state: &State, handle: StepHandle, trials: &mut Trials) -> Option<Explanation> {
+/// Like [`explain_step`], for one of several steps that share a budget of trials. The advice has amounts only of
+/// `viewer` and its descendants, or of all tenants if that is `None`.
+pub fn explain_step_with(
+    state: &State,
+    handle: StepHandle,
+    viewer: Option<TenantHandle>,
+    trials: &mut Trials,
+) -> Option<Explanation> {
     let key = state.queue_key(handle)?;
     let step = state.step(handle);
     if state.permit_wait_reason(step).is_some() {
@@ -53,7 +59,7 @@ pub fn explain_step_with(state: &State, handle: StepHandle, trials: &mut Trials)
             .map(|(tenant, account)| (tenant, (account.own.running, account.own.used.clone())))
             .collect();
 
-        let advice = advice::for_excess(state, handle, &excess, &survey, trials);
+        let advice = advice::for_excess(state, handle, viewer, &excess, &survey, trials);
         return Some(Explanation { tasks_ahead, excluded, holders, advice });
     }
 

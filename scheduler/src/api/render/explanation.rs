@@ -132,7 +132,11 @@ fn waiting(
         ..Default::default()
     };
 
-    let Some(why) = explain::explain_step_with(state, handle, trials) else { return Some(short) };
+    let viewer = match scope.top() {
+        Some(top) => Some(state.tenant_named(top)?),
+        None => None,
+    };
+    let Some(why) = explain::explain_step_with(state, handle, viewer, trials) else { return Some(short) };
     let excluded = why.excluded.into_iter().map(|out| v1::ExcludedNodes {
         text: out.text,
         count: out.count as u64,

@@ -30,6 +30,8 @@ pub struct Excess<'a> {
     pub rule: Rule,
     /// The tenant that has the limit.
     pub owner: TenantHandle,
+    /// False if that is an ancestor of the requesting tenant, whose users may not see its amounts.
+    pub is_own: bool,
     /// The name of the tenant that has the limit.
     pub tenant: &'a str,
     pub resource: &'a str,
@@ -204,7 +206,8 @@ impl<'a> Quota<'a> {
         resource: &'a str,
         requested: u64,
     ) -> Excess<'a> {
-        Excess { rule, owner, tenant: &self.state.tenant(owner).name, resource, used: 0, requested, limit }
+        let tenant = &self.state.tenant(owner).name;
+        Excess { rule, owner, is_own: owner == self.tenant, tenant, resource, used: 0, requested, limit }
     }
 
     fn handle(self, resource: &str) -> Option<ResourceHandle> {
@@ -239,6 +242,9 @@ impl fmt::Display for Excess<'_> {
         let Excess { tenant, resource, .. } = self;
         let [used, limit, requested] =
             [self.used, self.limit, self.requested].map(|amount| self.display(amount));
+        if !self.is_own {
+            return write!(f, "tenant {tenant} has reached its limit on {resource}; requested {requested}");
+        }
         write!(f, "tenant {tenant} uses {used} of its {limit} {resource}; requested {requested}")
     }
 }

@@ -118,7 +118,8 @@ fn the_steps_of_one_request_share_a_budget_of_trials() {
     let run = cluster.run(JobSpec { tenant: "acme".into(), ..test_job("waits", vec![task(1, 1)]) });
 
     let mut trials = Trials::default();
-    let all = (0..20).map(|_| explain_step_with(&cluster.state, cluster.step(run, 0), &mut trials).unwrap());
+    let all =
+        (0..20).map(|_| explain_step_with(&cluster.state, cluster.step(run, 0), None, &mut trials).unwrap());
     assert_eq!(all.filter(|why| why.advice[0].contains("`berth tenant apply")).count(), 8);
 }
 

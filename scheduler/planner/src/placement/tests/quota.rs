@@ -96,8 +96,8 @@ fn c16_child_guarantees_must_fit_parent() {
 fn c19_each_limit_is_fully_used_and_reported() {
     for (tenants, why) in [
         (["p", "t limit=5"], "tenant t uses 5 of its 5 cpu; requested 1"),
-        (["p limit=5", "t parent=p"], "tenant p uses 5 of its 5 cpu; requested 1"),
-        (["p running=5", "t parent=p"], "tenant p uses 5 of its 5 running tasks; requested 1"),
+        (["p limit=5", "t parent=p"], "tenant p has reached its limit on cpu; requested 1"),
+        (["p running=5", "t parent=p"], "tenant p has reached its limit on running tasks; requested 1"),
     ] {
         let mut leader = TestLeader::with(&["9"], &tenants);
         leader.start("t", tasks(4, "1"));
