@@ -47,7 +47,7 @@ use http_client::HttpRequest;
 pub use in_flight::InFlight;
 use message::Message;
 
-pub(crate) use channels::{Error as FileError, check_keys, check_tenant_channel};
+pub(crate) use channels::{Error as FileError, check_keys, check_tenant_channel, operator_feature};
 pub(crate) use http_client::{Error as HttpError, HttpClient};
 pub(crate) use in_flight::Sequence;
 pub use unusable_channels::ChannelsInSpecs;

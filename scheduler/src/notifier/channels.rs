@@ -167,18 +167,23 @@ pub(crate) fn check_tenant_channel(name: &str, definition: &str, is_operator: bo
         return Err(format!("a channel name must have {}", NameKind::Object.rule()));
     }
 
-    let channel = parse_definition(definition)?;
-    if is_operator {
-        return Ok(());
+    parse_definition(definition)?;
+    match operator_feature(definition) {
+        Some(feature) if !is_operator => Err(format!(
+            "{feature} requires the role operator; ask an operator to set this channel for your tenant"
+        )),
+        Some(_) | None => Ok(()),
     }
+}
 
-    let feature = match channel {
-        Channel::Email(_) => "an email channel",
+/// Names the feature of a tenant's channel that only an operator may use, if it has one.
+pub(crate) fn operator_feature(definition: &str) -> Option<&'static str> {
+    match parse_definition(definition).ok()? {
+        Channel::Email(_) => Some("an email channel"),
         Channel::Webhook(Webhook { private: true, .. })
-        | Channel::PagerDuty(PagerDuty { private: true, .. }) => "`private = true`",
-        Channel::Webhook(_) | Channel::PagerDuty(_) => return Ok(()),
-    };
-    Err(format!("{feature} requires the role operator; ask an operator to set this channel for your tenant"))
+        | Channel::PagerDuty(PagerDuty { private: true, .. }) => Some("`private = true`"),
+        Channel::Webhook(_) | Channel::PagerDuty(_) => None,
+    }
 }
 
 fn parse_definition(definition: &str) -> Result<Channel, String> {

@@ -22,7 +22,7 @@ use crate::api::jobs::list::jobs_of;
 use crate::api::lineage::facts;
 use crate::api::{Api, error_status, invalid, pagination, parse_idempotency_key};
 use crate::auth::{Action, Resource};
-use crate::notifier::check_tenant_channel;
+use crate::notifier::{check_tenant_channel, operator_feature};
 
 /// Maximum number of jobs listed as using a secret.
 const USERS_MAX: usize = 10;
@@ -37,6 +37,24 @@ fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
         is_channel || spec.tasks.iter().any(|task| task.secrets().any(|used| used == name))
     });
     uses.map(|job| state.job(job).name.clone()).take(USERS_MAX).collect()
+}
+
+fn current_value(admitted: &Authorized<'_>, state: &State, tenant: &str, name: &str) -> Option<String> {
+    let secret = state.tables().secrets().get(&(state.tenant_named(tenant)?, name.to_owned()))?;
+    admitted.server.vault.as_ref()?.decrypt(tenant, name, &secret.ciphertext)
+}
+
+/// Checks that the caller could have set a secret's current value, and so may replace or delete it.
+fn check_may_change(admitted: &Authorized<'_>, name: &str, current: Option<&str>) -> Result<(), Status> {
+    let Some((channel, definition)) = name.strip_prefix(CHANNEL_PREFIX).zip(current) else { return Ok(()) };
+    match operator_feature(definition) {
+        Some(feature) if !admitted.may(Action::Operate) => {
+            let message =
+                format!("cannot change or delete channel `{channel}`: {feature} requires the role operator");
+            Err(error_status(ErrorCode::Denied, message))
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 async fn store_secret(
@@ -62,9 +80,9 @@ async fn store_secret(
 
     // Deployment scripts set every secret each time. A new version would displace a value that is still masked.
     let view = admitted.read(false).await?;
-    let owner = view.state.tenant_named(&tenant);
-    let current = owner.and_then(|owner| view.state.tables().secrets().get(&(owner, name.clone())));
-    if current.and_then(|secret| vault.decrypt(&tenant, &name, &secret.ciphertext)).as_ref() == Some(&value) {
+    let current = current_value(admitted, &view.state, &tenant, &name);
+    check_may_change(admitted, &name, current.as_deref())?;
+    if current.as_ref() == Some(&value) {
         return Ok(Response::new(v1::SetSecretReply { index: view.applied.index }));
     }
     drop(view);
@@ -181,7 +199,12 @@ impl Secrets for Api {
         request: Request<v1::DeleteSecretRequest>,
     ) -> Result<Response<v1::DeleteSecretReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
-        let users = users(&admitted.read(false).await?.state, &request.tenant, &request.name);
+        let view = admitted.read(false).await?;
+        let current = current_value(&admitted, &view.state, &request.tenant, &request.name);
+        check_may_change(&admitted, &request.name, current.as_deref())?;
+
+        let users = users(&view.state, &request.tenant, &request.name);
+        drop(view);
         if !users.is_empty() && !request.force {
             let message = format!(
                 "the secret is used by these jobs: {}; pass --force to delete it anyway",
