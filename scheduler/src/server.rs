@@ -37,6 +37,7 @@ use crate::api::{ExecBroker, Sampler, Subsystems};
 use crate::auth::known_agents::KnownAgents;
 use crate::auth::rotation::KeyringReplica;
 use crate::auth::sso::Sso;
+use crate::auth::vault;
 use crate::auth::vault::Vault;
 use crate::auth::{
     AccessLayer, Authenticator, Identify, LeaderProxyLayer, Rejections, TokenUse, keep_state_fresh, listener,
@@ -320,6 +321,11 @@ impl Server {
         let task_logs = logs.start(&log, vault.clone(), registry, &tasks);
         let eraser = Eraser::new(log.clone(), task_logs.clone(), blobs.clone());
         tasks.spawn_until_stop("erasure", OnFailure::StopProcess, eraser.run());
+        tasks.spawn_until_stop(
+            "retired-secrets",
+            OnFailure::Log,
+            vault::retired::forget_periodically(log.clone()),
+        );
 
         // Serve the API last, when everything that its handlers use is running.
         let promotion = CancellationToken::new();

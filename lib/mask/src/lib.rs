@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Read};
 
+use parts::Part;
 use patterns::Patterns;
 
 /// The end of the message for an output that is rejected.
@@ -51,6 +52,12 @@ impl fmt::Debug for Matcher {
 
 impl Matcher {
     pub fn new(secrets: impl IntoIterator<Item = impl AsRef<str>>) -> Matcher {
+        Matcher::after(&Matcher::default(), secrets)
+    }
+
+    /// Recognizes secrets in a text that `first` has already masked. If that has turned `user:swordfish@host` into
+    /// `user:*********@host`, the rest of the secret is still found.
+    pub fn after(first: &Matcher, secrets: impl IntoIterator<Item = impl AsRef<str>>) -> Matcher {
         let mut all = BTreeSet::new();
         let mut bytes = 0;
         for secret in secrets {
@@ -60,6 +67,12 @@ impl Matcher {
             }
             all.extend(parts::of(secret.as_ref()));
         }
+
+        let masked = all.iter().map(|part| first.mask_text(&part.text)).zip(&all);
+        let remains =
+            masked.filter(|(text, part)| *text != part.text && text.contains(|character| character != '*'));
+        let remains = Vec::from_iter(remains.map(|(text, _)| Part { text, fails_outputs: false }));
+        all.extend(remains);
 
         let strict = all.iter().filter(|part| part.fails_outputs).map(|part| part.text.as_str());
         let has_others = all.iter().any(|part| !part.fails_outputs);

@@ -220,3 +220,21 @@ fn password_may_contain_the_separators_of_other_formats() {
     }
     assert_eq!(masked("Server=db;Password=correct horse;User Id=ann", "correct"), "correct");
 }
+
+#[test]
+fn secret_is_masked_whole_after_any_secrets_inside_it() {
+    let secrets = ["Tok3n-aaaa-bbbb-9999", "aaaa", "aaaa-bbbb", "9999", "first line\nthen aaaa again"];
+    let text = "x Tok3n-aaaa-bbbb-9999 y\nthen aaaa again z";
+    for subset in 0..1 << secrets.len() {
+        let own = (0..).zip(secrets).filter(|(position, _)| subset >> position & 1 == 1);
+        let of_node = Matcher::new(own.map(|(_, secret)| secret));
+        let of_server = Matcher::after(&of_node, secrets);
+
+        let shipped = of_node.mask_text(text);
+        assert_eq!(
+            streamed(&of_server, &shipped, 3),
+            "x ******************** y\n*************** z",
+            "{subset}"
+        );
+    }
+}

@@ -28,7 +28,8 @@ use crate::id::{
 use crate::job_spec::{JobSpec, Values};
 use crate::kv::KvWrite;
 use crate::model::{
-    AuditEvent, DataHost, Drain, JobSource, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds,
+    AuditEvent, DataHost, Drain, JobSource, JoinTerms, NodeFacts, PoolSpec, RetiredKey, Role, TenantScope,
+    UserIds,
 };
 use crate::time::business::BusinessCalendar;
 use crate::time::{Millis, Timestamp};
@@ -174,6 +175,8 @@ pub enum Command {
     },
     /// Replaces ciphertexts after the secrets key was rotated. The secrets' versions do not change.
     ReencryptSecrets(Vec<ReencryptedValue>),
+    /// Deletes former values of secrets that no run needs for masking any more.
+    ForgetSecretValues(Vec<RetiredKey>),
     /// Creates or updates a pool.
     ApplyPool {
         spec: PoolSpec,
@@ -439,6 +442,7 @@ canonical!(enum Command {
     77: ConfirmErasures { 1: host, 2: through },
     78: RecordStalls(reports),
     79: DismissDates { 1: tenant, 2: job, 3: from, 4: until, 5: stall },
+    80: ForgetSecretValues(keys) since 2,
 });
 
 impl Command {

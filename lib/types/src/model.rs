@@ -27,7 +27,8 @@ mod version;
 mod work;
 
 pub use access::{
-    AuditEvent, AuditEventKind, AuditRecord, PREVIOUS_VALUES_MAX, ParseRoleError, Role, Secret, Token,
+    AuditEvent, AuditEventKind, AuditPart, AuditRecord, PREVIOUS_VALUES_MAX, ParseRoleError, RetiredKey,
+    RetiredValues, Role, Secret, Token,
 };
 pub use batch::{Backfill, Batch, BatchState, BatchWork, DateState, Repair};
 pub use blob::{BlobHolder, BlobRecord};
@@ -78,7 +79,7 @@ pub use task::{
 };
 pub use tenant::{
     Claim, DEFAULT_TENANT, DataHost, Deletion, Preemption, RequestClass, Reservation, ReservationKind,
-    Tenant, TenantContents, TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
+    Tenant, TenantContents, TenantDay, TenantPolicy, USAGE_RETENTION_DAYS, UsageCut,
 };
 pub use timer::Timer;
 pub use version::{Author, JobSource, JobVersion};

@@ -34,7 +34,7 @@ use tonic::{Request, Response, Status};
 use super::agents::own_attempt;
 use super::authorize::Authorized;
 use super::{Api, error_status, find_tenant, invalid, malformed};
-use crate::auth::vault::Mask;
+use crate::auth::vault::{Mask, Origin};
 use crate::auth::{Action, Resource};
 use crate::blobs::Error;
 use crate::raft_log::views::View;
@@ -133,7 +133,8 @@ impl<'a> TenantBlobs<'a> {
         let vault = self.admitted.server.vault.clone();
         let busy = || Status::unavailable("cannot check the outputs for secrets now");
 
-        let mask = spawn_blocking(move || Mask::for_stream(&view.state, run, vault.as_deref())).await;
+        let mask =
+            spawn_blocking(move || Mask::for_stream(&view.state, Origin::Run(run), vault.as_deref())).await;
         let mask = mask.ok().flatten().ok_or_else(busy)?;
         if mask.is_empty() {
             return Ok(());

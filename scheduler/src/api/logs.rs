@@ -29,7 +29,7 @@ use super::runs::compacted::CompactedRun;
 use super::runs::find_steps;
 use super::runs::list::{FoundRun, find_run_by_prefix};
 use super::{Api, ReplyStream, Subsystems, error_status, parse_enum, render, require_leader};
-use crate::auth::vault::Mask;
+use crate::auth::vault::{Mask, Origin};
 use crate::auth::{Resource, Scope};
 use crate::logs::hub::{LogHub, LogReader};
 use masking::{StartPosition, mask_secrets};
@@ -82,8 +82,8 @@ impl Logs for Api {
             attempt: request.attempt,
         };
         let location = find_attempt_in_run(&view.state, found, &task)?;
-        let mask =
-            Mask::for_stream(&view.state, location.run, vault.as_deref()).ok_or_else(too_many_secrets)?;
+        let mask = Mask::for_stream(&view.state, Origin::Step(location.step), vault.as_deref())
+            .ok_or_else(too_many_secrets)?;
         let stored = StoredLog::new(&view.state, location.run, location.attempt, location.locator.clone());
         let start_failure = start_failure(&view.state, &location);
         drop(view);

@@ -216,6 +216,7 @@ impl Report {
 
         let others = if self.is_shared { ", including those of other senders" } else { "" };
         let audit_event = AuditEvent {
+            parts: Vec::new(),
             tenant,
             action,
             object: String::new(),

@@ -5,16 +5,17 @@
 //! decryption tries each key of the keyring, which has several after a rotation. A *connection* is a secret
 //! that holds a data store's settings and credential.
 //!
-//! `Mask` replaces the current and previous values of a run's secrets with asterisks. A node has already masked
+//! `Mask` replaces the current and former values of a run's secrets with asterisks. A node has already masked
 //! those of the task itself, but a task can also print another task's (`docs/design/observability.md#secret-masking`).
 
 mod matchers;
+pub(crate) mod retired;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io::{self, Read};
 use std::sync::{Arc, OnceLock};
-use std::{fmt, iter};
 
 use berth_mask::{Matcher, Stream};
 use berth_state::State;
@@ -22,9 +23,10 @@ use berth_tls::{Credentials, LiveKeys, SecretsKey};
 use berth_transfer_spec::connection::{self, fields};
 use berth_types::assignment::SECRET_BYTES_MAX;
 use berth_types::encoding::Bytes;
-use berth_types::id::{RunHandle, SpecHandle, TenantHandle};
+use berth_types::id::{JobHandle, RunHandle, StepHandle, TenantHandle};
 use berth_types::job_spec::template::{Template, Variable};
 use berth_types::job_spec::{ProgramSpec, TaskSpec};
+use berth_types::time::Timestamp;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 
@@ -200,14 +202,56 @@ fn open(key: &SecretsKey, tenant: &str, name: &str, sealed: &Bytes) -> Option<St
     String::from_utf8(value.to_vec()).ok()
 }
 
-/// Returns the secrets of all tasks in a run. The tasks share files, so each can print the others' secrets.
-fn secrets_of(state: &State, spec: SpecHandle) -> BTreeSet<String> {
-    state.spec(spec).tasks.iter().flat_map(|task| task.secrets()).collect()
-}
-
 /// The AEAD associated data, which binds a ciphertext to its tenant and name.
 fn associated_data(tenant: &str, name: &str) -> Vec<u8> {
     format!("{tenant}/{name}").into_bytes()
+}
+
+/// The origin of a text, which decides what is masked in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A task, whose node has masked the task's own secrets.
+    Step(StepHandle),
+    Run(RunHandle),
+    /// A run that the state does not know.
+    Job(JobHandle),
+}
+
+/// The secrets of an [`Origin`].
+struct Secrets {
+    tenant: TenantHandle,
+    names: BTreeSet<String>,
+    /// Those that the node has masked, unless that is all of them.
+    of_node: BTreeSet<String>,
+    since: Timestamp,
+}
+
+impl Secrets {
+    fn of(state: &State, origin: Origin) -> Secrets {
+        match origin {
+            Origin::Step(step) => {
+                let step = state.step(step);
+                let of_run = Secrets::of(state, Origin::Run(step.run));
+                let of_node = BTreeSet::from_iter(state.task_spec(step).secrets());
+                if of_node == of_run.names { of_run } else { Secrets { of_node, ..of_run } }
+            }
+            Origin::Run(run) => {
+                let run = state.run(run);
+                let tenant = state.job(run.job).tenant;
+                Secrets {
+                    tenant,
+                    names: state.masked_secrets(run),
+                    of_node: BTreeSet::new(),
+                    since: run.created,
+                }
+            }
+            Origin::Job(job) => {
+                let job = state.job(job);
+                let names = state.spec(job.spec).tasks.iter().flat_map(TaskSpec::secrets).collect();
+                Secrets { tenant: job.tenant, names, of_node: BTreeSet::new(), since: Timestamp(0) }
+            }
+        }
+    }
 }
 
 /// Masks secret values in task output. Each byte becomes an asterisk, so log offsets are preserved.
@@ -219,47 +263,30 @@ pub(crate) struct Mask {
 }
 
 impl Mask {
-    /// Creates a mask for the secrets that a run's spec references.
-    pub(crate) fn of(state: &State, run: RunHandle, vault: Option<&Vault>) -> Mask {
-        let run = state.run(run);
-        let Some(vault) = vault else { return Mask::default() };
-        Mask::of_spec(state, state.job(run.job).tenant, run.spec, vault)
+    /// Creates a mask for the secrets of a run. It can be large, so keep only one at a time.
+    pub(crate) fn of(state: &State, origin: Origin, vault: Option<&Vault>) -> Mask {
+        Mask::within(state, origin, vault, usize::MAX).expect("no total exceeds this limit")
     }
 
     /// Like [`Mask::of`], for a mask that is kept while waiting for a client or a node. Returns `None` if the tenant's
     /// masks already use its share of memory.
-    pub(crate) fn for_stream(state: &State, run: RunHandle, vault: Option<&Vault>) -> Option<Mask> {
+    pub(crate) fn for_stream(state: &State, origin: Origin, vault: Option<&Vault>) -> Option<Mask> {
+        Mask::within(state, origin, vault, TENANT_BYTES_MAX)
+    }
+
+    /// Returns `None` if the mask would take those of the top-level tenant above `bytes_max`.
+    fn within(state: &State, origin: Origin, vault: Option<&Vault>, bytes_max: usize) -> Option<Mask> {
         let Some(vault) = vault else { return Some(Mask::default()) };
-        let run = state.run(run);
-        Mask::within(state, state.job(run.job).tenant, run.spec, vault, TENANT_BYTES_MAX)
-    }
+        let Secrets { tenant, names, of_node, since } = Secrets::of(state, origin);
+        let owner = &state.tenant(tenant).name;
 
-    /// Creates a mask for the secrets of `owner` that a spec references. It can be large, so keep only one at a time.
-    pub(crate) fn of_spec(state: &State, owner: TenantHandle, spec: SpecHandle, vault: &Vault) -> Mask {
-        Mask::within(state, owner, spec, vault, usize::MAX).expect("no total exceeds this limit")
-    }
-
-    /// Builds the mask for a spec's secrets, including their previous values. Returns `None` if it would take
-    /// the top-level tenant's masks above `bytes_max`.
-    fn within(
-        state: &State,
-        owner: TenantHandle,
-        spec: SpecHandle,
-        vault: &Vault,
-        bytes_max: usize,
-    ) -> Option<Mask> {
-        let tenant = &state.tenant(owner).name;
-        // A deleted secret is masked only by the nodes, for the tasks that have received it.
-        let known = secrets_of(state, spec).into_iter().filter_map(|name| {
-            let secret = state.tables().secrets().get(&(owner, name.clone()))?;
-            Some((name, secret))
+        let values = names.iter().flat_map(|name| {
+            let is_masked = of_node.contains(name);
+            let sealed = state.masked_values(&(tenant, name.clone()), since).into_iter();
+            sealed.filter_map(move |sealed| Some((vault.decrypt(owner, name, sealed)?, is_masked)))
         });
-        let sealed = known.flat_map(|(name, secret)| {
-            iter::once(&secret.ciphertext).chain(&secret.previous).map(move |sealed| (name.clone(), sealed))
-        });
-        let values = sealed.filter_map(|(name, sealed)| vault.decrypt(tenant, &name, sealed));
 
-        let values = vault.matchers.get(state.index().quotas.top(owner), values, bytes_max)?;
+        let values = vault.matchers.get(state.index().quotas.top(tenant), values, bytes_max)?;
         Some(Mask { values, ..Mask::default() })
     }
 
@@ -326,9 +353,10 @@ fn is_displayable(name: &str, value: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::iter;
+
     use berth_types::command::Command;
     use berth_types::id::EntryId;
-    use berth_types::time::Timestamp;
 
     use super::*;
     use crate::raft_log::Request;

@@ -26,7 +26,7 @@ use berth_types::time::Timestamp;
 use super::segments::SegmentSource;
 use super::tenant;
 use super::writer::WriterHandle;
-use crate::auth::vault::{Mask, Vault};
+use crate::auth::vault::{Mask, Origin, Vault};
 use crate::raft_log::Log;
 use crate::raft_log::audit::{self, Object};
 use crate::raft_log::views::View;
@@ -261,7 +261,7 @@ fn from_attempt_result(state: &State, handle: AttemptHandle, vault: Option<&Vaul
         Some(note) => format!("task finished: {reason}: {note}").into_bytes(),
         None => format!("task finished: {reason}").into_bytes(),
     };
-    Mask::of(state, step.run, vault).apply(&mut text);
+    Mask::of(state, Origin::Step(task.step), vault).apply(&mut text);
 
     let is_intended =
         matches!(reason, EndReason::Cancelled(_) | EndReason::Preempted | EndReason::Skipped(_));

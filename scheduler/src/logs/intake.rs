@@ -22,14 +22,14 @@ use berth_proto::agent::{LogBatch, LogBatchReceipt, LogPart, LogParts, PartRecei
 use berth_proto::codec;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_state::State;
-use berth_types::id::{RunHandle, TenantHandle};
+use berth_types::id::{StepHandle, TenantHandle};
 use berth_types::time::Timestamp;
 use futures_util::future::join_all;
 use tokio::sync::{Mutex, Semaphore};
 use tonic::Status;
 
 use super::writer::WriterHandle;
-use crate::auth::vault::{Mask, Vault};
+use crate::auth::vault::{Mask, Origin, Vault};
 use owner::Owner;
 
 /// Maximum number of batches being decoded or written. Each node has one in flight; the rest wait in FIFO
@@ -139,12 +139,13 @@ impl Intake {
 
         let mut receipts = vec![PartReceipt::default(); parts.len()];
         let mut shares = BTreeMap::<String, TenantParts>::new();
-        let mut masks = BTreeMap::<RunHandle, Mask>::new();
+        let mut masks = BTreeMap::<StepHandle, Mask>::new();
         let mut throttled_tenants = BTreeSet::new();
 
         for (position, part) in parts.iter().enumerate() {
             let instant = Instant::now();
-            let Some(Owner { tenant_key, run, source, has_failed }) = Owner::of(state, &log_batch.node, part)
+            let Some(Owner { tenant_key, run, step, source, has_failed }) =
+                Owner::of(state, &log_batch.node, part)
             else {
                 // Acknowledge the dropped bytes, or the node would resend them forever.
                 self.dropped.inc_by(part.data.len() as u64);
@@ -160,8 +161,10 @@ impl Intake {
             }
 
             // A mask can be large, so only the latest is kept.
-            masks.retain(|other, _| *other == run);
-            let mask = masks.entry(run).or_insert_with(|| Mask::of(state, run, self.vault.as_deref()));
+            masks.retain(|other, _| *other == step);
+            let mask = masks
+                .entry(step)
+                .or_insert_with(|| Mask::of(state, Origin::Step(step), self.vault.as_deref()));
             let mut text = part.data.to_vec();
             let cut = mask.apply(&mut text);
             // Limit how many bytes are left for the node to resend. Otherwise, output that consists entirely

@@ -11,11 +11,11 @@ use std::fmt::Display;
 
 use berth_state::State;
 use berth_types::command::{
-    Command, DeleteScope, IdentityChange, PauseRequest, ServiceAction, Submit, TenantInTree, UpdateMask,
-    WindowSelector,
+    Command, DeleteScope, DrainRequest, IdentityChange, PauseRequest, ServiceAction, Submit, TenantInTree,
+    UpdateMask, WindowSelector,
 };
-use berth_types::id::{RunId, TokenHash};
-use berth_types::model::{AuditEvent, AuditEventKind, NodeBinding, PoolSpec, Retention};
+use berth_types::id::{NotificationHandle, RunId, TokenHash};
+use berth_types::model::{AuditEvent, AuditEventKind, AuditPart, NodeBinding, PoolSpec, Retention};
 use berth_types::resources;
 
 /// Maximum number of lines in a diff. Each has at most [`LINE_MAX`] characters.
@@ -24,15 +24,21 @@ const LINE_MAX: usize = 200;
 
 /// Describes what a client's command does to this state. Returns `None` for commands that are not audited.
 pub(crate) fn event_for(state: &State, command: &Command) -> Option<AuditEvent> {
-    let audit_event = describe(state, command)?;
-
-    let more = audit_event.diff.len().saturating_sub(LINES_MAX);
-    let mut lines: Vec<String> = audit_event.diff.iter().take(LINES_MAX).map(|line| truncate(line)).collect();
-    if more > 0 {
-        lines.push(format!("and {more} more"));
+    let mut audit_event = describe(state, command)?;
+    shorten(&mut audit_event.diff);
+    for part in &mut audit_event.parts {
+        shorten(&mut part.diff);
     }
+    Some(audit_event)
+}
 
-    Some(AuditEvent { diff: lines, ..audit_event })
+/// Limits the number and the length of a diff's lines.
+pub(crate) fn shorten(diff: &mut Vec<String>) {
+    let more = diff.len().saturating_sub(LINES_MAX);
+    *diff = diff.iter().take(LINES_MAX).map(|line| truncate(line)).collect();
+    if more > 0 {
+        diff.push(format!("and {more} more"));
+    }
 }
 
 fn truncate(line: &str) -> String {
@@ -118,9 +124,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             as_work_event(audit_event(tenant, &action, &batch.job, [format!("batch {id}")]))
         }
 
-        Command::DrainNode { node, drain: Some(drain) } => {
-            audit_event("", "drain node", node, drain.force.then(|| "force".to_owned()))
-        }
+        Command::DrainNode { node, drain: Some(drain) } => drain_event(node, drain),
         Command::CordonNode { node } => cluster_event("cordon node", node),
         Command::DrainNode { node, drain: None } => cluster_event("undrain node", node),
         Command::RemoveNode { node, dead: false } => cluster_event("remove node", node),
@@ -208,10 +212,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::DeleteSecret { tenant, name } => {
             as_work_event(audit_event(tenant, "delete secret", name, []))
         }
-        Command::RetryNotifications(notifications) => {
-            let count = format!("{} notifications", notifications.len());
-            as_work_event(audit_event("", "retry notifications", "", [count]))
-        }
+        Command::RetryNotifications(notifications) => retry_event(state, notifications),
         Command::TestChannel { channel, tenant } => {
             as_work_event(audit_event(tenant, "test channel", channel, []))
         }
@@ -249,6 +250,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::CollectBlobs
         | Command::ConfirmErasures { .. }
         | Command::ReencryptSecrets(_)
+        | Command::ForgetSecretValues(_)
         | Command::Emit(_)
         | Command::RecordTokenUse(_)
         | Command::StartBackups
@@ -273,6 +275,33 @@ fn describe_service_action(action: &ServiceAction) -> (&'static str, Option<Stri
     }
 }
 
+fn drain_event(node: &str, drain: &DrainRequest) -> AuditEvent {
+    let verb = if drain.force { "kills" } else { "stops" };
+    let line = match drain.stop_after {
+        None => "lets its tasks finish".to_owned(),
+        Some(delay) if delay.0 == 0 => format!("{verb} its tasks at once"),
+        Some(delay) => format!("{verb} its tasks after {delay}"),
+    };
+    audit_event("", "drain node", node, [line])
+}
+
+/// The API puts only one tenant's notifications in a command.
+fn retry_event(state: &State, handles: &[NotificationHandle]) -> AuditEvent {
+    let notifications =
+        handles.iter().filter_map(|handle| Some((handle, state.tables().notifications().get(handle)?)));
+    let notifications = Vec::from_iter(notifications);
+    let tenant = notifications.first().map_or("", |(_, notification)| &notification.tenant);
+
+    let object = match handles {
+        [only] => only.to_string(),
+        all => format!("{} notifications", all.len()),
+    };
+    let lines = notifications
+        .iter()
+        .map(|(handle, notification)| format!("notification {handle} to channel {}", notification.channel));
+    as_work_event(audit_event(tenant, "retry notifications", &object, lines))
+}
+
 fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<AuditEvent> {
     Some(match change {
         IdentityChange::Join(join) => {
@@ -289,7 +318,7 @@ fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<
         IdentityChange::Bind { binding: None, .. } => audit_event("", "unbind node", node, []),
         IdentityChange::Revoke => audit_event("", "revoke node", node, []),
         // A node can send this repeatedly, so it too goes to the class for frequent events.
-        IdentityChange::BeginLeave(_) => as_run_event(audit_event("", "drain node", node, [])),
+        IdentityChange::BeginLeave(drain) => as_run_event(drain_event(node, drain)),
         IdentityChange::Leave => audit_event("", "remove node", node, []),
     })
 }
@@ -323,6 +352,7 @@ pub(crate) fn audit_event(
         object: object.to_owned(),
         diff: diff.into_iter().collect(),
         kind: AuditEventKind::Rule,
+        parts: Vec::new(),
     }
 }
 
@@ -419,23 +449,57 @@ fn submitted(state: &State, submit: &Submit) -> Option<AuditEvent> {
     None
 }
 
+/// Describes the changes to tenants, with a part for each that changes and for each that loses a child.
 fn apply_tenants(state: &State, tenants: &[(TenantInTree, UpdateMask)], admin: Option<&str>) -> AuditEvent {
-    let lines = tenants.iter().flat_map(|(tenant, mask)| {
-        let owner = if tenants.len() > 1 { format!("{}, ", tenant.spec.name) } else { String::new() };
-        let current = state.tenant_in_tree(&tenant.spec.name);
-        let differences = current.diff(&current.clone().with_update(tenant, mask));
-        differences
-            .into_iter()
-            .flat_map(move |[name, before, after]| changed(&format!("{owner}{name}"), before, after))
-    });
-
-    let [(TenantInTree { spec, .. }, _)] = tenants else {
-        let object = format!("{} tenants", tenants.len());
-        return audit_event(admin.unwrap_or_default(), "apply tenants", &object, lines);
+    let part = |tenant: &str, action: &str, object: &str, diff| AuditPart {
+        tenant: tenant.to_owned(),
+        tenant_id: None,
+        action: action.to_owned(),
+        object: object.to_owned(),
+        diff,
     };
 
-    let action = if state.tenant_named(&spec.name).is_some() { "change tenant" } else { "add tenant" };
-    audit_event(&spec.name, action, &spec.name, lines)
+    let (mut changes, mut departures) = (Vec::new(), Vec::new());
+    for (update, mask) in tenants {
+        let name = &update.spec.name;
+        let current = state.tenant_in_tree(name);
+        let updated = current.clone().with_update(update, mask);
+        let differences = current.diff(&updated).into_iter();
+        let mut diff =
+            Vec::from_iter(differences.flat_map(|[name, before, after]| changed(&name, before, after)));
+
+        if state.moves_tenant(&updated) && !current.parent.is_empty() {
+            let revocation = "revokes the tokens that former ancestors have created there".to_owned();
+            departures.push(part(&current.parent, "move tenant away", name, vec![revocation.clone()]));
+            diff.push(revocation);
+        }
+
+        let is_new = state.tenant_named(name).is_none();
+        if is_new || !diff.is_empty() || tenants.len() == 1 {
+            changes.push(part(name, if is_new { "add tenant" } else { "change tenant" }, name, diff));
+        }
+    }
+
+    if let ([_], [only]) = (tenants, &changes[..]) {
+        return AuditEvent {
+            parts: departures,
+            ..audit_event(&only.tenant, &only.action, &only.object, only.diff.clone())
+        };
+    }
+
+    let lines = changes.iter().flat_map(|part| part.diff.iter().map(|line| with_owner(&part.tenant, line)));
+    let whole =
+        audit_event(admin.unwrap_or_default(), "apply tenants", &format!("{} tenants", tenants.len()), lines);
+    changes.append(&mut departures);
+    AuditEvent { parts: changes, ..whole }
+}
+
+/// Adds to a line of a diff whom it is about.
+pub(crate) fn with_owner(owner: &str, line: &str) -> String {
+    match line.strip_prefix("~ ") {
+        Some(change) => format!("~ {owner}, {change}"),
+        None => format!("{owner}: {line}"),
+    }
 }
 
 /// Formats a changed value in the style of `berth job apply --plan`. Yields nothing if it is unchanged.
@@ -508,6 +572,44 @@ mod tests {
         let audit_event = event_for(&state, &Command::apply_tenant(spec)).unwrap();
         assert_eq!(audit_event.action, "change tenant");
         assert_eq!(audit_event.diff, ["~ limit of cpu: none -> 4", "~ weight: 1 -> 3"]);
+    }
+
+    #[test]
+    fn change_of_several_tenants_has_a_part_for_each_that_changes() {
+        let mut heavier = TenantInTree::new("acme");
+        heavier.spec.weight = 3;
+        let command = Command::replace_tenants(vec![TenantInTree::new("default"), heavier], false);
+
+        let parts = event_for(&State::new(), &command).unwrap().parts;
+        let [AuditPart { tenant, action, object, diff, .. }] = &parts[..] else { panic!("{parts:?}") };
+        assert_eq!([tenant, action, object, &diff[0]], ["acme", "add tenant", "acme", "~ weight: 1 -> 3"]);
+    }
+
+    #[test]
+    fn drain_says_what_happens_to_the_tasks() {
+        for (seconds, force, expected) in [
+            (None, false, "lets its tasks finish"),
+            (Some(0), true, "kills its tasks at once"),
+            (Some(60), false, "stops its tasks after 1m"),
+        ] {
+            let drain =
+                Some(DrainRequest { stop_after: seconds.map(berth_types::time::Millis::from_secs), force });
+            let event = event_for(&State::new(), &Command::DrainNode { node: "n".into(), drain }).unwrap();
+            assert_eq!(event.diff, [expected]);
+        }
+    }
+
+    #[test]
+    fn resent_notification_is_in_its_tenants_log_with_its_channel() {
+        let mut cluster = berth_state::testing::Cluster::new();
+        let reply = cluster.execute(Command::TestChannel { channel: "ops".into(), tenant: "default".into() });
+        let berth_types::command::reply::Reply::Enqueued { notification } = reply else {
+            panic!("{reply:?}")
+        };
+
+        let event = event_for(&cluster.state, &Command::RetryNotifications(vec![notification])).unwrap();
+        assert_eq!((event.tenant.as_str(), event.object), ("default", notification.to_string()));
+        assert_eq!(event.diff, [format!("notification {notification} to channel ops")]);
     }
 
     #[test]

@@ -98,6 +98,7 @@ impl DiskSpace {
             | Command::AdmitNode { .. }
             | Command::ChangeIdentity { .. }
             | Command::ReencryptSecrets(_)
+            | Command::ForgetSecretValues(_)
             | Command::ApplyPool { .. }
             | Command::DeletePool { .. }
             | Command::Scale(_)

@@ -67,10 +67,14 @@ impl Log {
 /// Rejects a client's command if any part of it needs a higher feature level than the cluster has.
 pub(super) fn check_command(state: &State, command: &Command) -> Option<ErrorDetail> {
     let level = state.tables().header.feature_level;
-    if state.is_at_level_1() && edits_inherited_dates(state, command) {
-        let message = "cannot change the `after` of a job without a schedule until the upgrade is finalized, because a day \
-            could be lost; once all servers run the new release, ask an operator to run `berth operator upgrade finalize`";
-        return Some(detail(ErrorCode::Invalid, message.to_owned()));
+    if state.is_at_level_1()
+        && let Some((change, harm)) = harm_at_level_1(state, command)
+    {
+        let message = format!(
+            "cannot {change} until the upgrade is finalized, because {harm}; once all servers run the new release, ask an \
+             operator to run `berth operator upgrade finalize`"
+        );
+        return Some(detail(ErrorCode::Invalid, message));
     }
 
     let needed = level::required_for(command).filter(|needed| *needed > level)?;
@@ -79,6 +83,20 @@ pub(super) fn check_command(state: &State, command: &Command) -> Option<ErrorDet
          run the new release, ask an operator to run `berth operator upgrade finalize`"
     );
     Some(detail(ErrorCode::Invalid, message))
+}
+
+/// Describes a change that the rules of feature level 1 would get wrong, and what would happen.
+fn harm_at_level_1(state: &State, command: &Command) -> Option<(&'static str, &'static str)> {
+    if edits_inherited_dates(state, command) {
+        return Some(("change the `after` of a job without a schedule", "a day could be lost"));
+    }
+
+    let Command::ApplyTenants { tenants, .. } = command else { return None };
+    let mut updated = tenants
+        .iter()
+        .map(|(update, mask)| state.tenant_in_tree(&update.spec.name).with_update(update, mask));
+    let moves = updated.any(|tenant| state.moves_tenant(&tenant));
+    moves.then_some(("move a tenant", "its former parent would keep its tokens and lose its usage"))
 }
 
 /// Returns true if a command changes the upstream jobs from which a job with triggers takes its dates. That needs a ledger.

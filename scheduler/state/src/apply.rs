@@ -142,6 +142,7 @@ fn dispatch(cx: &mut Change<'_>, command: Command, key: Option<RequestId>) -> Re
         }
         Command::AdmitNode { node } => cluster::admit_node(cx, &node),
         Command::ChangeIdentity { node, change } => cluster::change_identity(cx, &node, change),
+        Command::ForgetSecretValues(keys) => Ok(cluster::forget_secret_values(cx, &keys)),
         Command::ReencryptSecrets(values) => Ok(cluster::reencrypt_secrets(cx, values)),
         Command::ApplyPool { spec, mask } => cluster::apply_pool(cx, &spec, &mask),
         Command::DeletePool { pool } => cluster::delete_pool(cx, pool),

@@ -12,6 +12,7 @@ pub mod quota;
 mod guarantee;
 mod resources;
 mod rewind;
+mod secrets;
 mod tables;
 mod tenants;
 #[cfg(test)]
@@ -20,8 +21,8 @@ mod tests;
 pub use self::certificates::CertificateStatus;
 
 pub(crate) use self::access::{
-    create_token, delete_secret, erase_secret, erase_token, record_audit_event, record_token_use,
-    reencrypt_secrets, require_auth, revoke_token_only, revoke_token_tree, set_secret,
+    create_token, erase_token, record_audit_event, record_token_use, require_auth, revoke_token_only,
+    revoke_token_tree,
 };
 pub(crate) use self::blobs::commands::{
     collect_blobs, commit_blobs, erase_blob, reserve_blobs, set_blob_space,
@@ -44,6 +45,9 @@ pub(crate) use self::pools::set_packing;
 pub(crate) use self::quota::Quota;
 pub(crate) use self::resources::{intern_resources, release_resource, release_resources, retain_resource};
 pub(crate) use self::rewind::rewind_cluster;
+pub(crate) use self::secrets::{
+    delete_secret, erase_retired_values, erase_secret, forget_secret_values, reencrypt_secrets, set_secret,
+};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 pub(crate) use self::tenants::deletion::{
     confirm_erasures, has_unerased_children, keys_of, mark_deleted, mark_erased, release_name,

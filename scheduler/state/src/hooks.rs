@@ -20,6 +20,7 @@ pub(crate) use crate::services::wake_services;
 // Used by `cluster`.
 pub(crate) use crate::lineage::{forget_store, set_store};
 pub(crate) use crate::recovery::take_unknown_volumes;
+pub(crate) use crate::runs::metering::cut_usage;
 pub(crate) use crate::runs::{
     abandon_attempts, allocate_attempt_handle, check_volumes_on, end_steps_needing_files, stop_attempts_on,
     sync_tenant_later,

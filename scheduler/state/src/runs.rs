@@ -14,6 +14,7 @@ mod index;
 mod invariants;
 pub(crate) mod job;
 mod ledger;
+mod masking;
 pub mod metering;
 pub mod outcomes;
 pub mod outputs;

@@ -5,4 +5,6 @@ mod certificates;
 mod erasure;
 mod grants;
 mod joining;
+mod masking;
 mod noisy_neighbor;
+mod ownership;

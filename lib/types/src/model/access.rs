@@ -153,6 +153,19 @@ canonical!(Secret { 1: ciphertext, 2: version, 3: changed, 4: by, 5: previous, 6
 /// The maximum number of previous values retained per secret.
 pub const PREVIOUS_VALUES_MAX: usize = 4;
 
+/// The values that have left a [`Secret`], because it was deleted or has too many previous ones. They are only masked, and
+/// are kept while a run that may have used them exists.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RetiredValues {
+    pub ciphertexts: Vec<Bytes>,
+    pub at: Timestamp,
+}
+
+canonical!(RetiredValues { 1: ciphertexts, 2: at });
+
+/// A secret's tenant and name, and the index of the log entry that has retired some of its values.
+pub type RetiredKey = ((TenantHandle, String), u64);
+
 /// A human-readable description of a command, for the audit log. The leader creates it, because the leader
 /// can still see the state from before the command is applied.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -166,9 +179,24 @@ pub struct AuditEvent {
     /// The changes, one per line.
     pub diff: Vec<String>,
     pub kind: AuditEventKind,
+    /// What the command means to other tenants than `tenant`.
+    pub parts: Vec<AuditPart>,
 }
 
-canonical!(AuditEvent { 1: tenant, 2: action, 3: object, 4: diff, 5: kind });
+canonical!(AuditEvent { 1: tenant, 2: action, 3: object, 4: diff, 5: kind, 6: parts since 2 });
+
+/// An [`AuditEvent`] as one tenant's audit log shows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AuditPart {
+    pub tenant: String,
+    /// The tenant that held the name. It is set when the event is recorded.
+    pub tenant_id: Option<TenantId>,
+    pub action: String,
+    pub object: String,
+    pub diff: Vec<String>,
+}
+
+canonical!(AuditPart { 1: tenant, 2: tenant_id, 3: action, 4: object, 5: diff });
 
 /// The retention class of an audit event. Each class has its own limit, so frequent events cannot evict rare
 /// ones.

@@ -1,5 +1,7 @@
 //! Tenant records: quota settings, daily usage, request classes, reservations and preemptions.
 
+use std::collections::BTreeMap;
+
 use crate::encoding::canonical::canonical;
 use crate::id::{NodeHandle, RunId, TenantHandle, TenantId};
 use crate::job_spec::{Constraint, ExecutorKind, Notify};
@@ -207,6 +209,18 @@ pub struct TenantDay {
 }
 
 canonical!(TenantDay { 1: owed_s, 2: longest_owed_s, 3: last_owed, 4: preempted });
+
+/// Where a tenant's usage belongs up to a move of itself or an ancestor, and how much of that day's it had by then.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UsageCut {
+    /// Its ancestors until the move, beginning with its parent.
+    pub ancestors: Vec<TenantHandle>,
+    /// Resource-milliseconds, by the name of the resource.
+    pub allocated: BTreeMap<String, u128>,
+    pub guarantees: TenantDay,
+}
+
+canonical!(UsageCut { 1: ancestors, 2: allocated, 3: guarantees });
 
 /// The number of days for which daily usage records are retained, including today.
 pub const USAGE_RETENTION_DAYS: u64 = 100;

@@ -18,7 +18,7 @@ use berth_proto::agent::{self, attempt_report, from_agent};
 use berth_proto::convert::report;
 use berth_state::State;
 use berth_types::command::AttemptUpdate;
-use berth_types::id::{AttemptHandle, SpecHandle, TenantHandle};
+use berth_types::id::AttemptHandle;
 use berth_types::job_spec::{ConditionKind, ProgramSpec};
 use berth_types::model::Labels;
 use berth_types::reason::EndReason;
@@ -26,7 +26,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::may_act_for;
 use crate::auth::Identity;
-use crate::auth::vault::{Mask, Vault};
+use crate::auth::vault::{Mask, Origin, Vault};
 use crate::raft_log::Log;
 
 /// Masks the reports of one agent session on the blocking pool, so that a tenant with large secrets cannot
@@ -112,7 +112,7 @@ pub(in crate::api) struct Masks<'a> {
     state: &'a State,
     vault: &'a Vault,
     /// The latest mask and what it is for. A mask can be large, so only one is kept.
-    latest: Option<((TenantHandle, SpecHandle), Mask)>,
+    latest: Option<(Origin, Mask)>,
 }
 
 impl<'a> Masks<'a> {
@@ -172,26 +172,18 @@ impl<'a> Masks<'a> {
             return self.of_job(&recovered.labels);
         }
 
-        let Some(step) = tables.attempts().get(attempt).and_then(|attempt| state.step_of(attempt.task))
-        else {
-            return Mask::default();
-        };
-        let run = state.run(state.step(step).run);
-        self.of_spec(state.job(run.job).tenant, run.spec)
+        let step = tables.attempts().get(attempt).and_then(|attempt| state.step_of(attempt.task));
+        step.map_or_else(Mask::default, |step| self.of(Origin::Step(step)))
     }
 
     fn of_job(&mut self, labels: &Labels) -> Mask {
         let state = self.state;
         let job = state.tenant_named(&labels.tenant).and_then(|tenant| state.job_named(tenant, &labels.job));
-        let Some(job) = job else { return Mask::default() };
-
-        let job = state.job(job);
-        self.of_spec(job.tenant, job.spec)
+        job.map_or_else(Mask::default, |job| self.of(Origin::Job(job)))
     }
 
-    fn of_spec(&mut self, tenant: TenantHandle, spec: SpecHandle) -> Mask {
-        let key = (tenant, spec);
-        let build = || Mask::of_spec(self.state, tenant, spec, self.vault);
+    fn of(&mut self, key: Origin) -> Mask {
+        let build = || Mask::of(self.state, key, Some(self.vault));
 
         // Free the previous mask before the next one is built.
         self.latest.take_if(|(latest, _)| *latest != key);

@@ -180,13 +180,15 @@ fn reencrypt_page(
 ) -> (Vec<ReencryptedValue>, String) {
     let mut values = Vec::new();
     let mut bytes = 0;
-    for ((handle, name), secret) in state.tables().secrets().range(first..) {
+    let next =
+        |(tenant, name): &&(TenantHandle, String)| state.next_sealed_secret((*tenant, format!("{name}\0")));
+    for key @ (handle, name) in iter::successors(state.next_sealed_secret(first), next) {
         if bytes >= PAGE_BYTES {
             return (values, format!("{handle}/{name}"));
         }
 
         let tenant = &state.tenant(*handle).name;
-        for old in iter::once(&secret.ciphertext).chain(&secret.previous) {
+        for old in state.sealed_values(key) {
             bytes += tenant.len() + name.len() + old.0.len();
             let Some(ciphertext) = vault.reencrypt(tenant, name, old) else { continue };
             values.push(ReencryptedValue {

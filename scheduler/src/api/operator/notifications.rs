@@ -4,7 +4,7 @@
 //! such as webhooks. These handlers send nothing themselves: they only read the outbox or queue entries in
 //! it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_proto::convert::notify::check_channel;
 use berth_proto::v1::notifications_server::Notifications;
@@ -84,7 +84,14 @@ impl Notifications for Api {
             waiting.extend(undelivered(&view, admitted.scope()));
         }
 
-        for part in waiting.chunks(TRANSITIONS_MAX) {
+        // Each command is recorded in the audit log of one tenant.
+        let mut by_tenant: BTreeMap<&str, Vec<NotificationHandle>> = BTreeMap::new();
+        for &handle in &waiting {
+            let tenant = &find_notification(&view, admitted.scope(), handle)?.tenant;
+            by_tenant.entry(tenant).or_default().push(handle);
+        }
+
+        for part in by_tenant.values().flat_map(|handles| handles.chunks(TRANSITIONS_MAX)) {
             // No idempotency key is needed, because a duplicate request only resends the notifications.
             admitted.write(None, Command::RetryNotifications(part.to_vec())).await?;
         }

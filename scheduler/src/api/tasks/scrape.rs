@@ -15,7 +15,7 @@ use super::error_to_status;
 use crate::api::authorize::Authorized;
 use crate::api::{can_see_job, error_status, pagination};
 use crate::auth::Scope;
-use crate::auth::vault::Mask;
+use crate::auth::vault::{Mask, Origin};
 
 /// Longer than the agent waits for the application.
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -71,5 +71,5 @@ pub(super) async fn fetch(admitted: &Authorized<'_>, request: v1::ScrapeRequest)
     if state.tables().health().get(&source.attempt).is_none() {
         return Err(error_status(ErrorCode::RunState, format!("run `{}` is not a running service", run.id)));
     }
-    Ok(Mask::of(state, source.run, admitted.server.vault.as_deref()).text(&text))
+    Ok(Mask::of(state, Origin::Run(source.run), admitted.server.vault.as_deref()).text(&text))
 }

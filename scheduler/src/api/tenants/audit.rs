@@ -3,12 +3,13 @@
 use berth_proto::v1::audit_server::Audit;
 use berth_proto::{time, v1};
 use berth_state::State;
-use berth_types::id::TenantHandle;
+use berth_types::id::{TenantHandle, TenantId};
 use berth_types::model::AuditRecord;
 use tonic::{Request, Response, Status};
 
 use crate::api::{Api, allowed_tenants, pagination};
 use crate::auth::Resource;
+use crate::raft_log::audit;
 
 #[tonic::async_trait]
 impl Audit for Api {
@@ -23,10 +24,8 @@ impl Audit for Api {
         let view = admitted.read(request.stale_ok).await?;
         let tables = view.state.tables();
         let top = allowed_tenants(admitted.caller_scope(), &view.state)?.0;
-        let is_visible = |record: &AuditRecord| {
-            record.at.0 >= since_ms
-                && (request.tenant.is_empty() || request.tenant == record.audit_event.tenant)
-                && is_within(&view.state, record, top)
+        let is_visible = |tenant: &str, id: Option<TenantId>| {
+            (request.tenant.is_empty() || request.tenant == tenant) && is_within(&view.state, id, top)
         };
         let size = pagination::size(request.page_size);
 
@@ -38,19 +37,19 @@ impl Audit for Api {
             tables.run_audit_log(),
             tables.rejection_audit_log(),
         ];
-        let mut audit_events: Vec<(u64, &AuditRecord)> = Vec::new();
+        let mut audit_events: Vec<v1::AuditEventView> = Vec::new();
         for log in logs {
-            let newest = log.range(..=last).rev().filter(|(_, record)| is_visible(record));
-            audit_events.extend(newest.map(|(index, record)| (*index, record)).take(size + 1));
+            let newest = log.range(..=last).rev().filter(|(_, record)| record.at.0 >= since_ms);
+            audit_events.extend(
+                newest.filter_map(|(index, record)| view_of(*index, record, is_visible)).take(size + 1),
+            );
         }
-        audit_events.sort_unstable_by_key(|(index, _)| std::cmp::Reverse(*index));
+        audit_events.sort_unstable_by_key(|event| std::cmp::Reverse(event.index));
 
-        let (audit_events, next_page_token) = pagination::paginate(
-            audit_events.into_iter(),
-            size,
-            |(index, record)| view_of(*index, record),
-            |(index, _)| index.to_string(),
-        );
+        let (audit_events, next_page_token) =
+            pagination::paginate(audit_events.into_iter(), size, Clone::clone, |event| {
+                event.index.to_string()
+            });
         Ok(Response::new(v1::ListAuditEventsReply {
             audit_events,
             next_page_token,
@@ -59,25 +58,48 @@ impl Audit for Api {
     }
 }
 
-/// Returns true if a record concerns `top` or one of its descendants, even a deleted one. `None` means the whole
-/// cluster. The record's tenant name would not do, because a later tenant can have it.
-fn is_within(state: &State, record: &AuditRecord, top: Option<TenantHandle>) -> bool {
-    match record.tenant_id.and_then(|id| state.tenant_with_id(id)) {
+/// Returns true if a tenant is `top` or one of its descendants, even a deleted one. `None` means the whole cluster. The
+/// tenant's name would not do, because a later tenant can have it.
+fn is_within(state: &State, id: Option<TenantId>, top: Option<TenantHandle>) -> bool {
+    match id.and_then(|id| state.tenant_with_id(id)) {
         Some(tenant) => state.index().quotas.is_within(tenant, top),
         None => top.is_none(),
     }
 }
 
-fn view_of(index: u64, record: &AuditRecord) -> v1::AuditEventView {
-    let AuditRecord { at, by, from, audit_event, .. } = record.clone();
-    v1::AuditEventView {
+/// Returns a record as a whole if its tenant is visible, or else what it means to the visible tenants.
+fn view_of(
+    index: u64,
+    record: &AuditRecord,
+    is_visible: impl Fn(&str, Option<TenantId>) -> bool,
+) -> Option<v1::AuditEventView> {
+    let event = &record.audit_event;
+    let view = |tenant: &str, action: &str, object: &str, diff: Vec<String>| v1::AuditEventView {
         index,
-        time: Some(time::timestamp(at.0)),
-        by,
-        from,
-        tenant: audit_event.tenant,
-        action: audit_event.action,
-        object: audit_event.object,
-        diff: audit_event.diff,
+        time: Some(time::timestamp(record.at.0)),
+        by: record.by.clone(),
+        from: record.from.clone(),
+        tenant: tenant.to_owned(),
+        action: action.to_owned(),
+        object: object.to_owned(),
+        diff,
+    };
+    if is_visible(&event.tenant, record.tenant_id) {
+        return Some(view(&event.tenant, &event.action, &event.object, event.diff.clone()));
+    }
+
+    let parts = Vec::from_iter(event.parts.iter().filter(|part| is_visible(&part.tenant, part.tenant_id)));
+    match parts[..] {
+        [] => None,
+        [only] => Some(view(&only.tenant, &only.action, &only.object, only.diff.clone())),
+        [first, ..] => {
+            let lines = parts.iter().flat_map(|part| {
+                let lines = part.diff.iter().map(|line| audit::with_owner(&part.object, line));
+                std::iter::once(format!("{} {}", part.action, part.object)).chain(lines)
+            });
+            let mut diff = lines.collect();
+            audit::shorten(&mut diff);
+            Some(view(&first.tenant, &event.action, &format!("{} tenants", parts.len()), diff))
+        }
     }
 }

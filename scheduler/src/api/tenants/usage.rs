@@ -1,14 +1,15 @@
-//! The usage report: one row per tenant and UTC day (`docs/design/placement.md#usage`).
+//! The usage report: one row per tenant, UTC day and parent (`docs/design/placement.md#usage`).
 //!
 //! Usage is allocation multiplied by time: 2 CPUs for an hour are 7,200 CPU-seconds. Deleted tenants are
 //! included, and a name may have been reused, so rows are ordered by tenant name, then tenant ID, then day.
+//! Usage is shown to the ancestors that its tenant had at the time.
 
 use std::ops::Range;
 
 use berth_proto::v1::ErrorCode;
 use berth_proto::{time, v1};
 use berth_state::State;
-use berth_state::metering::{DailyUsage, UsageReport, day_of, first_retained_day, start_of_day};
+use berth_state::metering::{UsagePart, UsageReport, day_of, first_retained_day, start_of_day};
 use berth_types::id::{TenantHandle, TenantId};
 use berth_types::model::USAGE_RETENTION_DAYS;
 use berth_types::resources::MEMORY;
@@ -25,7 +26,8 @@ struct Cursor<'a> {
     /// The day on which the first page was read. It keeps the range the same if midnight passes between pages.
     today: u64,
     tenant: (&'a str, TenantId),
-    day: u64,
+    /// The day, and the position among its rows, of which a move makes several.
+    row: (u64, usize),
 }
 
 impl<'a> Cursor<'a> {
@@ -34,13 +36,14 @@ impl<'a> Cursor<'a> {
         Some(Cursor {
             today: parts.next()?.parse().ok()?,
             tenant: (parts.next()?, parts.next()?.parse().ok()?),
-            day: parts.next()?.parse().ok()?,
+            row: (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?),
         })
     }
 
     fn token(&self) -> String {
         let (name, id) = self.tenant;
-        format!("{}/{name}/{id}/{}", self.today, self.day)
+        let (day, position) = self.row;
+        format!("{}/{name}/{id}/{day}/{position}", self.today)
     }
 }
 
@@ -60,21 +63,24 @@ pub(super) fn report(
 
     let top =
         if request.tenant.is_empty() { caller } else { Some(find_latest(state, caller, &request.tenant)?) };
-    let keyed = tenants_within(state, top).into_iter().map(|handle| {
+    let report = UsageReport::new(state, days.clone(), now);
+    let former = top.into_iter().flat_map(|top| report.former_descendants(top));
+    let keyed = tenants_within(state, top).into_iter().chain(former).map(|handle| {
         let tenant = state.tenant(handle);
         ((tenant.name.as_str(), tenant.id), handle)
     });
     let mut tenants: Vec<_> = keyed.filter(|(key, _)| *key >= cursor.tenant).collect();
     tenants.sort_unstable();
+    tenants.dedup();
 
-    let report = UsageReport::new(state, days.clone(), now);
     let rows = tenants.into_iter().flat_map(|(tenant, handle)| {
-        report.of(handle).into_iter().map(move |(day, usage)| (Cursor { today, tenant, day }, handle, usage))
+        let rows = rows_of(&report, handle, [caller, top]).into_iter();
+        rows.map(move |(position, part)| (Cursor { today, tenant, row: (part.day, position) }, handle, part))
     });
     let (rows, next_page_token) = pagination::paginate(
-        rows.skip_while(|(at, ..)| at.tenant == cursor.tenant && at.day < cursor.day),
+        rows.skip_while(|(at, ..)| at.tenant == cursor.tenant && at.row < cursor.row),
         pagination::size(request.page_size),
-        |(at, handle, usage)| render_row(state, *handle, at.day, usage),
+        |(_, handle, part)| render_row(state, *handle, part),
         |(at, ..)| at.token(),
     );
 
@@ -84,6 +90,26 @@ pub(super) fn report(
         first_day: format_day(days.start),
         last_day: format_day(days.end - 1),
     })
+}
+
+/// Returns the usage that a tenant had while it was within each of `tops`, by day and parent, with the position in its day.
+fn rows_of(
+    report: &UsageReport,
+    tenant: TenantHandle,
+    tops: [Option<TenantHandle>; 2],
+) -> Vec<(usize, UsagePart)> {
+    let is_visible =
+        |part: &UsagePart| tops.iter().flatten().all(|top| *top == tenant || part.ancestors.contains(top));
+
+    let mut rows: Vec<(usize, UsagePart)> = Vec::new();
+    for part in report.parts_of(tenant).into_iter().filter(is_visible) {
+        let of_day = rows.partition_point(|(_, row)| row.day < part.day);
+        match rows[of_day..].iter_mut().find(|(_, row)| row.ancestors.first() == part.ancestors.first()) {
+            Some((_, row)) => row.usage.add(&part.usage),
+            None => rows.push((rows.len() - of_day, part)),
+        }
+    }
+    rows
 }
 
 /// Returns the subtree of `top`, or all tenants if it is `None`, including the deleted ones.
@@ -154,7 +180,8 @@ fn format_day(day: u64) -> String {
     start_of_day(day).rfc3339().trim_end_matches("T00:00:00Z").to_owned()
 }
 
-fn render_row(state: &State, handle: TenantHandle, day: u64, usage: &DailyUsage) -> v1::TenantUsage {
+fn render_row(state: &State, handle: TenantHandle, part: &UsagePart) -> v1::TenantUsage {
+    let usage = &part.usage;
     let tenant = state.tenant(handle);
     let allocated = usage.allocated.iter().map(|(resource, sum)| {
         let name = state.resource_name(*resource);
@@ -164,9 +191,9 @@ fn render_row(state: &State, handle: TenantHandle, day: u64, usage: &DailyUsage)
     v1::TenantUsage {
         tenant: tenant.name.clone(),
         tenant_id: tenant.id.to_string(),
-        parent: tenant.parent.map(|parent| state.tenant(parent).name.clone()).unwrap_or_default(),
+        parent: part.ancestors.first().map(|parent| state.tenant(*parent).name.clone()).unwrap_or_default(),
         deleted: tenant.is_deleted(),
-        day: format_day(day),
+        day: format_day(part.day),
         allocated_seconds: allocated.collect(),
         owed: Some(time::duration(usage.guarantees.owed_s * 1000)),
         longest_owed: Some(time::duration(usage.guarantees.longest_owed_s * 1000)),
@@ -252,6 +279,43 @@ mod tests {
             assert_eq!(read(&cluster, caller, "acme").unwrap(), new);
             assert_eq!(read(&cluster, caller, "").unwrap(), [old, new].concat());
         }
+    }
+
+    #[test]
+    fn usage_stays_with_the_ancestors_of_its_time() {
+        let mut cluster = Cluster::new();
+        let place = |cluster: &mut Cluster, name: &str, parent: &str| {
+            let tenant = TenantInTree { parent: parent.into(), ..TenantInTree::new(name) };
+            assert_eq!(cluster.execute(Command::replace_tenants(vec![tenant], false)), Reply::Done);
+        };
+        cluster.now = start_of_day(1) - Millis(2_000);
+        for (name, parent) in [("old", ""), ("new", ""), ("team", "old"), ("acme", "team")] {
+            place(&mut cluster, name, parent);
+        }
+
+        // One attempt runs across midnight, a move of its tenant's parent, and a move back.
+        let node = cluster.node("n");
+        let run = cluster.run(JobSpec { tenant: "acme".into(), ..test_job("j", vec![test_task("a", &[])]) });
+        let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+        let placed = cluster.state.attempt(attempt).placed;
+        for (seconds, parent) in [(12, "new"), (112, "old")] {
+            cluster.now = placed + Millis::from_secs(seconds);
+            place(&mut cluster, "team", parent);
+        }
+        cluster.now = placed + Millis::from_secs(1_112);
+        cluster.end(attempt, EndReason::Succeeded);
+        place(&mut cluster, "acme", "new");
+
+        let seconds = |caller: &str, tenant: &str| -> Vec<f64> {
+            let rows = read(&cluster, cluster.state.tenant_named(caller), tenant).unwrap();
+            rows.iter().map(|row| row.split(' ').nth(1).unwrap().parse::<f64>().unwrap().round()).collect()
+        };
+        assert_eq!(seconds("old", ""), [2.0, 1_010.0]);
+        assert_eq!(seconds("", "old"), [2.0, 1_010.0]);
+        assert_eq!(seconds("new", ""), [100.0]);
+        assert_eq!(seconds("new", "acme"), [100.0]);
+        assert_eq!(seconds("team", ""), [2.0, 1_110.0]);
+        assert_eq!(seconds("acme", ""), [2.0, 1_110.0]);
     }
 
     #[test]

@@ -23,22 +23,23 @@ struct Entry {
 
 impl Matchers {
     /// Returns the initialized matcher for `values`, or `None` if it is new and would take the tenant's total above
-    /// `bytes_max`.
+    /// `bytes_max`. Each value comes with whether a node has masked it already.
     pub(super) fn get(
         &self,
         tenant: TenantHandle,
-        values: impl Iterator<Item = String>,
+        values: impl Iterator<Item = (String, bool)>,
         bytes_max: usize,
     ) -> Option<Arc<OnceLock<Matcher>>> {
         let mut kept = Vec::new();
         let mut bytes = 0;
         let mut hash = Context::new(&SHA256);
-        for value in values {
+        for (value, is_masked) in values {
             let length = value.len();
             hash.update(&length.to_le_bytes());
             hash.update(value.as_bytes());
+            hash.update(&[u8::from(is_masked)]);
             bytes += charged_bytes(&value);
-            kept.push(value);
+            kept.push((value, is_masked));
             if bytes > VALUES_BYTES_MAX {
                 // Such a matcher masks everything, and keeps no value.
                 bytes = 0;
@@ -53,7 +54,11 @@ impl Matchers {
         };
 
         // Building is slow, so it happens outside the lock that all tenants share.
-        matcher.get_or_init(|| Matcher::new(kept));
+        matcher.get_or_init(|| {
+            let of_node =
+                Matcher::new(kept.iter().filter(|(_, is_masked)| *is_masked).map(|(value, _)| value));
+            Matcher::after(&of_node, kept.iter().map(|(value, _)| value))
+        });
         Some(matcher)
     }
 
@@ -91,8 +96,9 @@ mod tests {
     #[test]
     fn equal_values_share_a_matcher_and_others_count_against_their_tenant() {
         let matchers = Matchers::default();
-        let get =
-            |tenant, value: &str| matchers.get(TenantHandle(tenant), std::iter::once(value.to_owned()), 10);
+        let get = |tenant, value: &str| {
+            matchers.get(TenantHandle(tenant), std::iter::once((value.to_owned(), false)), 10)
+        };
         let first = get(1, "geheim").unwrap();
         let second = get(1, "geheim").unwrap();
         assert!(Arc::ptr_eq(&first, &second));

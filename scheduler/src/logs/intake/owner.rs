@@ -5,7 +5,7 @@ use berth_logstore::chunk::{Kind, Source};
 use berth_proto::agent::LogPart;
 use berth_proto::v1::LogStream;
 use berth_state::State;
-use berth_types::id::{IdPrefix, RunHandle};
+use berth_types::id::{IdPrefix, RunHandle, StepHandle};
 use berth_types::job_spec::Count;
 use berth_types::model::AttemptState;
 use berth_types::reason::EndReason;
@@ -19,6 +19,7 @@ const RUNS_MAX: usize = 8;
 pub(super) struct Owner {
     pub(super) tenant_key: String,
     pub(super) run: RunHandle,
+    pub(super) step: StepHandle,
     /// Whether the attempt exited with a nonzero code.
     pub(super) has_failed: bool,
     pub(super) source: Source,
@@ -70,7 +71,13 @@ impl Owner {
                 attempt_handle: attempt.0,
                 node: node.to_owned(),
             };
-            Some(Owner { tenant_key: tenant::key_of_job(state, run.job), run: handle, has_failed, source })
+            Some(Owner {
+                tenant_key: tenant::key_of_job(state, run.job),
+                run: handle,
+                step: run.step(position),
+                has_failed,
+                source,
+            })
         })
     }
 }

@@ -32,6 +32,7 @@ const JOB_ERASERS: &[Eraser] = &[triggers::erase_batch, runs::erase_volume, runs
 const OTHER_ERASERS: &[Eraser] = &[
     cluster::erase_token,
     cluster::erase_secret,
+    cluster::erase_retired_values,
     runs::erase_semaphore,
     triggers::erase_calendar,
     lineage::erase_dataset_record,

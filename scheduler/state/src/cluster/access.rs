@@ -1,7 +1,4 @@
-//! Applies the commands that change tokens, secrets and the audit log in the replicated state.
-//!
-//! The state never sees a credential: it stores a token's hash and a secret's ciphertext. A secret also keeps
-//! a few previous values, so that they can still be masked in task logs.
+//! Applies the commands that change tokens and the audit log in the replicated state, which stores only a token's hash.
 //!
 //! Tokens form trees. A token's *parent* is the token with which it was created. A child can neither outlive
 //! its parent nor cover more tenants, and is by default revoked with it. A thief therefore cannot keep access
@@ -9,24 +6,17 @@
 
 mod tokens;
 
-use std::iter;
-
+use berth_types::command::TokenSpec;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{ReencryptedValue, TokenSpec};
-use berth_types::encoding::{Bytes, hash};
 use berth_types::id::{TenantHandle, TokenHash};
-use berth_types::job_spec::CONNECTION_PREFIX;
-use berth_types::model::{
-    AuditEvent, AuditEventKind, AuditRecord, JoinTerms, PREVIOUS_VALUES_MAX, Role, Secret, Token,
-};
-use berth_types::name::{NameKind, is_secret_name};
+use berth_types::model::{AuditEvent, AuditEventKind, AuditRecord, JoinTerms, Role, Token};
+use berth_types::name::NameKind;
 use berth_types::time::Timestamp;
 
 use super::nodes::identity::check_binding;
 use super::tables;
-use super::tenants::deletion::keys_of;
-use crate::store::{Change, Holder, Memory, SharedResource};
-use crate::{hooks, store};
+use crate::store::{Change, Holder, SharedResource};
+use crate::{State, store};
 
 /// Actor name recorded for requests from root on a server's host.
 const ROOT: &str = "root";
@@ -191,6 +181,29 @@ pub(crate) fn erase_token(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
     true
 }
 
+/// Revokes the tokens that were created from a tenant which is no longer above theirs, and those that they have created.
+pub(super) fn revoke_tokens_of_former_ancestors(cx: &mut Change<'_>) {
+    let state = &*cx.state;
+    let is_out_of_reach = |token: &Token| {
+        let is_outside = |top| token.tenant.is_some_and(|own| !state.index.quotas.is_within(own, Some(top)));
+        creator_tenants(state, token).any(is_outside)
+    };
+    let tokens = state.tables.tokens().iter().filter(|(_, token)| is_out_of_reach(token));
+    let revoked = Vec::from_iter(tokens.map(|(hash, _)| *hash));
+
+    cx.spend_on_reads(cx.state.tables.tokens().len());
+    for hash in revoked {
+        remove_token_tree(cx, hash);
+    }
+}
+
+/// Returns the tenants of a token's parent and of its creator. They differ if the creator was revoked without it.
+fn creator_tenants(state: &State, token: &Token) -> impl Iterator<Item = TenantHandle> {
+    let of_parent = token.parent.and_then(|parent| state.tables.tokens().get(&parent)?.tenant);
+    let of_creator = token.by.split_once('/').and_then(|(tenant, _)| state.tenant_named(tenant));
+    of_parent.into_iter().chain(of_creator)
+}
+
 pub(crate) fn require_auth(cx: &mut Change<'_>) -> Reply {
     cx.state.tables.header.auth_required = true;
     Reply::Done
@@ -211,97 +224,22 @@ fn remove_expired_tokens(cx: &mut Change<'_>) {
     }
 }
 
-/// Stores a new version of a secret. For a connection, `store` is the address of its data store and
-/// `is_database` says what kind that is. The API supplies both, because the state machine cannot decrypt
-/// `sealed`.
-pub(crate) fn set_secret(
-    cx: &mut Change<'_>,
-    tenant: &str,
-    name: String,
-    sealed: Bytes,
-    store: Option<String>,
-    is_database: bool,
-) -> Result<Reply, Rejection> {
-    let tenant = cx.state.resolve_tenant(tenant)?;
-    if !is_secret_name(&name) {
-        let rule = "invalid secret name: expected letters, digits, `.`, `-` and `_`, optionally separated \
-             by `/`";
-        return Err(Rejection::Invalid(rule.into()));
-    }
-
-    let secrets = cx.state.tables.secrets();
-    let existing = secrets.get(&(tenant, name.clone()));
-    let added = u64::from(existing.is_none());
-    let charged = existing.map_or(0, Secret::memory);
-    store::check_share(cx.state, tenant, SharedResource::Secrets, added)?;
-
-    let version = existing.map_or(0, |secret| secret.version) + 1;
-    let before =
-        existing.into_iter().flat_map(|secret| iter::once(&secret.ciphertext).chain(&secret.previous));
-    let earlier = before.take(PREVIOUS_VALUES_MAX).cloned().collect();
-    let secret = Secret {
-        ciphertext: sealed,
-        version,
-        changed: cx.now,
-        by: cx.actor.clone(),
-        previous: earlier,
-        is_database,
-    };
-    store::check_share(cx.state, tenant, SharedResource::Memory, secret.memory().saturating_sub(charged))?;
-
-    if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX)
-        && let Some(store) = store
-    {
-        cx.atomically(|cx| hooks::set_store(cx, tenant, connection.to_owned(), store))?;
-    }
-    tables::secrets::insert(cx.state, (tenant, name), secret);
-    Ok(Reply::Done)
-}
-
-pub(crate) fn delete_secret(cx: &mut Change<'_>, tenant: &str, name: String) -> Result<Reply, Rejection> {
-    let tenant = cx.state.resolve_tenant(tenant)?;
-    if tables::secrets::remove(cx.state, &(tenant, name.clone())).is_none() {
-        return Err(Rejection::UnknownSecret(name));
-    }
-
-    if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX) {
-        hooks::forget_store(cx, tenant, connection);
-    }
-    Ok(Reply::Done)
-}
-
-/// Removes one of a deleted tenant's secrets. Returns false if it has none.
-pub(crate) fn erase_secret(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
-    let first = cx.state.tables.secrets().range(keys_of(tenant)).next().map(|(key, _)| key.clone());
-    let Some(key) = first else { return false };
-
-    tables::secrets::remove(cx.state, &key);
-    true
-}
-
-/// Replaces ciphertexts after a key rotation. They are matched by fingerprint, so a value that a user has set
-/// in the meantime is not overwritten.
-pub(crate) fn reencrypt_secrets(cx: &mut Change<'_>, values: Vec<ReencryptedValue>) -> Reply {
-    for ReencryptedValue { tenant, name, replaces, ciphertext } in values {
-        let Some(tenant) = cx.state.tenant_named(&tenant) else { continue };
-        tables::secrets::update(cx.state, &(tenant, name), |secret| {
-            for old in iter::once(&mut secret.ciphertext).chain(&mut secret.previous) {
-                if hash::fingerprint(&*old) == replaces {
-                    old.clone_from(&ciphertext);
-                }
-            }
-        });
-    }
-    Reply::Done
-}
-
 /// Appends an audit event. If the log of its kind is full, the payer that holds the most loses its oldest events.
 ///
 /// The payer is the party to whom the event's size is charged. Evicting by payer keeps one busy tenant from
 /// pushing out the audit history of the others.
-pub(crate) fn record_audit_event(cx: &mut Change<'_>, audit_event: AuditEvent, from: String, payer: Holder) {
+pub(crate) fn record_audit_event(
+    cx: &mut Change<'_>,
+    mut audit_event: AuditEvent,
+    from: String,
+    payer: Holder,
+) {
     let kind = audit_event.kind;
-    let tenant_id = cx.state.name_holder(&audit_event.tenant).map(|tenant| cx.state.tenant(tenant).id);
+    let id_of = |name: &str| cx.state.name_holder(name).map(|tenant| cx.state.tenant(tenant).id);
+    let tenant_id = id_of(&audit_event.tenant);
+    for part in &mut audit_event.parts {
+        part.tenant_id = id_of(&part.tenant);
+    }
     let record = AuditRecord { at: cx.now, by: cx.actor.clone(), from, audit_event, tenant_id, payer };
 
     macro_rules! append {

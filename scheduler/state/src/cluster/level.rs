@@ -16,8 +16,14 @@ impl State {
 /// Raises the cluster's feature level. The level never decreases, because the state may already contain
 /// data that requires it.
 pub(crate) fn raise_level(cx: &mut Change<'_>, level: u32) -> Reply {
+    let was_level_1 = cx.state.is_at_level_1();
     let header = &mut cx.state.tables.header;
     header.feature_level = header.feature_level.max(level);
+
+    // At level 1, a move left these tokens in place.
+    if was_level_1 && !cx.state.is_at_level_1() {
+        super::access::revoke_tokens_of_former_ancestors(cx);
+    }
     Reply::Done
 }
 

@@ -6,7 +6,7 @@ use berth_types::blob::{BlobKey, Digest};
 use berth_types::id::{JournalId, NodeHandle, ResourceHandle, TenantHandle, TokenHash};
 use berth_types::model::{
     AuditRecord, BlobHolder, BlobRecord, DataHost, Instance, Node, NodeIdentity, NodeState, Pool,
-    RemovedNode, Secret, Tenant, Token,
+    RemovedNode, RetiredKey, RetiredValues, Secret, Tenant, Token,
 };
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -88,6 +88,9 @@ tables! {
     34: secrets: ColdTable<(TenantHandle, String), Secret> {
         charge secrets = |&(tenant, _), _| Some((tenant, 1));
         charge memory = |&(tenant, _), secret| Some((tenant, secret.memory()));
+    },
+    87: retired_secrets: ColdTable<RetiredKey, RetiredValues> {
+        charge memory = |&((tenant, _), _), retired| Some((tenant, retired.memory()));
     },
     /// Audit events by log index, in one table per kind.
     35: admin_audit_log: ColdTable<u64, AuditRecord> {

@@ -15,10 +15,11 @@ use berth_types::command::{TenantInTree, UpdateMask};
 use berth_types::id::{TenantHandle, TenantId};
 use berth_types::model::{DEFAULT_TENANT, Tenant};
 
+use super::access::revoke_tokens_of_former_ancestors;
 use super::resources::{intern_resources, release_resources};
 use super::tables;
-use crate::store::{Change, QuotaTree, TENANTS_MAX};
-use crate::{Index, State, Tables, hooks};
+use crate::store::{Change, QuotaTree, SharedResource, TENANTS_MAX};
+use crate::{Index, State, Tables, hooks, store};
 
 /// Creates or updates tenants. Each update sets only the fields in its mask.
 ///
@@ -61,8 +62,36 @@ pub(crate) fn apply_tenants(
             checks::limits_cover_usage(&before, cx.state, &changed)?;
             checks::guarantees_fit_capacity(&before, cx.state)?;
         }
+
+        if !cx.state.is_at_level_1() {
+            complete_moves(cx, &before, &changed, admin)?;
+        }
         Ok(Reply::Done)
     })
+}
+
+/// Takes from the former ancestors of the tenants that have moved their tokens there, and leaves them the usage so far.
+fn complete_moves(
+    cx: &mut Change<'_>,
+    before: &State,
+    changed: &[TenantHandle],
+    admin: Option<&str>,
+) -> Result<(), Rejection> {
+    let has_moved = |handle: &TenantHandle| {
+        before.tables.tenants().get(handle).is_some_and(|old| old.parent != cx.state.tenant(*handle).parent)
+    };
+    let moved = Vec::from_iter(changed.iter().copied().filter(has_moved));
+    if moved.is_empty() {
+        return Ok(());
+    }
+
+    // Each move can add a record for every tenant below it.
+    if let Some(admin) = admin {
+        store::check_share(cx.state, before.resolve_tenant(admin)?, SharedResource::Memory, 1)?;
+    }
+    hooks::cut_usage(cx, before, &moved);
+    revoke_tokens_of_former_ancestors(cx);
+    Ok(())
 }
 
 /// Writes the tenants' records, and rebuilds the quota tree if `rebuilds` is set. This can fail after
@@ -169,10 +198,15 @@ impl State {
     /// limits.
     pub fn rebuilds_quota_tree(&self, tenant: &TenantInTree) -> bool {
         let before = self.tenant_in_tree(&tenant.spec.name);
-        let moves = self.tenant_named(&tenant.spec.name).is_some() && before.parent != tenant.parent;
         let has_new_parent = !tenant.parent.is_empty() && self.tenant_named(&tenant.parent).is_none();
 
-        moves || has_new_parent || before.policy.guarantee != tenant.policy.guarantee
+        self.moves_tenant(tenant) || has_new_parent || before.policy.guarantee != tenant.policy.guarantee
+    }
+
+    /// Returns true if applying these settings gives an existing tenant another parent.
+    pub fn moves_tenant(&self, tenant: &TenantInTree) -> bool {
+        let name = &tenant.spec.name;
+        self.tenant_named(name).is_some() && self.tenant_in_tree(name).parent != tenant.parent
     }
 }
 

@@ -2,5 +2,6 @@
 
 mod blobs;
 mod nodes;
+mod secrets;
 mod tokens;
 mod updates;

@@ -8,6 +8,7 @@
 //! resource.
 
 mod guarantees;
+mod moves;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -26,9 +27,11 @@ use super::tables;
 use crate::store::{Change, Shift};
 use crate::{State, cluster};
 
+pub use self::moves::UsagePart;
 pub use self::report::{DailyUsage, UsageReport};
 
 pub(super) use self::guarantees::count_preemption;
+pub(crate) use self::moves::cut_usage;
 
 const DAY: Millis = Millis::from_secs(86_400);
 const WEEK_DAYS: u64 = 7;
@@ -192,6 +195,11 @@ pub(crate) fn meter_until(state: &mut State, now: Timestamp) {
         let Some(key) = oldest.filter(|(day, _)| *day < first_day) else { break };
         tables::tenant_days::remove(state, &key);
     }
+    for _ in 0..EXPIRIES_MAX {
+        let oldest = state.tables.usage_cuts().first_key().copied();
+        let Some(key) = oldest.filter(|(at, _)| day_of(*at) < first_day) else { break };
+        tables::usage_cuts::remove(state, &key);
+    }
 }
 
 /// Records the attempts that ended while the clock was ahead at their corrected times, and deletes the days that have
@@ -215,6 +223,7 @@ pub(crate) fn rewind_usage(state: &mut State, shift: Shift) {
     }
 
     delete_days_from(state, days.end);
+    moves::rewind_cuts(state, shift);
 }
 
 /// Returns what an attempt was charged. Returns `None` if it is live, or if its run's records are partly deleted.

@@ -24,7 +24,8 @@ use berth_types::model::{
     Attempt, AttemptImage, AttemptState, BlockedOn, ControlAttempt, ControlSubject, DoneTask, DueDate,
     FileLocation, ImagePins, Job, JobVersion, Ledger, OpenDate, Outcome, OutcomeSpan, Outputs, OwedRange,
     ParamsKey, Preemption, Progress, PublishedPort, RequestClass, Reservation, Run, RunState, RunSummary,
-    RunWait, Semaphore, SpecRecord, Step, StepState, Task, TaskState, TenantDay, Usage, Volume, Window,
+    RunWait, Semaphore, SpecRecord, Step, StepState, Task, TaskState, TenantDay, Usage, UsageCut, Volume,
+    Window,
 };
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -179,6 +180,11 @@ tables! {
     /// weeks since the Unix epoch, and outlives the tenant.
     25: usage_weeks: ColdTable<(u64, (TenantHandle, ResourceHandle)), Arc<Vec<u128>>> {
         charge memory = |&(_, (tenant, _)), _| Some((tenant, USAGE_WEEK_BYTES));
+    },
+    /// The moves that have changed the ancestors of a tenant with usage, by their time.
+    86: usage_cuts: ColdTable<(Timestamp, TenantHandle), UsageCut> {
+        index pub(crate) usage_cuts_by_tenant: OrdSet<(TenantHandle, Timestamp)> = |&(at, tenant), _| Some((tenant, at));
+        charge memory = |&(_, tenant), cut| Some((tenant, cut.memory()));
     },
     /// Compact records for the array tasks of finished runs. These tasks are no longer in `tasks`.
     28: done_tasks: HotTable<TaskHandle, DoneTask>,

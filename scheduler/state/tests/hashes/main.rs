@@ -13,6 +13,7 @@ mod identities;
 mod kv;
 mod ledgers;
 mod notifications;
+mod ownership;
 mod params;
 mod pools;
 mod shares;
@@ -52,6 +53,7 @@ impl Hashes {
         identities::add(&mut hashes);
         kv::add(&mut hashes);
         ledgers::add(&mut hashes);
+        ownership::add(&mut hashes);
         hashes
     }
 

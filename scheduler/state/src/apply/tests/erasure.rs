@@ -119,6 +119,14 @@ fn add_objects(cluster: &mut Cluster) {
         Command::SetSecret {
             tenant: tenant(),
             name: name(),
+            ciphertext: Bytes(vec![0]),
+            store: None,
+            is_database: false,
+        },
+        Command::DeleteSecret { tenant: tenant(), name: name() },
+        Command::SetSecret {
+            tenant: tenant(),
+            name: name(),
             ciphertext: Bytes(vec![1]),
             store: None,
             is_database: false,

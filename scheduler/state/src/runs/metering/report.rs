@@ -13,8 +13,8 @@ use crate::State;
 /// The usage of a range of days, which is summed only for the tenants that a caller asks for.
 #[derive(Debug)]
 pub struct UsageReport {
-    state: State,
-    days: Range<u64>,
+    pub(super) state: State,
+    pub(super) days: Range<u64>,
     now: Timestamp,
     live: BTreeMap<TenantHandle, Vec<AttemptHandle>>,
 }
@@ -39,6 +39,10 @@ impl UsageReport {
         let mut state = state.clone();
         guarantees::count_owed_until(&mut state, now);
         UsageReport { state, days, now, live }
+    }
+
+    pub(super) fn live_attempts(&self) -> usize {
+        self.live.values().map(Vec::len).sum()
     }
 
     /// Returns the days on which a tenant has any usage. The tenant may have been deleted.

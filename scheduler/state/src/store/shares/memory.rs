@@ -7,7 +7,7 @@ use berth_types::encoding::stored::footprint;
 use berth_types::model::{
     AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, DueDate, ImagePins, Interval, Job,
     JobVersion, LatestJoin, Ledger, Materialization, NodeFacts, OpenDate, Outcome, OutcomeSpan, PendingJoin,
-    Secret, Semaphore, SpecRecord, Tenant, TriggerEvent,
+    RetiredValues, Secret, Semaphore, SpecRecord, Tenant, TriggerEvent, UsageCut,
 };
 use berth_types::time::business::BusinessCalendar;
 
@@ -118,6 +118,18 @@ impl Memory for Secret {
     fn memory(&self) -> u64 {
         let values = self.previous.iter().chain([&self.ciphertext]);
         512 + values.map(|value| value.0.len() as u64).sum::<u64>()
+    }
+}
+
+impl Memory for RetiredValues {
+    fn memory(&self) -> u64 {
+        512 + self.ciphertexts.iter().map(|value| value.0.len() as u64).sum::<u64>()
+    }
+}
+
+impl Memory for UsageCut {
+    fn memory(&self) -> u64 {
+        256 + footprint(self)
     }
 }
 

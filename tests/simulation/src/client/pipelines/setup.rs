@@ -175,6 +175,7 @@ fn administration() -> [Vec<Command>; 3] {
             Command::RequireAuth,
             Command::RecordTokenUse(vec![TokenHash(1)]),
             Command::ReencryptSecrets(vec![reencrypted]),
+            Command::ForgetSecretValues(Vec::new()),
             Command::ChangeIdentity {
                 node: node(),
                 change: IdentityChange::Bind { binding: None, mask: UpdateMask::all() },

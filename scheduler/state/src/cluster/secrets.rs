@@ -1,0 +1,206 @@
+//! Applies the commands that change secrets, of which the state sees only ciphertexts.
+//!
+//! A task can print a file that holds a former value, so those are kept for masking. A secret has its last few. Older
+//! ones, and those of a deleted secret, are *retired*, until the leader finds that no run can have used them.
+
+use std::iter;
+use std::ops::RangeInclusive;
+
+use berth_types::command::ReencryptedValue;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::encoding::{Bytes, hash};
+use berth_types::id::TenantHandle;
+use berth_types::job_spec::CONNECTION_PREFIX;
+use berth_types::model::{PREVIOUS_VALUES_MAX, RetiredKey, RetiredValues, Secret};
+use berth_types::name::is_secret_name;
+use berth_types::time::Timestamp;
+
+use super::tables;
+use super::tenants::deletion::keys_of;
+use crate::store::{Change, Memory, SharedResource};
+use crate::{State, hooks, store};
+
+/// Of the values that a secret has retired since a run was created, the oldest are masked in that run: this many records,
+/// and more while they fit in [`MASKED_BYTES`]. A mask could not hold all values of a token that changes every hour.
+const MASKED_RECORDS: usize = 2 * PREVIOUS_VALUES_MAX;
+const MASKED_BYTES: u64 = 128 << 10;
+
+type SecretKey = (TenantHandle, String);
+
+fn retired_keys(secret: &SecretKey) -> RangeInclusive<RetiredKey> {
+    (secret.clone(), 0)..=(secret.clone(), u64::MAX)
+}
+
+fn values_of(secret: &Secret) -> impl Iterator<Item = &Bytes> {
+    iter::once(&secret.ciphertext).chain(&secret.previous)
+}
+
+impl State {
+    /// Returns the first secret from this key on that has any value, even if it was deleted.
+    pub fn next_sealed_secret(&self, from: SecretKey) -> Option<&SecretKey> {
+        let live = self.tables.secrets().range(from.clone()..).next().map(|(key, _)| key);
+        let retired = self.tables.retired_secrets().range((from, 0)..).next().map(|((key, _), _)| key);
+        live.into_iter().chain(retired).min()
+    }
+
+    /// Returns all ciphertexts of a secret.
+    pub fn sealed_values(&self, secret: &SecretKey) -> Vec<&Bytes> {
+        let retired = self.tables.retired_secrets().range(retired_keys(secret));
+        let live = self.tables.secrets().get(secret).into_iter().flat_map(values_of);
+        live.chain(retired.flat_map(|(_, retired)| &retired.ciphertexts)).collect()
+    }
+
+    /// Returns the ciphertexts of a secret that are masked in a run which was created at this time.
+    pub fn masked_values(&self, secret: &SecretKey, created: Timestamp) -> Vec<&Bytes> {
+        let retired = self.masked_retirements(secret, created).into_iter();
+        let live = self.tables.secrets().get(secret).into_iter().flat_map(values_of);
+        live.chain(retired.flat_map(|(_, retired)| &retired.ciphertexts)).collect()
+    }
+
+    pub(crate) fn masked_retirements(
+        &self,
+        secret: &SecretKey,
+        created: Timestamp,
+    ) -> Vec<(&RetiredKey, &RetiredValues)> {
+        let all = self.tables.retired_secrets().range(retired_keys(secret));
+        let mut since = all.filter(|(_, retired)| retired.at >= created);
+
+        // The newest has the last values of a deleted secret.
+        let newest = since.next_back();
+        let mut bytes = 0;
+        let oldest = since.enumerate().take_while(|(position, (_, retired))| {
+            bytes += retired.memory();
+            *position < MASKED_RECORDS || bytes <= MASKED_BYTES
+        });
+        oldest.map(|(_, record)| record).chain(newest).collect()
+    }
+}
+
+/// Stores a new version of a secret. For a connection, `store` is the address of its data store and
+/// `is_database` says what kind that is. The API supplies both, because the state machine cannot decrypt
+/// `sealed`.
+pub(crate) fn set_secret(
+    cx: &mut Change<'_>,
+    tenant: &str,
+    name: String,
+    sealed: Bytes,
+    store: Option<String>,
+    is_database: bool,
+) -> Result<Reply, Rejection> {
+    let tenant = cx.state.resolve_tenant(tenant)?;
+    if !is_secret_name(&name) {
+        let rule = "invalid secret name: expected letters, digits, `.`, `-` and `_`, optionally separated \
+             by `/`";
+        return Err(Rejection::Invalid(rule.into()));
+    }
+
+    let secrets = cx.state.tables.secrets();
+    let existing = secrets.get(&(tenant, name.clone()));
+    let added = u64::from(existing.is_none());
+    let charged = existing.map_or(0, Secret::memory);
+    store::check_share(cx.state, tenant, SharedResource::Secrets, added)?;
+
+    let version = existing.map_or(0, |secret| secret.version) + 1;
+    let mut before = existing.into_iter().flat_map(values_of).cloned();
+    let earlier = before.by_ref().take(PREVIOUS_VALUES_MAX).collect();
+    let displaced: Vec<Bytes> = before.collect();
+    let secret = Secret {
+        ciphertext: sealed,
+        version,
+        changed: cx.now,
+        by: cx.actor.clone(),
+        previous: earlier,
+        is_database,
+    };
+
+    // A value that is retired stays in memory.
+    let retired = displaced.iter().filter(|_| !cx.state.is_at_level_1()).map(|value| value.0.len() as u64);
+    let growth = (secret.memory() + retired.sum::<u64>()).saturating_sub(charged);
+    store::check_share(cx.state, tenant, SharedResource::Memory, growth)?;
+
+    if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX)
+        && let Some(store) = store
+    {
+        cx.atomically(|cx| hooks::set_store(cx, tenant, connection.to_owned(), store))?;
+    }
+    retire(cx, (tenant, name.clone()), displaced);
+    tables::secrets::insert(cx.state, (tenant, name), secret);
+    Ok(Reply::Done)
+}
+
+pub(crate) fn delete_secret(cx: &mut Change<'_>, tenant: &str, name: String) -> Result<Reply, Rejection> {
+    let tenant = cx.state.resolve_tenant(tenant)?;
+    let Some(secret) = tables::secrets::remove(cx.state, &(tenant, name.clone())) else {
+        return Err(Rejection::UnknownSecret(name));
+    };
+    retire(cx, (tenant, name.clone()), values_of(&secret).cloned().collect());
+
+    if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX) {
+        hooks::forget_store(cx, tenant, connection);
+    }
+    Ok(Reply::Done)
+}
+
+/// Removes one of a deleted tenant's secrets. Returns false if it has none.
+pub(crate) fn erase_secret(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let first = cx.state.tables.secrets().range(keys_of(tenant)).next().map(|(key, _)| key.clone());
+    let Some(key) = first else { return false };
+
+    tables::secrets::remove(cx.state, &key);
+    true
+}
+
+/// Replaces ciphertexts after a key rotation. They are matched by fingerprint, so a value that a user has set
+/// in the meantime is not overwritten.
+pub(crate) fn reencrypt_secrets(cx: &mut Change<'_>, values: Vec<ReencryptedValue>) -> Reply {
+    for ReencryptedValue { tenant, name, replaces, ciphertext } in values {
+        let Some(tenant) = cx.state.tenant_named(&tenant) else { continue };
+        let replace = |old: &mut Bytes| {
+            if hash::fingerprint(&*old) == replaces {
+                old.clone_from(&ciphertext);
+            }
+        };
+
+        let key = (tenant, name);
+        tables::secrets::update(cx.state, &key, |secret| {
+            iter::once(&mut secret.ciphertext).chain(&mut secret.previous).for_each(replace);
+        });
+
+        let mut retired = cx.state.tables.retired_secrets().range(retired_keys(&key));
+        let found = retired
+            .find(|(_, retired)| retired.ciphertexts.iter().any(|old| hash::fingerprint(old) == replaces));
+        let found = found.map(|(key, _)| key.clone());
+        drop(retired);
+        if let Some(key) = found {
+            tables::retired_secrets::update(cx.state, &key, |retired| {
+                retired.ciphertexts.iter_mut().for_each(replace)
+            });
+        }
+    }
+    Reply::Done
+}
+
+fn retire(cx: &mut Change<'_>, secret: SecretKey, ciphertexts: Vec<Bytes>) {
+    if !ciphertexts.is_empty() && !cx.state.is_at_level_1() {
+        let retired = RetiredValues { ciphertexts, at: cx.now };
+        tables::retired_secrets::insert(cx.state, (secret, cx.entry.index), retired);
+    }
+}
+
+pub(crate) fn forget_secret_values(cx: &mut Change<'_>, keys: &[RetiredKey]) -> Reply {
+    cx.spend_saturating(keys.len());
+    for key in keys {
+        tables::retired_secrets::remove(cx.state, key);
+    }
+    Reply::Done
+}
+
+/// Removes some of a deleted tenant's retired values. Returns false if it has none.
+pub(crate) fn erase_retired_values(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let names = keys_of(tenant);
+    let first = cx.state.tables.retired_secrets().range((names.start, 0)..(names.end, 0)).next();
+    let Some(key) = first.map(|(key, _)| key.clone()) else { return false };
+
+    tables::retired_secrets::remove(cx.state, &key);
+    true
+}
