@@ -14,7 +14,8 @@ use berth_types::model;
 
 use crate::executor::Launch;
 
-const FILES: &str = "files";
+/// The subdirectory of a volume that tasks see.
+pub const FILES: &str = "files";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {

@@ -41,12 +41,14 @@ pub(crate) struct Eraser {
     /// The number of the last erasure that this process has carried out. It starts at 0, because an operator may have
     /// copied saved logs into the data directory while the server was stopped.
     erased: u64,
+    /// The same for the Raft log and its snapshots, which are not rewritten again if something else has failed.
+    purged: u64,
     pace: Pace,
 }
 
 impl Eraser {
     pub(crate) fn new(log: Log, task_logs: TaskLogs, blobs: BlobStore) -> Eraser {
-        Eraser { log, task_logs, blobs, erased: 0, pace: Pace { refilled_at: Instant::now() } }
+        Eraser { log, task_logs, blobs, erased: 0, purged: 0, pace: Pace { refilled_at: Instant::now() } }
     }
 
     pub(crate) async fn run(mut self) {
@@ -80,11 +82,13 @@ impl Eraser {
 
         if self.erased < through {
             // A failure of one store must not keep data in the others.
-            let purge = async { if is_confirmed { Ok(()) } else { self.log.node().purge(applied).await } };
+            let is_purged = is_confirmed || self.purged >= through;
+            let purge = async { if is_purged { Ok(()) } else { self.log.node().purge(applied).await } };
             let (logs, blobs, raft) = tokio::join!(self.task_logs.erase(), self.blobs.erase(), purge);
+            raft.map_err(Error::RaftFiles)?;
+            self.purged = through;
             logs.map_err(Error::Logs)?;
             blobs.map_err(Error::Blobs)?;
-            raft.map_err(Error::RaftFiles)?;
             self.erased = through;
         }
         if is_confirmed {

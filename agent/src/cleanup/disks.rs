@@ -7,7 +7,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use berth_durable::if_exists;
+use berth_executors::volumes::FILES;
 use serde::{Deserialize, Serialize};
+
+use crate::disk::VOLUMES;
 
 /// The subdirectory of the data directory with the records.
 const RECORDS: &str = "disks";
@@ -46,6 +49,31 @@ pub(crate) fn check_mounted(data_dir: &Path, name: &str, dir: &Path) -> io::Resu
     }
     berth_durable::create_private_dir(&data_dir.join(RECORDS))?;
     berth_durable::write_private_file(&path, &serde_json::to_vec(&found)?)
+}
+
+/// Records the disk of all volumes, and that of each which has its own.
+pub(crate) fn record_volumes(data_dir: &Path) -> io::Result<()> {
+    let root = data_dir.join(VOLUMES);
+    check_mounted(data_dir, VOLUMES, &root)?;
+    let Some(entries) = if_exists(std::fs::read_dir(&root))? else { return Ok(()) };
+
+    let device = root.metadata()?.dev();
+    for entry in entries {
+        let entry = entry?;
+        let files = entry.path().join(FILES);
+        if if_exists(files.metadata())?.is_some_and(|files| files.dev() != device) {
+            check_mounted(data_dir, &entry.file_name().to_string_lossy(), &files)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a volume which has had a disk of its own has it now.
+pub(super) fn check_volume(data_dir: &Path, name: &str) -> io::Result<()> {
+    if !berth_durable::exists(data_dir.join(RECORDS).join(name))? {
+        return Ok(());
+    }
+    check_mounted(data_dir, name, &data_dir.join(VOLUMES).join(name).join(FILES))
 }
 
 /// Without its disk, a directory is on one further up, or else is a dangling symlink in the data directory.

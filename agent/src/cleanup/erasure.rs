@@ -122,6 +122,7 @@ impl FileErasure {
             if self.is_erased(volume_owner(name)) {
                 let volume = dir.join(name);
                 volumes::check_deletable(&volume)?;
+                disks::check_volume(&self.data_dir, name)?;
                 self.discard(&volume)?;
             }
             Ok(())

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use berth_types::assignment::TenantKey;
+use bollard::models::ImageInspect;
 use futures_util::future::BoxFuture;
 
 use super::images::gc::PulledImage;
@@ -92,14 +93,17 @@ async fn remove_images(shared: &Shared, erased: &BTreeSet<String>) -> Result<(),
     result
 }
 
-/// Removes the images whose pull a tenant has begun, but which a crash or a full disk has kept from being recorded.
+/// Removes the private images whose pull a tenant has begun, but which a crash or a full disk has kept from being recorded.
 async fn remove_unrecorded_images(
     shared: &Shared,
     tenant: &str,
     needed: &BTreeSet<String>,
 ) -> Result<(), Error> {
     for name in shared.config.images.begun_pulls(tenant)? {
-        let id = shared.engine.image(&name).await?.and_then(|image| image.id);
+        // An image that the operator has built or loaded under that name since has no digest of a registry.
+        let is_pulled =
+            |image: &ImageInspect| image.repo_digests.as_ref().is_some_and(|digests| !digests.is_empty());
+        let id = shared.engine.image(&name).await?.filter(is_pulled).and_then(|image| image.id);
         if id.is_some_and(|id| !needed.contains(&id)) {
             shared.engine.remove_image(&name).await?;
         }

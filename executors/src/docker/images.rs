@@ -201,7 +201,11 @@ impl Lookup<'_> {
         let (config, tenant, requested) =
             (&self.shared.config.images, self.tenant_key(), reference.to_string());
         let has_image = self.inspect(reference).await?.is_some();
-        let had_image = config.begin_pull(&tenant, &requested, has_image).map_err(Error::Record)?;
+        let had_image = if access.is_public {
+            has_image
+        } else {
+            config.begin_pull(&tenant, &requested, has_image).map_err(Error::Record)?
+        };
 
         let downloaded = self.download(reference, access).await;
         // From here on, the task reports its own progress.

@@ -176,6 +176,7 @@ impl Node {
             log: Arc::clone(&log),
             snapshots: Arc::clone(&snapshots),
             snapshot_requested: Arc::clone(&snapshot_requested),
+            defer_snapshots: Arc::clone(&defer_snapshots),
         });
         let event_loop = event_loop::EventLoop {
             driver,

@@ -5,5 +5,5 @@
 
 pub mod log;
 pub mod recovery;
-mod replaceable;
+pub(crate) mod replaceable;
 pub mod snapshots;

@@ -20,7 +20,7 @@ use crate::cleanup::disk_quota::{self, DiskQuotas};
 use crate::cleanup::disks;
 use crate::cleanup::erasure::FileErasure;
 use crate::disk::quota::LARGE;
-use crate::disk::{TRASH, VOLUMES, log_failure, measure, trash};
+use crate::disk::{TRASH, log_failure, measure, trash};
 use crate::inventory::disk_shortage;
 use crate::staging::uploads;
 use crate::supervisor::{DiskUsers, Input};
@@ -69,7 +69,7 @@ impl Driver {
             }
 
             stuck.set(empty_trash(&data_dir, &is_cancelled));
-            if let Err(error) = disks::check_mounted(&data_dir, VOLUMES, &data_dir.join(VOLUMES)) {
+            if let Err(error) = disks::record_volumes(&data_dir) {
                 tracing::debug!(%error, "cannot record the disk of the volumes");
             }
 

@@ -137,7 +137,8 @@ impl<O: Send + 'static> NodeHandle<O> {
     /// Rewrites this member's files, so that they contain nothing of the entries up to an applied one, nor of the states
     /// before it.
     pub async fn purge(&self, through: EntryId) -> Result<(), PurgeError> {
-        self.purger.purge(through).await
+        let term = self.status.borrow().term;
+        self.purger.purge(through, term).await
     }
 
     /// Changes the membership, one member at a time, and waits until the change is applied.

@@ -210,6 +210,9 @@ async fn purge_removes_old_entries_from_the_file_and_loses_no_concurrent_write()
     wait(|| running.iter().flatten().all(|member| member.handle.applied().borrow().index >= index)).await;
     wait(|| (1..=3).all(has_marker)).await;
 
+    // A crash during an earlier purge has left this.
+    std::fs::write(members.path(1).join("raft-log.redb.copy"), "torn").unwrap();
+
     let purges = async {
         for member in running.iter().flatten().cycle().take(9) {
             let through = *member.handle.applied().borrow();

@@ -4,9 +4,25 @@
 
 use std::io;
 use std::ops::Deref;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redb::{Key, KeyRange, ReadTransaction, ReadableTable, TableDefinition, Value, WriteTransaction};
+
+/// The file of a database, and that of its copy beside it.
+#[derive(Debug)]
+pub(crate) struct Files {
+    original: PathBuf,
+    pub(crate) copy: PathBuf,
+}
+
+impl Files {
+    /// Follows a symlink, whose target would otherwise keep the old contents.
+    pub(crate) fn of(path: &Path) -> io::Result<Files> {
+        let original = path.canonicalize()?;
+        Ok(Files { copy: original.with_added_extension("copy"), original })
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Replaceable<T> {
@@ -42,10 +58,11 @@ impl<T> Replaceable<T> {
 }
 
 impl<T> Exclusive<'_, T> {
-    /// Switches to a copy, which `install` must durably put in the place of the original. If that fails, so do all
-    /// later writes.
-    pub(super) fn replace(mut self, copy: T, install: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        install().inspect_err(|_| *self.is_broken = true)?;
+    /// Switches to a copy, and renames its file over the original's. If that is done but not durable, all later writes fail.
+    pub(super) fn replace(mut self, copy: T, files: &Files) -> io::Result<()> {
+        std::fs::rename(&files.copy, &files.original)?;
+        berth_durable::sync_parent(&files.original).inspect_err(|_| *self.is_broken = true)?;
+
         *self.owner.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(copy);
         Ok(())
     }

@@ -19,7 +19,7 @@ use redb::{
 };
 
 use crate::machine::{CHUNK_BYTES_MAX, StateMachine};
-use crate::storage::replaceable::{Replaceable, copy_rows};
+use crate::storage::replaceable::{Files, Replaceable, copy_rows};
 
 pub use manifest::{Header, InvalidManifestError, Manifest};
 pub use reading::StoredChunk;
@@ -169,12 +169,8 @@ impl SnapshotStore {
         })
     }
 
-    /// Copies the snapshots to an empty backend, calls `install`, and continues there. No trace of deleted ones remains.
-    pub(crate) fn purge(
-        &self,
-        backend: impl StorageBackend,
-        install: impl FnOnce() -> io::Result<()>,
-    ) -> Result<(), Error> {
+    /// Copies the snapshots to the empty backend of a copy, and continues there. No trace of deleted ones remains.
+    pub(crate) fn purge(&self, backend: impl StorageBackend, files: &Files) -> Result<(), Error> {
         let rewrite = || -> Result<(), redb::Error> {
             let copy = open_database(backend)?;
             let original = self.database.lock().map_err(redb::Error::Io)?;
@@ -186,7 +182,7 @@ impl SnapshotStore {
             to.commit()?;
             drop(from);
 
-            original.replace(copy, install).map_err(redb::Error::Io)
+            original.replace(copy, files).map_err(redb::Error::Io)
         };
         rewrite().map_err(|error| Error::new("rewriting the database", error))
     }
