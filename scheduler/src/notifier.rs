@@ -36,7 +36,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use crate::auth::vault::{Mask, Origin, Vault};
+use crate::auth::vault::{Mask, Vault};
 use crate::leader::runner::{propose_once, run_while_leader};
 use crate::logs::hub::LogHub;
 use crate::raft_log::Log;
@@ -220,8 +220,8 @@ impl Notifier {
             FailureExcerpt::first_failure(state, run)?
         };
 
-        let mask = match state.run_with_id(run) {
-            Some(handle) => Mask::for_stream(state, Origin::Run(handle), self.vault.as_deref())?,
+        let mask = match excerpt.origin(state, run) {
+            Some(origin) => Mask::for_stream(state, origin, self.vault.as_deref())?,
             None => Mask::default(),
         };
         Some((excerpt, mask))

@@ -18,7 +18,7 @@ use std::io::{self, Read};
 use std::sync::{Arc, OnceLock};
 
 use berth_mask::{Matcher, Stream};
-use berth_state::State;
+use berth_state::{State, UsePeriod};
 use berth_tls::{Credentials, LiveKeys, SecretsKey};
 use berth_transfer_spec::connection::{self, fields};
 use berth_types::assignment::SECRET_BYTES_MAX;
@@ -26,7 +26,6 @@ use berth_types::encoding::Bytes;
 use berth_types::id::{JobHandle, RunHandle, StepHandle, TenantHandle};
 use berth_types::job_spec::template::{Template, Variable};
 use berth_types::job_spec::{ProgramSpec, TaskSpec};
-use berth_types::time::Timestamp;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 
@@ -223,7 +222,7 @@ struct Secrets {
     names: BTreeSet<String>,
     /// Those that the node has masked, unless that is all of them.
     of_node: BTreeSet<String>,
-    since: Timestamp,
+    period: UsePeriod,
 }
 
 impl Secrets {
@@ -242,13 +241,13 @@ impl Secrets {
                     tenant,
                     names: state.masked_secrets(run),
                     of_node: BTreeSet::new(),
-                    since: run.created,
+                    period: run.into(),
                 }
             }
             Origin::Job(job) => {
                 let job = state.job(job);
                 let names = state.spec(job.spec).tasks.iter().flat_map(TaskSpec::secrets).collect();
-                Secrets { tenant: job.tenant, names, of_node: BTreeSet::new(), since: Timestamp(0) }
+                Secrets { tenant: job.tenant, names, of_node: BTreeSet::new(), period: UsePeriod::ALWAYS }
             }
         }
     }
@@ -277,12 +276,12 @@ impl Mask {
     /// Returns `None` if the mask would take those of the top-level tenant above `bytes_max`.
     fn within(state: &State, origin: Origin, vault: Option<&Vault>, bytes_max: usize) -> Option<Mask> {
         let Some(vault) = vault else { return Some(Mask::default()) };
-        let Secrets { tenant, names, of_node, since } = Secrets::of(state, origin);
+        let Secrets { tenant, names, of_node, period } = Secrets::of(state, origin);
         let owner = &state.tenant(tenant).name;
 
         let values = names.iter().flat_map(|name| {
             let is_masked = of_node.contains(name);
-            let sealed = state.masked_values(&(tenant, name.clone()), since).into_iter();
+            let sealed = state.masked_values(&(tenant, name.clone()), period).into_iter();
             sealed.filter_map(move |sealed| Some((vault.decrypt(owner, name, sealed)?, is_masked)))
         });
 
@@ -357,6 +356,7 @@ mod tests {
 
     use berth_types::command::Command;
     use berth_types::id::EntryId;
+    use berth_types::time::Timestamp;
 
     use super::*;
     use crate::raft_log::Request;

@@ -18,7 +18,7 @@ use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::auth::vault::Mask;
+use crate::auth::vault::{Mask, Origin};
 use crate::logs::hub::{LogHub, LogReader};
 
 /// Maximum number of lines per stream.
@@ -77,6 +77,13 @@ impl fmt::Display for FailureExcerpt {
 }
 
 impl FailureExcerpt {
+    /// Returns the task whose output this is, or else its run. Returns `None` if that was compacted.
+    pub(super) fn origin(&self, state: &State, run: RunId) -> Option<Origin> {
+        let run = state.run_with_id(run)?;
+        let position = state.spec(state.run(run).spec).task(&self.task).map(|(position, _)| position);
+        Some(position.map_or(Origin::Run(run), |position| Origin::Step(state.run(run).step(position))))
+    }
+
     /// Finds the task that failed first, or the last crash of a service instance. Returns `None` if no attempt failed,
     /// or if the run was compacted.
     pub(super) fn first_failure(state: &State, run: RunId) -> Option<FailureExcerpt> {

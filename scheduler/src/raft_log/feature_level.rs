@@ -91,6 +91,12 @@ fn harm_at_level_1(state: &State, command: &Command) -> Option<(&'static str, &'
         return Some(("change the `after` of a job without a schedule", "a day could be lost"));
     }
 
+    if let Command::DeleteSecret { tenant, name } = command
+        && state.tenant_named(tenant).is_some_and(|tenant| state.is_masked_by_servers(tenant, name))
+    {
+        return Some(("delete this secret", "the logs of a run that has used it could then show it"));
+    }
+
     let Command::ApplyTenants { tenants, .. } = command else { return None };
     let mut updated = tenants
         .iter()

@@ -45,6 +45,7 @@ pub(crate) use self::pools::set_packing;
 pub(crate) use self::quota::Quota;
 pub(crate) use self::resources::{intern_resources, release_resource, release_resources, retain_resource};
 pub(crate) use self::rewind::rewind_cluster;
+pub use self::secrets::UsePeriod;
 pub(crate) use self::secrets::{
     delete_secret, erase_retired_values, erase_secret, forget_secret_values, reencrypt_secrets, set_secret,
 };

@@ -31,7 +31,7 @@ mod state;
 pub mod injected_bugs;
 pub mod testing;
 
-pub use cluster::{CertificateStatus, Shortage, blobs, quota};
+pub use cluster::{CertificateStatus, Shortage, UsePeriod, blobs, quota};
 pub use recovery::forecast;
 pub use runs::{
     Affinity, Details, Location, NodeAllocation, QueueKey, admission, assignment, conditions, control,

@@ -31,6 +31,8 @@ pub struct Token {
     pub last_used: Option<Timestamp>,
     /// The user who got the token through single sign-on. Requests are attributed to this name.
     pub user: Option<String>,
+    /// The tenants of the tokens through which it was created, and which have been revoked without it.
+    pub former_issuers: Vec<TenantHandle>,
 }
 
 canonical!(Token {
@@ -44,6 +46,7 @@ canonical!(Token {
     8: last_used,
     9: user,
     10: join,
+    11: former_issuers since 2,
 });
 
 /// An RBAC role.
@@ -153,15 +156,18 @@ canonical!(Secret { 1: ciphertext, 2: version, 3: changed, 4: by, 5: previous, 6
 /// The maximum number of previous values retained per secret.
 pub const PREVIOUS_VALUES_MAX: usize = 4;
 
-/// The values that have left a [`Secret`], because it was deleted or has too many previous ones. They are only masked, and
-/// are kept while a run that may have used them exists.
+/// A value of a [`Secret`] that has been replaced, or the last values of one that has been deleted. They are only masked,
+/// and are kept while a run that may have used them exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetiredValues {
     pub ciphertexts: Vec<Bytes>,
+    /// When they were retired.
     pub at: Timestamp,
+    /// No task has had them before this time.
+    pub since: Timestamp,
 }
 
-canonical!(RetiredValues { 1: ciphertexts, 2: at });
+canonical!(RetiredValues { 1: ciphertexts, 2: at, 3: since });
 
 /// A secret's tenant and name, and the index of the log entry that has retired some of its values.
 pub type RetiredKey = ((TenantHandle, String), u64);

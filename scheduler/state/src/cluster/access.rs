@@ -6,6 +6,8 @@
 
 mod tokens;
 
+use std::collections::BTreeSet;
+
 use berth_types::command::TokenSpec;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{TenantHandle, TokenHash};
@@ -67,6 +69,7 @@ pub(crate) fn create_token(cx: &mut Change<'_>, spec: TokenSpec) -> Result<Reply
         parent: spec.parent,
         last_used: None,
         user: spec.user.clone(),
+        former_issuers: Vec::new(),
     };
     tables::tokens::insert(cx.state, spec.hash, token);
 
@@ -144,10 +147,19 @@ pub(crate) fn revoke_token_tree(cx: &mut Change<'_>, tenant: &str, name: &str) -
 /// Revokes one token. Its children pass to its parent, so they can still be revoked with that.
 pub(crate) fn revoke_token_only(cx: &mut Change<'_>, tenant: &str, name: &str) -> Result<Reply, Rejection> {
     let hash = resolve_token(cx, tenant, name)?;
-    let parent = tables::tokens::remove(cx.state, &hash).and_then(|token| token.parent);
+    let Some(revoked) = tables::tokens::remove(cx.state, &hash) else { return Ok(Reply::Done) };
+
+    // A move must still find the tokens that come from a former ancestor.
+    let mut issuers = BTreeSet::new();
+    if !cx.state.is_at_level_1() {
+        issuers.extend(issuers_of(cx.state, &revoked).chain(revoked.tenant));
+    }
+
     for child in cx.state.index.tokens_created_by(hash) {
         if let Some(token) = tables::tokens::remove(cx.state, &child) {
-            tables::tokens::insert(cx.state, child, Token { parent, ..token });
+            let all: BTreeSet<TenantHandle> = issuers.iter().chain(&token.former_issuers).copied().collect();
+            let token = Token { parent: revoked.parent, former_issuers: all.into_iter().collect(), ..token };
+            tables::tokens::insert(cx.state, child, token);
         }
     }
     Ok(Reply::Done)
@@ -186,7 +198,7 @@ pub(super) fn revoke_tokens_of_former_ancestors(cx: &mut Change<'_>) {
     let state = &*cx.state;
     let is_out_of_reach = |token: &Token| {
         let is_outside = |top| token.tenant.is_some_and(|own| !state.index.quotas.is_within(own, Some(top)));
-        creator_tenants(state, token).any(is_outside)
+        issuers_of(state, token).any(is_outside)
     };
     let tokens = state.tables.tokens().iter().filter(|(_, token)| is_out_of_reach(token));
     let revoked = Vec::from_iter(tokens.map(|(hash, _)| *hash));
@@ -197,11 +209,11 @@ pub(super) fn revoke_tokens_of_former_ancestors(cx: &mut Change<'_>) {
     }
 }
 
-/// Returns the tenants of a token's parent and of its creator. They differ if the creator was revoked without it.
-fn creator_tenants(state: &State, token: &Token) -> impl Iterator<Item = TenantHandle> {
+/// Returns the tenants of a token's parent and of its revoked issuers. Of one revoked at level 1, only `by` is left.
+fn issuers_of(state: &State, token: &Token) -> impl Iterator<Item = TenantHandle> {
     let of_parent = token.parent.and_then(|parent| state.tables.tokens().get(&parent)?.tenant);
     let of_creator = token.by.split_once('/').and_then(|(tenant, _)| state.tenant_named(tenant));
-    of_parent.into_iter().chain(of_creator)
+    of_parent.into_iter().chain(of_creator).chain(token.former_issuers.iter().copied())
 }
 
 pub(crate) fn require_auth(cx: &mut Change<'_>) -> Reply {

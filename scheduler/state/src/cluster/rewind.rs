@@ -36,6 +36,11 @@ pub(crate) fn rewind_cluster(cx: &mut Change<'_>, shift: Shift) {
         }
     });
 
+    tables::retired_secrets::rewrite(cx.state, |retired| {
+        shift.move_event(&mut retired.since);
+        shift.move_event(&mut retired.at);
+    });
+
     tables::pools::rewrite(cx.state, |pool| {
         shift.move_event(&mut pool.applied);
         if let Some(failure) = &mut pool.failure {

@@ -1,8 +1,10 @@
 //! Applies the commands that change secrets, of which the state sees only ciphertexts.
 //!
-//! A task can print a file that holds a former value, so those are kept for masking. A secret has its last few. Older
-//! ones, and those of a deleted secret, are *retired*, until the leader finds that no run can have used them.
+//! A task can print a file that holds a former value, so those are kept for masking. A secret has its last few, which are
+//! masked in every run. Each value is also *retired* when it is replaced or deleted, and then kept until the leader finds
+//! that no run can have used it.
 
+use std::collections::BTreeMap;
 use std::iter;
 use std::ops::RangeInclusive;
 
@@ -20,12 +22,26 @@ use super::tenants::deletion::keys_of;
 use crate::store::{Change, Memory, SharedResource};
 use crate::{State, hooks, store};
 
-/// Of the values that a secret has retired since a run was created, the oldest are masked in that run: this many records,
-/// and more while they fit in [`MASKED_BYTES`]. A mask could not hold all values of a token that changes every hour.
-const MASKED_RECORDS: usize = 2 * PREVIOUS_VALUES_MAX;
+/// Of the values that a secret has retired since a run began, the oldest are masked in that run: this many records, and
+/// more while they fit in [`MASKED_BYTES`]. A mask could not hold all values of a token that changes every hour.
+const MASKED_RECORDS: usize = 4;
 const MASKED_BYTES: u64 = 128 << 10;
 
 type SecretKey = (TenantHandle, String);
+
+/// When a run's tasks can have received secrets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UsePeriod {
+    pub created: Timestamp,
+    /// Its latest retry, or else its creation.
+    pub resumed: Timestamp,
+    pub ended: Timestamp,
+}
+
+impl UsePeriod {
+    pub const ALWAYS: UsePeriod =
+        UsePeriod { created: Timestamp(0), resumed: Timestamp(0), ended: Timestamp::MAX };
+}
 
 fn retired_keys(secret: &SecretKey) -> RangeInclusive<RetiredKey> {
     (secret.clone(), 0)..=(secret.clone(), u64::MAX)
@@ -50,29 +66,39 @@ impl State {
         live.chain(retired.flat_map(|(_, retired)| &retired.ciphertexts)).collect()
     }
 
-    /// Returns the ciphertexts of a secret that are masked in a run which was created at this time.
-    pub fn masked_values(&self, secret: &SecretKey, created: Timestamp) -> Vec<&Bytes> {
-        let retired = self.masked_retirements(secret, created).into_iter();
+    /// Returns the distinct ciphertexts of a secret that are masked in a run.
+    pub fn masked_values(&self, secret: &SecretKey, period: UsePeriod) -> Vec<&Bytes> {
+        let retired = self.masked_retirements(secret, period).into_values();
         let live = self.tables.secrets().get(secret).into_iter().flat_map(values_of);
-        live.chain(retired.flat_map(|(_, retired)| &retired.ciphertexts)).collect()
+        let mut values = Vec::from_iter(live.chain(retired.flat_map(|retired| &retired.ciphertexts)));
+        values.sort_unstable_by_key(|value| &value.0);
+        values.dedup();
+        values
     }
 
     pub(crate) fn masked_retirements(
         &self,
         secret: &SecretKey,
-        created: Timestamp,
-    ) -> Vec<(&RetiredKey, &RetiredValues)> {
-        let all = self.tables.retired_secrets().range(retired_keys(secret));
-        let mut since = all.filter(|(_, retired)| retired.at >= created);
+        period: UsePeriod,
+    ) -> BTreeMap<&RetiredKey, &RetiredValues> {
+        let mut masked = BTreeMap::new();
+        for start in [period.created, period.resumed] {
+            let all = self.tables.retired_secrets().range(retired_keys(secret));
+            let mut used = all.filter(|(_, retired)| retired.at >= start && retired.since <= period.ended);
 
-        // The newest has the last values of a deleted secret.
-        let newest = since.next_back();
-        let mut bytes = 0;
-        let oldest = since.enumerate().take_while(|(position, (_, retired))| {
-            bytes += retired.memory();
-            *position < MASKED_RECORDS || bytes <= MASKED_BYTES
-        });
-        oldest.map(|(_, record)| record).chain(newest).collect()
+            // The newest has the last values of a deleted secret.
+            masked.extend(used.next_back());
+
+            let mut bytes = 0;
+            for (position, (key, retired)) in used.enumerate() {
+                bytes += retired.memory();
+                if position >= MASKED_RECORDS && bytes > MASKED_BYTES {
+                    break;
+                }
+                masked.insert(key, retired);
+            }
+        }
+        masked
     }
 }
 
@@ -101,9 +127,12 @@ pub(crate) fn set_secret(
     store::check_share(cx.state, tenant, SharedResource::Secrets, added)?;
 
     let version = existing.map_or(0, |secret| secret.version) + 1;
-    let mut before = existing.into_iter().flat_map(values_of).cloned();
-    let earlier = before.by_ref().take(PREVIOUS_VALUES_MAX).collect();
-    let displaced: Vec<Bytes> = before.collect();
+    let earlier = existing.into_iter().flat_map(values_of).take(PREVIOUS_VALUES_MAX).cloned().collect();
+    let retired = existing.filter(|_| !cx.state.is_at_level_1()).map(|old| RetiredValues {
+        ciphertexts: vec![old.ciphertext.clone()],
+        at: cx.now,
+        since: old.changed,
+    });
     let secret = Secret {
         ciphertext: sealed,
         version,
@@ -113,9 +142,7 @@ pub(crate) fn set_secret(
         is_database,
     };
 
-    // A value that is retired stays in memory.
-    let retired = displaced.iter().filter(|_| !cx.state.is_at_level_1()).map(|value| value.0.len() as u64);
-    let growth = (secret.memory() + retired.sum::<u64>()).saturating_sub(charged);
+    let growth = (secret.memory() + retired.as_ref().map_or(0, Memory::memory)).saturating_sub(charged);
     store::check_share(cx.state, tenant, SharedResource::Memory, growth)?;
 
     if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX)
@@ -123,7 +150,9 @@ pub(crate) fn set_secret(
     {
         cx.atomically(|cx| hooks::set_store(cx, tenant, connection.to_owned(), store))?;
     }
-    retire(cx, (tenant, name.clone()), displaced);
+    if let Some(retired) = retired {
+        retire(cx, (tenant, name.clone()), retired);
+    }
     tables::secrets::insert(cx.state, (tenant, name), secret);
     Ok(Reply::Done)
 }
@@ -133,7 +162,10 @@ pub(crate) fn delete_secret(cx: &mut Change<'_>, tenant: &str, name: String) -> 
     let Some(secret) = tables::secrets::remove(cx.state, &(tenant, name.clone())) else {
         return Err(Rejection::UnknownSecret(name));
     };
-    retire(cx, (tenant, name.clone()), values_of(&secret).cloned().collect());
+    if !cx.state.is_at_level_1() {
+        let ciphertexts = values_of(&secret).cloned().collect();
+        retire(cx, (tenant, name.clone()), RetiredValues { ciphertexts, at: cx.now, since: Timestamp(0) });
+    }
 
     if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX) {
         hooks::forget_store(cx, tenant, connection);
@@ -180,11 +212,8 @@ pub(crate) fn reencrypt_secrets(cx: &mut Change<'_>, values: Vec<ReencryptedValu
     Reply::Done
 }
 
-fn retire(cx: &mut Change<'_>, secret: SecretKey, ciphertexts: Vec<Bytes>) {
-    if !ciphertexts.is_empty() && !cx.state.is_at_level_1() {
-        let retired = RetiredValues { ciphertexts, at: cx.now };
-        tables::retired_secrets::insert(cx.state, (secret, cx.entry.index), retired);
-    }
+fn retire(cx: &mut Change<'_>, secret: SecretKey, values: RetiredValues) {
+    tables::retired_secrets::insert(cx.state, (secret, cx.entry.index), values);
 }
 
 pub(crate) fn forget_secret_values(cx: &mut Change<'_>, keys: &[RetiredKey]) -> Reply {

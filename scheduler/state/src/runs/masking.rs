@@ -4,16 +4,35 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::{SpecHandle, TenantHandle};
 use berth_types::job_spec::{JobSpec, TaskSpec};
-use berth_types::model::{RetiredKey, Run};
+use berth_types::model::{RetiredKey, Run, RunState};
 use berth_types::time::Timestamp;
 
 use crate::State;
+use crate::cluster::UsePeriod;
 
 fn secrets_of(spec: &JobSpec) -> impl Iterator<Item = String> + '_ {
     spec.tasks.iter().flat_map(TaskSpec::secrets)
 }
 
+impl From<&Run> for UsePeriod {
+    fn from(run: &Run) -> UsePeriod {
+        let ended = if let RunState::Ended { at, .. } = run.state { at } else { Timestamp::MAX };
+        let resumed = run.retries.as_ref().map_or(run.created, |retries| retries.at);
+        UsePeriod { created: run.created, resumed, ended }
+    }
+}
+
 impl State {
+    /// Returns true if a task without a secret belongs to a run in which another has it, so that only the servers mask it.
+    pub fn is_masked_by_servers(&self, tenant: TenantHandle, secret: &str) -> bool {
+        let runs = self.index.job_records_of(tenant).flat_map(|job| self.index.runs_of(job));
+        BTreeSet::from_iter(runs.map(|run| self.run(run).spec)).into_iter().any(|spec| {
+            let tasks = &self.spec(spec).tasks;
+            let users = tasks.iter().filter(|task| task.secrets().any(|name| name == secret)).count();
+            0 < users && users < tasks.len()
+        })
+    }
+
     /// Returns the secrets of all tasks of a run. The tasks share files, so each can print the others' secrets.
     pub fn masked_secrets(&self, run: &Run) -> BTreeSet<String> {
         let mut names = BTreeSet::from_iter(secrets_of(self.spec(run.spec)));
@@ -32,24 +51,30 @@ impl State {
         let retired = self.tables.retired_secrets();
         let mut times: BTreeMap<TenantHandle, BTreeSet<Timestamp>> = BTreeMap::new();
         for (((tenant, _), _), values) in retired.iter() {
-            times.entry(*tenant).or_default().insert(values.at);
+            times.entry(*tenant).or_default().extend([values.since, values.at]);
         }
 
         let mut used = BTreeSet::new();
         for (tenant, times) in times {
-            // Runs need the same values if they have the same secrets, and none was retired between their creations.
-            let mut visited: BTreeSet<(SpecHandle, bool, Timestamp)> = BTreeSet::new();
+            // Runs need the same values if they have the same secrets, and none has changed between their times.
+            let mut visited: BTreeSet<(SpecHandle, bool, UsePeriod)> = BTreeSet::new();
+            let next_change = |time: Timestamp| times.range(time..).next().copied().unwrap_or(Timestamp::MAX);
+            let last_change = |time: Timestamp| times.range(..=time).next_back().copied().unwrap_or_default();
+
             for run in self.index.job_records_of(tenant).flat_map(|job| self.index.runs_of(job)) {
                 let run = self.run(run);
-                let Some(&next) = times.range(run.created..).next() else { continue };
-                if !visited.insert((run.spec, run.retries.is_some(), next)) {
+                let UsePeriod { created, resumed, ended } = run.into();
+                let period = UsePeriod {
+                    created: next_change(created),
+                    resumed: next_change(resumed),
+                    ended: last_change(ended),
+                };
+                if !visited.insert((run.spec, run.retries.is_some(), period)) {
                     continue;
                 }
 
                 for name in self.masked_secrets(run) {
-                    used.extend(
-                        self.masked_retirements(&(tenant, name), next).into_iter().map(|(key, _)| key),
-                    );
+                    used.extend(self.masked_retirements(&(tenant, name), period).into_keys());
                 }
             }
         }

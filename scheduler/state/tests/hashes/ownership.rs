@@ -9,7 +9,10 @@ use berth_types::time::Timestamp;
 use crate::Hashes;
 
 pub(crate) fn add(hashes: &mut Hashes) {
-    hashes.add("retired values", &RetiredValues { ciphertexts: vec![Bytes(vec![1])], at: Timestamp(2) });
+    hashes.add(
+        "retired values",
+        &RetiredValues { ciphertexts: vec![Bytes(vec![1])], at: Timestamp(2), since: Timestamp(0) },
+    );
     hashes.add(
         "forget-secret-values",
         &Command::ForgetSecretValues(vec![((TenantHandle(1), "key".into()), 2)]),

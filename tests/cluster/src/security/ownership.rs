@@ -29,10 +29,12 @@ fn move_revokes_the_tokens_of_the_former_parent_and_is_in_its_audit_log() {
         let admin = secure.token(&["old/admin", "--role", "admin"])?;
         let kept = secure.token(&["acme/kept", "--role", "admin"])?;
 
-        // One is created directly, one through that, and one has outlived its creator.
+        // One is created directly, one through that, and one has outlived the two before it.
         let direct = berth(&secure, &admin, "token create acme/direct --role admin")?;
         let indirect = berth(&secure, &direct, "token create acme/indirect --role viewer")?;
-        let orphan = berth(&secure, &first, "token create acme/orphan --role admin")?;
+        let between = berth(&secure, &first, "token create acme/between --role admin")?;
+        let orphan = berth(&secure, &between, "token create acme/orphan --role admin")?;
+        berth(&secure, "", "token revoke acme/between --keep-created")?;
         berth(&secure, "", "token revoke old/first --keep-created")?;
         berth(&secure, &orphan, "job list")?;
 

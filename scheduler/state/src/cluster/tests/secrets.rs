@@ -39,8 +39,7 @@ fn forget_unused(cluster: &mut Cluster) {
 }
 
 fn masked(cluster: &Cluster, run: RunHandle) -> Vec<u8> {
-    let values =
-        cluster.state.masked_values(&(TenantHandle(0), "key".into()), cluster.state.run(run).created);
+    let values = cluster.state.masked_values(&(TenantHandle(0), "key".into()), cluster.state.run(run).into());
     let mut values = Vec::from_iter(values.into_iter().map(|value| value.0[0]));
     values.sort_unstable();
     values
@@ -63,7 +62,7 @@ fn former_values_last_only_for_the_runs_that_may_have_used_them() {
 
     forget_unused(&mut cluster);
     assert_eq!(masked(&cluster, run), Vec::from_iter(2..=10));
-    assert_eq!(cluster.state.tables().retired_secrets().len(), 4, "2, 3, 4, and the five that were deleted");
+    assert_eq!(cluster.state.tables().retired_secrets().len(), 8, "2 to 8, and the last ones");
 
     cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     cluster.sleep(Millis::from_secs(100 * 86_400));
@@ -72,6 +71,20 @@ fn former_values_last_only_for_the_runs_that_may_have_used_them() {
     cluster.advance_all();
     forget_unused(&mut cluster);
     assert_eq!(cluster.state.tables().retired_secrets().len(), 0);
+}
+
+#[test]
+fn finished_run_keeps_no_value_that_was_set_after_its_end() {
+    let mut cluster = Cluster::new();
+    set(&mut cluster, "key", 1);
+    let run = start_reader(&mut cluster);
+    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
+
+    cluster.sleep(Millis(1));
+    (2..=20).for_each(|value| set(&mut cluster, "key", value));
+    forget_unused(&mut cluster);
+    assert_eq!(masked(&cluster, run), [1, 16, 17, 18, 19, 20]);
+    assert_eq!(cluster.state.tables().retired_secrets().len(), 1);
 }
 
 #[test]

@@ -15,6 +15,9 @@ use crate::State;
 use crate::runs::tables;
 use crate::store::{Change, Shift};
 
+/// About how many records a report of all retained days reads for one tenant.
+const READS_PER_TENANT: usize = 150;
+
 /// The usage of a tenant on one day, for as long as it had the same ancestors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UsagePart {
@@ -123,7 +126,7 @@ pub(crate) fn cut_usage(cx: &mut Change<'_>, before: &State, moved: &[TenantHand
 
     let subtrees = moved.iter().flat_map(|root| before.index.quotas.subtree(*root));
     for tenant in BTreeSet::from_iter(subtrees.flat_map(|tenant| before.deleted_subtree(tenant))) {
-        cx.spend_saturating(1);
+        cx.spend_on_reads(READS_PER_TENANT);
         let has_usage = report.parts_of(tenant).iter().any(|part| part.is_open);
         if !has_usage || cx.state.tables.usage_cuts().get(&(now, tenant)).is_some() {
             continue;
