@@ -314,9 +314,13 @@ impl Service {
 static ONE_SHOT_AGENT: LazyLock<Agent> = LazyLock::new(|| agent(1, None));
 
 /// Sends a single GET request and returns its status code.
-pub(crate) fn status(url: &str) -> Result<u16, ureq::Error> {
-    let request = Request::get(url).body(())?;
-    let response = logged::run(&ONE_SHOT_AGENT, request)?;
+pub(crate) fn status(url: &str, authorization: Option<&str>) -> Result<u16, ureq::Error> {
+    let mut request = Request::get(url);
+    if let Some(value) = authorization {
+        request = request.header("authorization", value);
+    }
+
+    let response = logged::run(&ONE_SHOT_AGENT, request.body(())?)?;
     Ok(response.status().as_u16())
 }
 

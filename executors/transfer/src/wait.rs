@@ -28,6 +28,7 @@ use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind};
 use crate::http;
 use crate::spec::{location, unsupported_document};
+use crate::store::files::web::Address;
 use crate::table::ReadSettings;
 use crate::task::{self, shell, shutdown};
 
@@ -221,7 +222,8 @@ impl Condition {
         match &self.kind {
             Subject::Http(url) => {
                 let shown = url.split('?').next().unwrap_or_default();
-                let status = http::status(url)
+                let address = Address::parse(url, dir)?;
+                let status = http::status(&address.url, address.authorization.as_deref())
                     .map_err(|why| Error::new(Kind::Unavailable, format!("cannot reach {shown}: {why}")))?;
                 Ok((status != self.status).then(|| format!("{shown} returned HTTP {status}")))
             }

@@ -433,6 +433,29 @@ mod tests {
     }
 
     #[test]
+    fn credentials_in_locations_must_be_secrets() {
+        let task = |fields: &str| errors(&format!("tasks: [{{ name: t, {fields} }}]"));
+        let download = format!(
+            "exec: {{ command: [ls] }}, files: {{ a: {{ url: 'URL', sha256: {} }} }}",
+            "a".repeat(64)
+        );
+        for (fields, takes_secrets) in [
+            ("transfer: { from: 'URL', to: /out/ }", true),
+            ("wait: { exists: 'URL' }", true),
+            ("wait: { http: 'URL' }", true),
+            ("transfer: { from: 'pipe:curl URL', to: /out/a }", false),
+            (&download, false),
+        ] {
+            let found = task(&fields.replace("URL", "https://ann:hunter2@h/a.csv"));
+            assert!(matches!(&found[..], [only] if only.message.contains("has a password")), "{found:?}");
+
+            let found = task(&fields.replace("URL", "https://ann:${secrets.pw}@h/a.csv"));
+            assert_eq!(found.is_empty(), takes_secrets, "{found:?}");
+        }
+        assert_eq!(task("transfer: { from: '${secrets.url}', to: /out/ }").len(), 1);
+    }
+
+    #[test]
     fn array_of_commands_needs_per_task_value() {
         for (count, command, is_valid) in
             [(2, "./dump.sh", false), (1, "./dump.sh", true), (2, "./dump.sh $PART", true)]

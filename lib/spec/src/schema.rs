@@ -79,7 +79,10 @@ const VARIABLES: [(&str, &str); 28] = [
     ("tasks.NAME.outputs.KEY", "The values of an upstream task's output, separated by spaces."),
     ("tasks.NAME.outputs.KEY[2]", "One of those values. `[index]` is the one for this task's own index."),
     ("tasks.NAME.outputs.KEY[*]", "All of those values, as separate arguments or lines."),
-    ("secrets.NAME", "One of the tenant's secrets. It cannot be part of a command or an address."),
+    (
+        "secrets.NAME",
+        "One of the tenant's secrets. It cannot be part of a command, or of an address other than an HTTP source.",
+    ),
     (
         "connections.NAME.host",
         "A [setting of a connection](../guides/connections.md), which is treated as a secret.",

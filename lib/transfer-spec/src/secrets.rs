@@ -1,11 +1,75 @@
 //! Removes credentials from messages. `berth-transfer` and the CLI pass what they print through [`redact`], so that
 //! a message may quote a location as the user gave it.
+//!
+//! The secrets that a job's spec puts into an HTTP URL never are in a location. See [`UrlSecret`].
+
+use std::io;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::{Error, azure};
 
 const MASK: &str = "***";
 /// The names of the query parameters with which database URLs carry a password, in lowercase.
 const PASSWORD_PARAMETERS: [&str; 6] = ["?password=", "&password=", ";password=", "?pwd=", "&pwd=", ";pwd="];
+
+/// All but the unreserved characters (RFC 3986, section 2.3).
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const ENCODED_PREFIX: &str = "secret.";
+const RAW_PREFIX: &str = "raw-secret.";
+
+/// A secret in an HTTP URL. The location has only a marker, and a file next to the document has the value, so that no
+/// message, report or record of a copy can contain it. A URL has no braces, so no other value can form a marker.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UrlSecret {
+    /// The name under which the node receives the value.
+    pub name: String,
+    /// The value is percent-encoded already.
+    pub is_raw: bool,
+}
+
+impl UrlSecret {
+    pub fn file(&self) -> String {
+        let prefix = if self.is_raw { RAW_PREFIX } else { ENCODED_PREFIX };
+        format!("{prefix}{}", utf8_percent_encode(&self.name, RESERVED))
+    }
+
+    pub fn marker(&self) -> String {
+        format!("{{{}}}", self.file())
+    }
+}
+
+/// Replaces the markers in a URL with the values that `read` returns for their files. A value is percent-encoded,
+/// unless it is raw or stands for whole fields of the query, as the signed query of a presigned URL does.
+///
+/// # Errors
+/// Returns the error of `read`.
+pub fn insert_secrets(url: &str, read: impl Fn(&str) -> io::Result<String>) -> io::Result<String> {
+    let mut stretches = url.split('{');
+    let mut filled = stretches.next().unwrap_or_default().to_owned();
+    for stretch in stretches {
+        let is_marker = |(file, _): &(&str, &str)| {
+            (file.starts_with(ENCODED_PREFIX) || file.starts_with(RAW_PREFIX)) && !file.contains('/')
+        };
+        let Some((file, after)) = stretch.split_once('}').filter(is_marker) else {
+            filled.push('{');
+            filled.push_str(stretch);
+            continue;
+        };
+
+        let value = read(file)?;
+        let is_fields = filled.contains('?') && filled.ends_with(['?', '&']) && !after.starts_with('=');
+        if is_fields {
+            filled.push_str(value.trim_start_matches('?'));
+        } else if file.starts_with(RAW_PREFIX) {
+            filled.push_str(&value);
+        } else {
+            filled.extend(utf8_percent_encode(&value, RESERVED));
+        }
+        filled.push_str(after);
+    }
+    Ok(filled)
+}
 
 /// Returns a text without the passwords of its URLs (RFC 3986, section 3.2.1), and without Azure's keys and
 /// signatures.
@@ -97,6 +161,20 @@ mod tests {
         ] {
             assert_eq!(redact(text), expected);
             assert_eq!(redact(expected), expected);
+        }
+    }
+
+    #[test]
+    fn encodes_a_secret_for_its_place_in_a_url() {
+        let marker = |is_raw| UrlSecret { name: "a/b".to_owned(), is_raw }.marker();
+        for (url, is_raw, expected) in [
+            ("https://ann:§@h/a", false, "https://ann:a%3D%2F%26b@h/a"),
+            ("https://h/a?key=§&v={1}", false, "https://h/a?key=a%3D%2F%26b&v={1}"),
+            ("https://h/a?§", false, "https://h/a?a=/&b"),
+            ("https://h/a?key=§", true, "https://h/a?key=a=/&b"),
+        ] {
+            let filled = insert_secrets(&url.replace('§', &marker(is_raw)), |_| Ok("a=/&b".to_owned()));
+            assert_eq!(filled.unwrap(), expected);
         }
     }
 

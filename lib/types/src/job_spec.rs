@@ -11,6 +11,7 @@
 pub mod address;
 mod builtin;
 mod control;
+mod credentials;
 mod data;
 mod dependency;
 mod flow;
@@ -596,14 +597,24 @@ impl TaskSpec {
             // Secrets are safe in the requests of a remote job, because those are stored in files that only
             // `berth-transfer` reads.
             ProgramSpec::Fake(_) | ProgramSpec::Remote(_) => false,
-            ProgramSpec::Transfer(transfer) => transfer.templates().any(has_secret),
-            ProgramSpec::Wait(wait) => wait.conditions.iter().any(|condition| has_secret(&condition.subject)),
+            ProgramSpec::Transfer(transfer) => self.has_secret_outside_urls(transfer.templates()),
+            ProgramSpec::Wait(wait) => {
+                self.has_secret_outside_urls(wait.conditions.iter().map(|condition| &condition.subject))
+            }
             ProgramSpec::Sql(sql) => sql.statements.iter().any(has_secret),
             ProgramSpec::Control(control) => control.templates().into_iter().any(has_secret),
         };
 
         let is_fetched = |file: &TaskFile| matches!(file.content, FileContent::Download { .. });
-        if is_in_program {
+        let is_secret_location = |source: &Template| {
+            source.has_secret() && !source.is_http_url() && !Transfer::is_command(&source.to_string())
+        };
+        if is_in_program && self.sources().into_iter().any(is_secret_location) {
+            Some(
+                "a location can have a secret only if it starts with `https://` or `http://`, \
+                 as in `https://USER:${secrets.NAME}@HOST/PATH` or `https://HOST/PATH?${secrets.NAME}`",
+            )
+        } else if is_in_program {
             Some(
                 "a task's command line is visible to other processes on the node; put the secret in \
              `env` or `files`",
@@ -613,6 +624,12 @@ impl TaskSpec {
         } else {
             None
         }
+    }
+
+    /// Returns whether more of the program's `templates` have a secret than the HTTP URLs that it reads.
+    fn has_secret_outside_urls<'a>(&self, templates: impl Iterator<Item = &'a Template>) -> bool {
+        let urls = self.sources().into_iter().filter(|source| source.url_secrets().next().is_some());
+        templates.filter(|template| template.has_secret()).count() > urls.count()
     }
 
     /// Returns whether the task uses outputs of upstream tasks.

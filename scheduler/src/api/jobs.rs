@@ -30,7 +30,8 @@ use berth_state::{State, assignment};
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::JobHandle;
-use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{JobSpec, TaskSpec};
 use tonic::{Request, Response, Status};
 
 use super::authorize::{Authorized, fill_tenant};
@@ -348,6 +349,15 @@ async fn submit(
 
     if let Some(error) = spec.as_ref().and_then(admission::check_schedule) {
         return Err(failed(&error));
+    }
+
+    // The previous release would fail such a task in `apply`, and so disagree with this one.
+    let mut sources = spec.iter().flat_map(|spec| &spec.tasks).flat_map(TaskSpec::sources);
+    if sources.any(Template::has_secret) && admitted.server.log.latest().state.is_at_level_1() {
+        return Err(invalid(
+            "spec",
+            "can have a secret in a URL only once the cluster's upgrade is finalized",
+        ));
     }
 
     // The locations of a job's inputs and outputs can depend on connections, which are encrypted. The state

@@ -57,6 +57,7 @@ impl JobSpec {
         if found.is_empty() {
             collisions::check(self, &mut found);
             check_plain_text(self, &mut found);
+            check_credentials(self, &mut found);
         }
         found.into_vec()
     }
@@ -174,6 +175,33 @@ fn check_plain_text(job: &JobSpec, found: &mut Violations) {
 
     found.add(reject(job.unexpanded_variable()));
     found.for_each_task(&job.tasks, |_, task, found| _ = found.add(reject(task.unexpanded_variable())));
+}
+
+/// Rejects the credentials in locations that do not come from a secret.
+fn check_credentials(job: &JobSpec, found: &mut Violations) {
+    let exposed = |field: &str, help: &str| {
+        let message = "has a password, token or signature that everyone who can view the job could read";
+        Err(Violation::new(field, message).with_help(help))
+    };
+
+    if let Some(data) = &job.data {
+        let help = "leave it out, and give it as a secret to the task that needs it";
+        if data.inputs.iter().any(|input| input.uri.0.exposes_credential()) {
+            found.add(exposed("inputs", help));
+        }
+        if data.outputs.iter().any(|output| output.uri.0.exposes_credential()) {
+            found.add(exposed("outputs", help));
+        }
+    }
+    if !found.is_empty() {
+        return;
+    }
+
+    found.for_each_task(&job.tasks, |_, task, found| {
+        if let Some((field, help)) = task.exposed_credential() {
+            found.add(exposed(field, help));
+        }
+    });
 }
 
 /// Checks the notification rules of a job or a tenant.

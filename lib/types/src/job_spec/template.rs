@@ -318,6 +318,12 @@ impl Template {
     }
 }
 
+impl FromIterator<Piece> for Template {
+    fn from_iter<I: IntoIterator<Item = Piece>>(pieces: I) -> Template {
+        Template(pieces.into_iter().collect())
+    }
+}
+
 impl From<Piece> for Template {
     fn from(piece: Piece) -> Template {
         Template(vec![piece])

@@ -19,7 +19,7 @@ use crate::store::{Entries, Entry, PART_SIZE, Properties, Prune, Source};
 use crate::task::RateLimiter;
 use crate::task::progress;
 use download::{Client, Download, Head};
-pub(crate) use url::masked;
+pub(crate) use url::{Address, masked};
 
 mod download;
 mod url;
@@ -57,7 +57,7 @@ impl Web {
     /// # Errors
     /// Returns an error if the URL is invalid or has no file name.
     pub fn new(url: &str, name: &str, spec: &TransferSpec) -> Result<Web, Error> {
-        let client = Client::new(url, &spec.options)?;
+        let client = Client::new(url, spec)?;
         if name.is_empty() {
             let cause = "it has no file name, and directories cannot be listed over HTTP";
             return Err(Error::invalid(format!("cannot read {}: {cause}", client.name())));

@@ -9,7 +9,7 @@
 //! same work: it resumes the transfer, or attaches to a remote job that is still
 //! running. A rerun after a success is new work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_substitution::Syntax;
 use berth_types::assignment::document::{
@@ -43,11 +43,11 @@ impl LaunchContext<'_> {
     /// Returns the files for a transfer.
     pub(super) fn transfer_files(&self, transfer: &Transfer) -> Result<Vec<LaunchFile>, Error> {
         let is_sharded = self.step.size > 1 && transfer.is_sharded(&self.spec.env);
-        let location = |template| {
+        let location = |template: &Template| {
             without_secrets(self.render_parts(template, Syntax::Location, level1::Syntax::Location)?)
         };
         let document = Document::Transfer(document::Transfer {
-            from: location(&transfer.from)?,
+            from: location(&transfer.from.with_secret_markers())?,
             to: location(&transfer.to)?,
             options: self.render_options(transfer, "", &transfer.options)?,
             attempt: TransferAttempt {
@@ -92,7 +92,7 @@ impl LaunchContext<'_> {
             job: original.map_or(self.job, String::as_str).to_owned(),
             is_trial: original.is_some() && transfer.only.is_none(),
             shares_destination: self.index > 0 && !has_own_destination,
-            from: self.render_except(&transfer.from, moves_source)?,
+            from: self.render_except(&transfer.from.with_secret_markers(), moves_source)?,
             include: patterns("include")?,
             exclude: patterns("exclude")?,
         }))
@@ -174,7 +174,10 @@ impl LaunchContext<'_> {
         for condition in &wait.conditions {
             let subjects = match hooks::uris_to_check(self.state, self.run, condition) {
                 Some(uris) => uris,
-                None => vec![self.render(&condition.subject, syntax::of_condition(condition.kind))?],
+                None => {
+                    let subject = condition.subject.with_secret_markers();
+                    vec![self.render(&subject, syntax::of_condition(condition.kind))?]
+                }
             };
             for subject in subjects {
                 bytes += subject.len() + FIELD_BYTES_MIN * (1 + condition.settings.leaf_count());
@@ -350,12 +353,13 @@ impl LaunchContext<'_> {
                     // The transfer quotes or checks the others, such as the names and types of columns.
                     _ => Syntax::Verbatim,
                 };
-                Value::Text(self.render(text, syntax)?)
+                Value::Text(self.render(&text.with_secret_markers(), syntax)?)
             }
         })
     }
 
-    /// Returns the contents of the `berth-transfer` directory: the document and one file per connection.
+    /// Returns the contents of the `berth-transfer` directory: the document, and one file per connection and per
+    /// secret in a URL.
     fn transfer_dir<'a>(
         &self,
         document: &Document,
@@ -369,6 +373,9 @@ impl LaunchContext<'_> {
         for name in connections {
             let secret = Part::Secret(format!("{CONNECTION_PREFIX}{name}"));
             files.push(file(&format!("{name}.connection"), FileSource::SecretText(vec![secret])));
+        }
+        for secret in BTreeSet::from_iter(self.spec.sources().into_iter().flat_map(Template::url_secrets)) {
+            files.push(file(&secret.file(), FileSource::SecretText(vec![Part::Secret(secret.name)])));
         }
         Ok(files)
     }

@@ -20,7 +20,7 @@ use super::url::{Address, masked};
 use crate::canonical::Canonical as _;
 use crate::error::{Error, Kind};
 use crate::http::{Class, ErrorResponse, Headers, PreparedRequest, Response, Service};
-use crate::spec::options::Options;
+use crate::spec::TransferSpec;
 use crate::store::checksum::Checksum;
 use crate::task::shutdown;
 
@@ -45,8 +45,9 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    pub(super) fn new(url: &str, options: &Options) -> Result<Client, Error> {
-        Ok(Client { address: Address::parse(url)?, service: Service::new(&masked(url), options) })
+    pub(super) fn new(url: &str, spec: &TransferSpec) -> Result<Client, Error> {
+        let address = Address::parse(url, &spec.dir)?;
+        Ok(Client { address, service: Service::new(&masked(url), &spec.options) })
     }
 
     /// Returns the URL without its secrets.
@@ -57,7 +58,7 @@ impl Client {
     /// Returns the version of a file. A validator identifies a version only together with its URL.
     pub(super) fn version(&self, head: &Head) -> Option<String> {
         let identity =
-            format!("{} {} {}", self.address.url, head.location.canonical(), head.validator.as_ref()?);
+            format!("{} {} {}", self.address.identity, head.location.canonical(), head.validator.as_ref()?);
         Some(blake3::hash(identity.as_bytes()).to_string())
     }
 

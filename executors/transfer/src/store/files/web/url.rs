@@ -1,7 +1,11 @@
 //! The secrets in a URL: its user information and its query (RFC 3986, section 3).
 
+use std::fs;
+use std::path::Path;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use berth_transfer_spec::secrets::insert_secrets;
 use percent_encoding::percent_decode_str;
 use ureq::http::Uri;
 
@@ -10,10 +14,12 @@ use crate::error::Error;
 const MASK: &str = "***";
 
 /// A URL, split into the part that is requested and its credentials.
-pub(super) struct Address {
-    pub(super) url: String,
+pub(crate) struct Address {
+    pub(crate) url: String,
+    /// `url` with markers in place of its secrets. Unlike that, it stays the same when one is rotated.
+    pub(super) identity: String,
     /// The value of the `Authorization` header (RFC 7617).
-    pub(super) authorization: Option<String>,
+    pub(crate) authorization: Option<String>,
 }
 
 struct Parts<'a> {
@@ -24,6 +30,11 @@ struct Parts<'a> {
 }
 
 impl Parts<'_> {
+    /// Returns the URL without its user information and fragment.
+    fn requested(&self) -> String {
+        format!("{}://{}", self.scheme, self.rest.split('#').next().unwrap_or_default())
+    }
+
     fn of(url: &str) -> Parts<'_> {
         let (scheme, after) = url.split_once("://").unwrap_or(("", url));
         let authority = after.split(['/', '?', '#']).next().unwrap_or_default();
@@ -41,9 +52,13 @@ impl Parts<'_> {
 }
 
 impl Address {
-    pub(super) fn parse(text: &str) -> Result<Address, Error> {
-        let Parts { scheme, user_info, rest } = Parts::of(text);
-        let url = format!("{scheme}://{}", rest.split('#').next().unwrap_or_default());
+    /// Parses a URL, whose secrets are files in `dir`.
+    pub(crate) fn parse(text: &str, dir: &Path) -> Result<Address, Error> {
+        let filled = insert_secrets(text, |file| fs::read_to_string(dir.join(file)))
+            .map_err(|error| Error::from_disk(format!("read a secret of {}", masked(text)), &error))?;
+        let parts = Parts::of(&filled);
+        let url = parts.requested();
+        let user_info = parts.user_info;
 
         let is_ambiguous = user_info.is_some_and(|info| info.contains(['/', '?', '#']));
         let has_host = url.parse::<Uri>().is_ok_and(|uri| uri.host().is_some_and(|host| !host.is_empty()));
@@ -60,7 +75,7 @@ impl Address {
             }
             format!("Basic {}", BASE64.encode(credentials))
         });
-        Ok(Address { url, authorization })
+        Ok(Address { url, identity: Parts::of(text).requested(), authorization })
     }
 }
 
@@ -94,8 +109,8 @@ mod tests {
         ] {
             assert_eq!(masked(url), expected);
         }
-        assert!(Address::parse("http://u:SE/CRET@h/x").is_err());
-        let address = Address::parse("http://u:a%2Fb@h/x?q#f").unwrap();
+        assert!(Address::parse("http://u:SE/CRET@h/x", Path::new("")).is_err());
+        let address = Address::parse("http://u:a%2Fb@h/x?q#f", Path::new("")).unwrap();
         assert_eq!(
             (address.url.as_str(), address.authorization.as_deref()),
             ("http://h/x?q", Some("Basic dTphL2I="))
