@@ -456,6 +456,23 @@ mod tests {
     }
 
     #[test]
+    fn default_of_a_number_has_no_leading_zero() {
+        for (param, is_valid) in [
+            ("type: integer, default: '07'", false),
+            ("type: integer, default: '${run.date:%m}'", false),
+            ("type: float, default: '.5'", false),
+            ("type: integer, default: '${run.date:%-m}'", true),
+            ("type: integer, default: '${run.date:%Y%m}'", true),
+            ("type: float, default: '0.50'", true),
+            ("type: text, default: '07'", true),
+        ] {
+            let found =
+                errors(&format!("params: {{ n: {{ {param} }} }}\ntasks: [{{ name: t, fake: {{}} }}]"));
+            assert_eq!(found.is_empty(), is_valid, "{param}: {found:?}");
+        }
+    }
+
+    #[test]
     fn array_of_commands_needs_per_task_value() {
         for (count, command, is_valid) in
             [(2, "./dump.sh", false), (1, "./dump.sh", true), (2, "./dump.sh $PART", true)]

@@ -31,7 +31,7 @@ use berth_types::command::reply::Reply;
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{JobSpec, TaskSpec};
+use berth_types::job_spec::{JobSpec, TaskSpec, Values};
 use tonic::{Request, Response, Status};
 
 use super::authorize::{Authorized, fill_tenant};
@@ -360,6 +360,19 @@ async fn submit(
         ));
     }
 
+    let mut params: Values = request.params.into_iter().collect();
+    if !params.is_empty() {
+        let view = admitted.read(false).await?;
+        let tenant = view.state.tenant_named(&request.tenant);
+        let job = tenant.and_then(|tenant| view.state.job_named(tenant, &request.job));
+        let registered = job.map(|job| &**view.state.spec(view.state.job(job).spec));
+        for param in spec.as_ref().or(registered).into_iter().flat_map(|spec| &spec.params) {
+            if let Some(value) = params.get_mut(&param.name) {
+                *value = param.normalize(value);
+            }
+        }
+    }
+
     // The locations of a job's inputs and outputs can depend on connections, which are encrypted. The state
     // machine cannot decrypt them, so they are resolved here and carried in the command.
     let resolved_data = match spec.as_ref().filter(|spec| spec.data.is_some()) {
@@ -386,7 +399,7 @@ async fn submit(
         source: request.source.map(versions::parse_source).transpose()?,
         note: request.note,
         start: request.start.then_some(key),
-        params: request.params.into_iter().collect(),
+        params,
         as_of: None,
         ad_hoc: false,
         force: request.force,

@@ -12,6 +12,23 @@ import berth
 PASSWORD = "p@ss/w0rd:&"
 
 
+def test_every_program_reads_a_number_alike(client: berth.Client) -> None:
+    script = 'echo "${params.n} $((BERTH_PARAM_N + 1)) ${params.rate} ${params.code}"'
+    params = {"n": {"type": "integer"}, "rate": {"type": "float"}, "code": {"type": "text"}}
+    child = berth.Job("numbers", params=params)
+    child.add("work", exec={"command": ["sh", "-c", script]})
+    client.apply(child)
+
+    given = {"n": "010", "rate": "+.5", "code": "007"}
+    parent = berth.Job("caller")
+    parent.add("call", job={"name": "numbers", "params": given})
+    client.run(parent)
+    client.run("numbers", given)
+
+    runs = list(client.runs(job="numbers"))
+    assert [[line.text for line in client.logs(run)] for run in runs] == [["10 11 0.5 007"]] * 2
+
+
 class Protected(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         expected = "Basic " + b64encode(f"ann:{PASSWORD}".encode()).decode()

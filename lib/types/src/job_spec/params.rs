@@ -74,6 +74,13 @@ impl Param {
         Some(format!("one of {}", self.options.join(", ")))
     }
 
+    /// Returns a run's value in the spelling that every program reads alike. A value that is written like the default
+    /// stays, so that the run is still one with default values.
+    pub fn normalize(&self, value: &str) -> String {
+        let default = self.default.as_ref().and_then(Template::to_literal);
+        if default.as_deref() == Some(value) { value.to_owned() } else { self.kind.normalize(value) }
+    }
+
     /// Returns the value in `values`, or else the default if it has no variables.
     pub fn constant_value(&self, values: Option<&Values>) -> Option<String> {
         values
@@ -171,6 +178,23 @@ impl ParamKind {
         }
     }
 
+    /// Writes a number as JSON does (RFC 8259, section 6), because a shell reads `010` as 8, and JSON has no `+1` or
+    /// `.5`. No digit is rounded. Any other value stays as it is.
+    pub(super) fn normalize(self, value: &str) -> String {
+        if let (ParamKind::Integer, Ok(integer)) = (self, value.parse::<i64>()) {
+            return integer.to_string();
+        }
+        if self != ParamKind::Float || !self.accepts(value) {
+            return value.to_owned();
+        }
+
+        let sign = if value.starts_with('-') { "-" } else { "" };
+        let digits = value.trim_start_matches(['+', '-']).trim_start_matches('0');
+        let (mantissa, exponent) = digits.split_at(digits.find(['e', 'E']).unwrap_or(digits.len()));
+        let zero = if mantissa.is_empty() || mantissa.starts_with('.') { "0" } else { "" };
+        format!("{sign}{zero}{}{exponent}", mantissa.trim_end_matches('.'))
+    }
+
     /// Returns whether `value` is valid for this type.
     pub fn accepts(self, value: &str) -> bool {
         match self {
@@ -250,6 +274,24 @@ mod tests {
                 |default| Param { kind, default: Some(Template::literal(default)), ..Param::default() };
             assert_eq!(param("").mismatch(""), None);
             assert!(param("").mismatch("x").is_some() && param("1").mismatch("").is_some());
+        }
+    }
+
+    #[test]
+    fn numbers_are_written_as_in_json() {
+        for (kind, given, expected) in [
+            (ParamKind::Integer, "010", "10"),
+            (ParamKind::Integer, "+7", "7"),
+            (ParamKind::Integer, "-00", "0"),
+            (ParamKind::Integer, "", ""),
+            (ParamKind::Float, "010", "10"),
+            (ParamKind::Float, "-.5", "-0.5"),
+            (ParamKind::Float, "+05.e03", "5e03"),
+            (ParamKind::Float, "00", "0"),
+            (ParamKind::Float, "0.12345678901234567890", "0.12345678901234567890"),
+            (ParamKind::Text, "007", "007"),
+        ] {
+            assert_eq!(kind.normalize(given), expected, "{given}");
         }
     }
 

@@ -58,6 +58,7 @@ impl JobSpec {
             collisions::check(self, &mut found);
             check_plain_text(self, &mut found);
             check_credentials(self, &mut found);
+            params::check_numbers(self, &mut found);
         }
         found.into_vec()
     }

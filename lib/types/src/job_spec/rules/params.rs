@@ -1,9 +1,9 @@
 //! Rules for a job's parameters.
 
-use super::{Checked, Violation, at_most, distinct, ensure, no_error, no_nul, valid_name};
+use super::{Checked, Violation, Violations, at_most, distinct, ensure, no_error, no_nul, valid_name};
 use crate::code::Code;
-use crate::job_spec::template::Variable;
-use crate::job_spec::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind};
+use crate::job_spec::template::{Piece, Variable};
+use crate::job_spec::{JobSpec, PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind};
 use crate::name::NameKind;
 
 /// Checks the names, options and sizes of the parameters.
@@ -65,4 +65,49 @@ pub(super) fn check_default(param: &Param, starts_automatically: bool) -> Checke
             .then(|| format!("the default of a {} cannot contain variables", param.kind.as_str())),
     };
     no_error(field, error)
+}
+
+/// Rejects the numbers in a new spec that are not written as a run's values are, such as the default `07`.
+pub(super) fn check_numbers(job: &JobSpec, found: &mut Violations) {
+    let check = |field: String, param: &Param, value: &str| {
+        let number = param.kind.normalize(value);
+        if number == value {
+            return Ok(());
+        }
+
+        let violation =
+            Violation::new(field, format!("programs differ in how they read the number `{value:.64}`"));
+        Err(violation.with_help(format!("write `{number:.64}`, or use `type: text` to keep this spelling")))
+    };
+
+    for param in job.params.iter().filter(|param| matches!(param.kind, ParamKind::Integer | ParamKind::Float))
+    {
+        let field = format!("params.{}.default", param.name);
+        if let Some(default) = &param.default {
+            if let Some(value) = default.to_literal() {
+                found.add(check(field, param, &value));
+            } else if default.pieces().first().is_some_and(is_padded) {
+                let help = "write `%-m` for `%m` and so on, or use `type: text` to keep the zero";
+                found.add(Err(Violation::new(
+                    field,
+                    "can start with a zero, which programs read differently",
+                )
+                .with_help(help)));
+            }
+        }
+
+        for (tenant, values) in job.for_each_tenant().into_iter().flat_map(|children| &children.params) {
+            if let Some(value) = values.get(&param.name) {
+                found.add(check(format!("for_each_tenant.params.{tenant}"), param, value));
+            }
+        }
+    }
+}
+
+/// Returns whether a variable is a date whose format starts with a field that strftime(3) pads with zeros.
+fn is_padded(piece: &Piece) -> bool {
+    let (Piece::Variable(variable) | Piece::Raw(variable)) = piece else { return false };
+    let name = variable.to_string();
+    name.split_once(":%")
+        .is_some_and(|(_, format)| format.starts_with(['d', 'H', 'I', 'j', 'M', 'm', 'S', 'U', 'V', 'W']))
 }

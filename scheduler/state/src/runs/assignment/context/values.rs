@@ -6,12 +6,12 @@
 
 use berth_types::job_spec::template::{Element, Variable};
 use berth_types::job_spec::{Count, json};
-use berth_types::model::Run;
+use berth_types::model::{Run, RunCause};
 use berth_types::reason::EndReason;
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::window::Grid;
 
-use super::{LaunchContext, PIECE_WORK};
+use super::{LaunchContext, PIECE_WORK, Purpose};
 use crate::State;
 use crate::runs::assignment::{DateFormatter, Error, TEXT_BYTES_MAX};
 
@@ -128,6 +128,15 @@ impl LaunchContext<'_> {
     /// Returns the run's value for a parameter, or the parameter's default.
     pub(super) fn param(&self, name: &str) -> Result<String, Error> {
         if let Some(value) = self.run.params.as_ref().and_then(|params| params.get(name)) {
+            // The API normalizes what a user gives. Another run's values arrive in `apply`, whose results must not change.
+            let is_from_run = matches!(self.run.cause, RunCause::After(_) | RunCause::Parent { .. });
+            if is_from_run
+                && self.purpose == Purpose::Launch
+                && self.attempt.is_some()
+                && let Some(param) = self.state.spec(self.run.spec).param(name)
+            {
+                return Ok(param.normalize(value));
+            }
             return Ok(value.clone());
         }
 
