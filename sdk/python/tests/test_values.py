@@ -137,10 +137,20 @@ def test_named_zone_of_another_library_keeps_its_rules(load: Any, tmp_path: Path
     assert (passed(value, tmp_path) + timedelta(days=60)).isoformat() == "2027-04-30T09:00:00+02:00"
 
 
-@pytest.mark.parametrize("month", [1, 7])
-def test_unknown_zone_becomes_its_offset(month: int, tmp_path: Path) -> None:
-    value = datetime(2026, month, 1, tzinfo=Seasonal())
-    assert f"{passed(value, tmp_path):%F %T %z %Z}" == f"{value:%F %T %z %Z}"
+def test_zone_of_pytz_is_unchanged(tmp_path: Path) -> None:
+    berlin = importlib.import_module("pytz").timezone("Europe/Berlin")
+    winter = passed(berlin.localize(datetime(2026, 1, 1)), tmp_path)
+    assert datetime(2026, 7, 1, 10, tzinfo=UTC).astimezone(winter.tzinfo).hour == 12
+
+    # This local time occurs twice.
+    times = [berlin.localize(datetime(2026, 10, 25, 2, 30), is_dst) for is_dst in (False, True)]
+    assert repr(passed([berlin, *times], tmp_path)) == repr([berlin, *times])
+
+
+@pytest.mark.parametrize("zone", [Seasonal(), importlib.import_module("dateutil.tz").tzstr("EST5EDT")])
+def test_zone_whose_rules_would_be_lost_is_refused(zone: tzinfo, tmp_path: Path) -> None:
+    with pytest.raises(CodecError, match="astimezone"):
+        passed(datetime(2026, 1, 1, tzinfo=zone), tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -253,6 +253,7 @@ JOINS: dict[str, Callable[..., Any]] = {
     "pandas.timedelta": lambda length: _library("pandas").Timedelta(length),
     "pandas.period": lambda ordinal, freq: _library("pandas").Period(ordinal=ordinal, freq=freq),
     "pandas.interval": lambda *parts: _library("pandas").Interval(*parts),
+    "pytz": lambda *parts: _library("pytz").tzinfo.unpickler(*parts),
     "polars.frame": lambda content: _library("polars").read_parquet(BytesIO(content)),
     "polars.series": lambda frame: frame.to_series(),
     "arrow.table": lambda content: _library("pyarrow").ipc.open_stream(content).read_all(),

@@ -102,6 +102,9 @@ def split(value: Any, encoder: Encoder) -> tuple[str, Any]:
         return "attachment", encoder.attach(value)
     if kind in (datetime, time) and not encoder.allow_pickle:
         value = value.replace(tzinfo=supported_zone(value))
+    if _is_pytz_zone(value):
+        # Each offset of a zone is an object of its own, which only these arguments select.
+        return "pytz", list(value.__reduce__()[1])
     if kind in _TYPES:
         make_payload = _TYPES[kind][0]
         return kind.__name__, make_payload(value)
@@ -126,11 +129,17 @@ def split(value: Any, encoder: Encoder) -> tuple[str, Any]:
     return family, [encoder.module_name(kind), kind.__qualname__, _state(family, value)]
 
 
+def _is_pytz_zone(zone: object) -> bool:
+    return any(
+        base.__module__ == "pytz.tzinfo" and base.__name__ != "BaseTzInfo" for base in type(zone).__mro__
+    )
+
+
 def supported_zone(value: Any) -> Any:
-    """Returns a value's time zone or, for one of another library, the same IANA zone or else its offset."""
+    """Returns a value's time zone or, for one of another library, an equivalent that can be encoded."""
     zone = value.tzinfo
-    has_key = type(zone) is ZoneInfo and zone.key is not None
-    if value.utcoffset() is None or type(zone) is timezone or has_key or _name(type(zone)) in _registered:
+    is_supported = type(zone) is timezone or (type(zone) is ZoneInfo and zone.key is not None)
+    if value.utcoffset() is None or is_supported or _is_pytz_zone(zone) or _name(type(zone)) in _registered:
         return zone
 
     # A subclass of `ZoneInfo` has a key, and a zone of dateutil the path of its file.
@@ -138,6 +147,14 @@ def supported_zone(value: Any) -> Any:
     with suppress(KeyError, ValueError, OSError):
         if key and value.replace(tzinfo=ZoneInfo(key)).utcoffset() == value.utcoffset():
             return ZoneInfo(key)
+
+    years = {1975, 2000, 2025, min(max(getattr(value, "year", 2025), 2), 9998)}
+    samples = (datetime(year, month, 15, tzinfo=zone) for year in years for month in (1, 4, 7, 10))
+    if any(sample.utcoffset() != value.utcoffset() for sample in samples):
+        raise CodecError(
+            f"the time zone {_name(type(zone))} has no IANA name, so its rules would be lost; use "
+            '`astimezone(ZoneInfo("Area/City"))`, `astimezone(timezone.utc)` or `berth.register_type`'
+        )
 
     fixed = timezone(value.utcoffset())
     name = value.tzname()
