@@ -6,7 +6,6 @@ The jobs are in `project/results.py`.
 from collections import defaultdict
 from datetime import date
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pandas as pd
@@ -17,8 +16,7 @@ from cluster import Cluster
 
 import berth
 from berth import _context
-from berth._runtime.secrets import CheckingEncoder
-from berth._values import CodecError
+from berth._values import SEARCHABLE_FLAG, Encoder, archive, to_line
 
 SECRET = 'pä"ss/word'
 
@@ -57,28 +55,27 @@ def test_script_runs_finally_with_sigint(client: berth.Client) -> None:
     assert "cleanup" in logs(client, client.wait(client.start(job), check=False)).splitlines()
 
 
-def test_result_with_a_secret_fails_at_any_size(cluster: Cluster, client: berth.Client) -> None:
+@pytest.mark.parametrize("form", ["small", "large", "bytes", "key", "password", "large password"])
+def test_result_with_a_secret_fails_at_any_size(cluster: Cluster, client: berth.Client, form: str) -> None:
     cluster.berth("secret set leak/password --tenant acme", SECRET.encode())
-    for form in ["small", "large", "bytes", "key"]:
-        run = client.wait(client.start(results.leaks, {"form": form}), check=False)
-        assert run.status == "failed" and "contains `secrets.leak/password`" in logs(client, run), form
-    assert client.result(client.run(results.leaks, {"form": "length"}), "leak") == len(SECRET)
+    cluster.berth("secret set leak/url --tenant acme", b"postgres://ann:Zk81-long-password@db/shop")
+    run = client.wait(client.start(results.leaks, {"form": form}), check=False)
+    assert run.status == "failed" and "contains the value of a secret" in str(run.view.steps[0].first_failure)
+    assert client.result(client.run(results.leaks, {"form": "length"}), "leak") == [len(SECRET), b"\xff\0"]
 
 
-def test_secret_is_found_in_binary_formats(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_context, "call", {"secrets": ["a"]})
-    (tmp_path / "secret.0").write_text(SECRET)
+def test_binary_formats_do_not_hide_a_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_context, "call", {"flags": [SEARCHABLE_FLAG]})
+    text = "Zk81-long-password"
+    rows = [text[:5], f"{text}{text}", *map(str, range(5000))]
+    tables = [pd.DataFrame({"a": rows}), pl.DataFrame({"a": rows}), pl.DataFrame({"a": rows}).to_arrow()]
+    arrays = [np.array(rows), np.array([(1, text)], "i2,U30")]
 
-    def values(text: str) -> list[Any]:
-        rows = [text[:5], f"{text}{text}", *map(str, range(5000))]
-        tables = [pd.DataFrame({"a": rows}), pl.DataFrame({"a": rows}), pl.DataFrame({"a": rows}).to_arrow()]
-        return [*tables, np.array(rows), bytearray(text.encode()), defaultdict(int, a=text), Path(text)]
-
-    # The encoder reads the secret `a` from `secret.0`. `True` allows pickling.
-    for leaking, harmless in zip(values(SECRET), values("something else"), strict=True):
-        CheckingEncoder(str(tmp_path), ["a"], True).checked_line(harmless)
-        with pytest.raises(CodecError, match="contains `a`"):
-            CheckingEncoder(str(tmp_path), ["a"], True).checked_line(leaking)
+    for value in [*tables, *arrays, rows, bytearray(text.encode()), defaultdict(int, a=text), Path(text)]:
+        encoder = Encoder(allow_pickle=True)
+        archive.write(str(tmp_path / "value"), to_line(encoder.encode(value)), encoder.attachments)
+        assert text.encode() in (tmp_path / "value").read_bytes(), type(value)
+        assert repr(archive.read(str(tmp_path / "value"), allow_pickle=True)) == repr(value)
 
 
 def test_registered_and_pickled_types(client: berth.Client) -> None:

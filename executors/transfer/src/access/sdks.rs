@@ -20,6 +20,7 @@ use std::path::Path;
 use std::process::{self, Command, Stdio};
 use std::{env, fs};
 
+use berth_mask::Matcher;
 use berth_transfer_spec::connection::{Auth, Cloud};
 use http::StatusCode;
 use jiff::Timestamp;
@@ -41,7 +42,8 @@ const PATH_VARIABLE: &str = "BERTH_TOKEN_PATH";
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 /// Passes the PID of the task's main process to the server.
 const MAIN_VARIABLE: &str = "BERTH_TOKEN_CLIENT";
-/// The URL that lists the tokens served so far, so that the Python runtime can keep them out of results.
+/// The URL that lists the tokens served so far or, with `?in=PATH`, says whether a file contains one. The node does not
+/// know these tokens, so the Python runtime keeps them out of results.
 const ISSUED_VARIABLE: &str = "BERTH_ISSUED_TOKENS_URL";
 /// Beyond this many tokens, the oldest are forgotten.
 const ISSUED_MAX: usize = 256;
@@ -365,7 +367,17 @@ fn respond(
         |status, message: &str| (status, json!({ "error": "invalid_request", "error_description": message }));
     let resource = url.query_pairs().find(|(name, _)| name == "resource").unwrap_or_default().1;
     let cloud = match route {
-        ["issued"] => return (StatusCode::OK, issued.iter().cloned().collect()),
+        ["issued"] => {
+            let Some((_, path)) = url.query_pairs().find(|(name, _)| name == "in") else {
+                return (StatusCode::OK, issued.iter().cloned().collect());
+            };
+
+            let matcher = Matcher::new(issued.iter().filter_map(Value::as_str));
+            return match fs::File::open(&*path).and_then(|file| matcher.find_in_file(file)) {
+                Ok(line) => (StatusCode::OK, line.is_some().into()),
+                Err(failure) => error(StatusCode::INTERNAL_SERVER_ERROR, &failure.to_string()),
+            };
+        }
         ["aws"] => Cloud::Aws,
         ["azure"] if resource.starts_with("https://storage.azure.com") || resource.contains(".core.") => {
             Cloud::Azure

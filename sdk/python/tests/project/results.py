@@ -62,11 +62,13 @@ def stopped() -> None:
     hang()
 
 
-@berth.task(secrets=["leak/password"])
+@berth.task(secrets=["leak/password", "leak/url"])
 def leak(form: str) -> Any:
     secret = berth.secret("leak/password")
     forms = {"small": secret, "large": [secret, "x" * 40_000], "bytes": secret.encode(), "key": {secret: 1}}
-    return forms.get(form, len(secret))
+    password = berth.secret("leak/url").split(":")[2].partition("@")[0]
+    forms |= {"password": password, "large password": [password, "x" * 40_000]}
+    return forms.get(form, [len(secret), b"\xff\0"])
 
 
 @berth.job

@@ -29,12 +29,12 @@ from pathlib import Path
 from typing import Any
 
 from .. import _context
-from .._runtime.secrets import task_secrets
 from .checksums import Checksums, is_ephemeral
 from .inputs import digest, fingerprint, packages, settings, source_files, strings, variables
 
 _BUILT = ("model", "seed", "snapshot", "function")
 _TESTS = ("test", "unit_test")
+_SECRET_LENGTH_MIN = 4
 _DISTINCTIVE_LENGTH = 12
 """A shorter secret, such as `password`, can be in dbt's own macros by coincidence."""
 
@@ -350,7 +350,11 @@ def dbt_parse(directory: str, options: dict[str, Any]) -> bytes | None:
     """The function of the group's first task. It parses the project for the others."""
     with _open(directory, options) as project:
         call = _context.call or {}
-        return project.save(task_secrets(call["directory"], call["secrets"]) if "secrets" in call else {})
+        secrets: dict[str, str] = {}
+        for number, name in enumerate(call.get("secrets", [])):
+            lines = Path(call["directory"], f"secret.{number}").read_text("utf-8").splitlines()
+            secrets.update((line.strip(), name) for line in lines if len(line.strip()) >= _SECRET_LENGTH_MIN)
+        return project.save(secrets)
 
 
 def dbt_build(

@@ -9,6 +9,8 @@ from __future__ import annotations
 import _json
 import sys
 
+from .. import _context
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
@@ -18,6 +20,8 @@ RESULT = "berth-result"
 UNSTORED = "berth-unstored"
 """Replaces `RESULT` if that cannot be stored and no task reads it. Its value is the name of the type."""
 FILE_PREFIX = "blob:"
+SEARCHABLE_FLAG = "--has-secrets"
+"""Tells the runtime that its job has secrets. See `is_searched`."""
 _JSON_WORDS = ("true", "false", "null", "NaN", "Infinity")
 _JSON_SCALARS = (str, int, float, bool, type(None))
 
@@ -28,8 +32,9 @@ class CodecError(ValueError):
     """A value cannot be passed on unchanged."""
 
 
-class LeakError(CodecError):
-    """A value contains a secret."""
+def is_searched() -> bool:
+    """Tests whether this task's result is searched for secrets, which compression or Base64 would hide."""
+    return SEARCHABLE_FLAG in (_context.call or {}).get("flags", ())
 
 
 class Encoder:

@@ -10,13 +10,13 @@ recursively. `JOINS[tag](*parts)` rebuilds it. For example, `RangeIndex(3)` beco
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from importlib import import_module
 from io import BytesIO
 from typing import Any
 
-from .. import _context
-from . import CodecError
+from . import CodecError, is_searched
 
 
 def split(value: Any) -> tuple[str, list[Any]] | None:
@@ -41,11 +41,11 @@ def to_file(value: Any) -> bytes:
 
 
 def _compression(none: str | None) -> dict[str, Any]:
-    """Returns the options that turn off compression in a task with secrets, so that leaks can be detected.
+    """Returns the options that turn off compression in a job with secrets, so that leaks can be detected.
 
     `none` is the library's value for "no compression".
     """
-    return {"compression": none} if _context.call and "secrets" in _context.call else {}
+    return {"compression": none} if is_searched() else {}
 
 
 def _library(name: str) -> Any:
@@ -69,11 +69,14 @@ def _split_numpy(np: Any, value: Any) -> tuple[str, list[Any]] | None:
 
     if value.dtype == object:
         return "numpy.objects", [list(value.flat), list(value.shape)]
-    content = _written(lambda file: np.save(file, value, allow_pickle=False))
-    return "numpy.array" if type(value) is np.ndarray else "numpy.scalar", [content]
+    parts: list[Any] = [_written(lambda file: np.save(file, value, allow_pickle=False))]
+    # NPY has strings in UTF-32, so a search for secrets needs a copy of them.
+    if is_searched() and re.search(r"[<>]U\d", str(value.dtype.descr)):
+        parts.append(str(value.tolist()))
+    return "numpy.array" if type(value) is np.ndarray else "numpy.scalar", parts
 
 
-def _array(content: bytes) -> Any:
+def _array(content: bytes, _text: str = "") -> Any:
     return _library("numpy").load(BytesIO(content), allow_pickle=False)
 
 
@@ -236,7 +239,7 @@ _SPLITS: dict[str, Callable[[Any, Any], tuple[str, list[Any]] | None]] = {
 }
 JOINS: dict[str, Callable[..., Any]] = {
     "numpy.number": lambda dtype, item: _library("numpy").dtype(dtype).type(item),
-    "numpy.scalar": lambda content: _array(content)[()],
+    "numpy.scalar": lambda content, _text="": _array(content)[()],
     "numpy.array": _array,
     "numpy.objects": _objects,
     "pandas.frame": _frame,

@@ -26,7 +26,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from .. import _context
-from . import DICT_TYPES, CodecError, Decoder, Encoder, frames
+from . import DICT_TYPES, CodecError, Decoder, Encoder, frames, is_searched
 
 _INLINE_BYTES_MAX = 4096
 
@@ -100,6 +100,8 @@ def split(value: Any, encoder: Encoder) -> tuple[str, Any]:
     kind = type(value)
     if kind is bytes and len(value) > _INLINE_BYTES_MAX:
         return "attachment", encoder.attach(value)
+    if kind is bytes and is_searched():
+        return "latin1", value.decode("latin-1")
     if kind in (datetime, time) and not encoder.allow_pickle:
         value = value.replace(tzinfo=supported_zone(value))
     if _is_pytz_zone(value):
@@ -164,6 +166,8 @@ def supported_zone(value: Any) -> Any:
 def join(tag: str, payload: Any, decoder: Decoder) -> Any:
     if tag == "attachment":
         return decoder.archive.read(str(payload))
+    if tag == "latin1":
+        return payload.encode("latin-1")
     if tag in _JOINS:
         return _JOINS[tag](payload)
     if tag == "frozendict":
