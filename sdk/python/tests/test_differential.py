@@ -1,7 +1,7 @@
 """Runs each job function of `differential/cases.txt` as plain Python and through Berth.
 
 The task `see` prints what it receives, and `shell` prints the text that a field receives. Both ways must
-print the same lines, unless exporting the job fails or warns, and names a line of the case.
+print the same lines, unless exporting the job fails, and names a line of the case.
 """
 
 import json
@@ -25,7 +25,7 @@ import berth
 DIRECTORY = Path(__file__).with_name("differential")
 AS_OF = datetime(2025, 3, 1, 12, tzinfo=UTC)
 SECRET = "xq7-Kd93hfZp"
-ENVIRONMENT = {"STAGE": "prod", "PASSWORD": SECRET}
+ENVIRONMENT = {"STAGE": "prod", "PASSWORD": SECRET, "DATABASE_URL": "postgres://ann:h4Lq92mzTw@db/shop"}
 """Only the machine that applies the job has these variables."""
 PRELUDE = """\
 import contextlib, copy, functools, json, logging, os, random, re, textwrap, time, uuid
@@ -56,6 +56,7 @@ FILES = {
         def location(day): return f"s3://lake/{day}"
         def or_default(value): return "default" if value is None else value
         """,
+    "staged.py": "import os; SCHEMA = os.getenv('STAGE', 'dev')",
     "tools/__init__.py": "",
     "tools/text.py": "def shout(text): return text.upper()",
     "tools/threads.py": "import os; os.environ['THREADS'] = '1'; COUNT = 1",
@@ -163,17 +164,17 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Project:
 
 def test_cases_reach_every_outcome() -> None:
     counts = Counter(case.outcome for case in CASES)
-    assert counts.keys() == {"works", "refused", "warns", "frozen", "limit"}
+    assert counts.keys() == {"works", "refused", "limit"}
     assert counts["works"] >= 100
     assert len({case.name for case in CASES}) == len(CASES)
 
 
-@cases_that("works", "warns")
+@cases_that("works")
 def test_tasks_receive_what_python_passes(case: Case, project: Project, client: berth.Client) -> None:
     job = project.export(case)
     assert isinstance(job, dict), job
     assert project.run(job, client) == project.plain(case)
-    assert bool(job["warnings"]) == (case.outcome == "warns"), job["warnings"]
+    assert job["warnings"] == []
     assert SECRET not in json.dumps(job["spec"])
 
 
@@ -187,13 +188,6 @@ def test_error_names_the_line_and_an_alternative(case: Case, project: Project) -
         error
     )
     assert SECRET not in error
-
-
-@cases_that("frozen", "warns")
-def test_warning_names_the_line(case: Case, project: Project) -> None:
-    job = project.export(case)
-    assert isinstance(job, dict), job
-    assert names_a_line("\n".join(job["warnings"]), case), job["warnings"]
 
 
 @cases_that("limit")

@@ -289,3 +289,12 @@ def test_standard_library_behind_a_symlink_is_not_part_of_the_project(project: P
     """
     process = project.run(source)
     assert process.stdout == "2\n", process.stderr
+
+
+def test_job_that_is_built_from_fields_cannot_store_a_secret(project: Project) -> None:
+    source = """\
+    import berth, os
+    os.environ["API_KEY"] = "-".join(["sk", "83hd92kq"])
+    berth.Job("built").add("a", env={"KEY": os.environ["API_KEY"]})
+    """
+    assert project.export(source).startswith(f"{FILE}:3: this line would store the value of $API_KEY")

@@ -1,7 +1,7 @@
 """Code that would mean something else in a job function than its author expects.
 
-A job function runs when the job is recorded, so a time, random number or environment variable that it reads
-is frozen into the spec. The fixture `load(body, top, head)` writes and imports `frozen.py`, and returns its
+A job function runs when the job is recorded, so a time, random number or secret that it passes on would be
+frozen into the spec. The fixture `load(body, top, head)` writes and imports `frozen.py`, and returns its
 job. Within that file, `load` is a task.
 
 The expected line numbers follow from the file's layout: `HEAD` has lines 1 to 8, and `top` starts at line 9.
@@ -11,6 +11,7 @@ If `top` is empty, the decorator and signature in `head` are lines 10 and 11, an
 import importlib
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from datetime import date
 from pathlib import Path
 
@@ -19,7 +20,6 @@ from cluster import Cluster, write
 
 import berth
 from berth._authoring.ambient import observed
-from berth._authoring.job import FunctionJob
 
 HEAD = """\
 import berth, contextlib, datetime as dt, os, random, time, uuid
@@ -53,15 +53,14 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
     ) -> berth.Job:
         indented = "".join(f"    {line}\n" for line in body.split("\n"))
         write(tmp_path, {"frozen.py": f"{HEAD}{top}\n{head}\n{indented}", "settings.py": SETTINGS})
-        with observed() as reads:
-            job: FunctionJob = importlib.import_module("frozen").flow
-        if is_cli:
-            job.add_import_reads(reads)
+        with observed(sees_imports=True) if is_cli else nullcontext():
+            job: berth.Job = importlib.import_module("frozen").flow
+        assert job.text
         return job
 
     monkeypatch.syspath_prepend(tmp_path)
-    for name in ["A", "DB_PASSWORD", "HOST", "PASSWORD"]:
-        monkeypatch.setenv(name, "set")
+    for name in ["API_KEY", "DB_PASSWORD", "HOST", "PASSWORD", "APP_WAREHOUSE"]:
+        monkeypatch.setenv(name, f"value-of-{name.lower()}")
     yield load
     for name in ["frozen", "settings"]:
         sys.modules.pop(name, None)
@@ -75,37 +74,41 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
         ("load(time.strftime('%F'))", "", "frozen.py:12", "berth.RUN_DATE"),
         ("load(str(uuid.uuid4()))", "", "frozen.py:12", "a random value"),
         ("load(random.randint(1, 9))", "", "frozen.py:12", "a random value"),
-        ("load(os.environ.get('DB_PASSWORD'))", "", "frozen.py:12", "secrets="),
-        ("load(os.environ['PATH'])", "", "frozen.py:12", "secrets="),
-        ("load(getenv('A'))", "", "frozen.py:12", "secrets="),
+        ("load(os.environ.get('DB_PASSWORD'))", "", "frozen.py:12", "berth secret set"),
+        ("load(getenv('API_KEY'))", "", "frozen.py:12", "berth secret set"),
         ("load(BEFORE)", "TODAY = date.today(); BEFORE = TODAY - timedelta(1)", "frozen.py:9", "RUN_DATE"),
         ("load(day())", "def day(): return date.today()", "frozen.py:9", "RUN_DATE"),
         ("each.map([1])", "@berth.group\ndef each(n): load(time.time())", "frozen.py:10", "RUN_DATE"),
         (
             "own()",
-            "STARTED = datetime.now()\n@berth.task\ndef own(): return STARTED",
+            "@berth.task(env={'A': getenv('API_KEY', '')})\ndef own(): pass",
             "frozen.py:9",
-            "each task",
+            "berth secret set",
         ),
-        ("own()", "@berth.task(env={'A': getenv('A', '')})\ndef own(): pass", "frozen.py:9", "secrets="),
-        ("load(C)", "C = {}; C.update(pw=os.environ['PATH'])", "frozen.py:9", "secrets="),
+        ("load(C)", "C = {}; C.update(pw=os.environ['PASSWORD'])", "frozen.py:12", "berth secret set"),
         ("load(C.get('a'))", "C = {'a': []}; C['a'].append(time.time())", "frozen.py:9", "RUN_DATE"),
         ("load(C().at)", DATACLASS.format("datetime.now"), "frozen.py:14", "RUN_DATE"),
         ("load(c.at)", DATACLASS.format("lambda: time.time()") + "\nc = C()", "frozen.py:11", "RUN_DATE"),
-        ("load(settings.password())", "", "settings.py:3", "secrets="),
-        ("load(Config().host)", "from settings import Config", "settings.py:6", "secrets="),
+        ("load(settings.password())", "", "frozen.py:12", "berth secret set"),
         ("load(settings.config.stamp())", "", "settings.py:8", "RUN_DATE"),
+        ("load(pd.Timestamp.now().month)", "import pandas as pd", "frozen.py:12", "RUN_DATE"),
+        ("load(pd.Timestamp('today').month)", "import pandas as pd", "frozen.py:12", "RUN_DATE"),
+        ("load(pd.to_datetime('now').month)", "import pandas as pd", "frozen.py:12", "RUN_DATE"),
+        ("import numpy\nload(str(numpy.datetime64('today')))", "", "frozen.py:13", "RUN_DATE"),
+        ("load(np.random.rand())", "import numpy as np", "frozen.py:12", "a random value"),
+        ("load(np.random.default_rng().random())", "import numpy as np", "frozen.py:12", "a random value"),
     ],
 )
-def test_warns_of_frozen_values(load: Load, body: str, top: str, place: str, remedy: str) -> None:
-    (warning,) = load(body, top).warnings
-    assert warning.startswith(f"{place}: ") and remedy in warning, warning
+def test_refuses_frozen_values(load: Load, body: str, top: str, place: str, remedy: str) -> None:
+    with pytest.raises(berth.GraphError, match=f"{place}: .*{remedy}"):
+        load(body, top)
 
 
-@pytest.mark.parametrize("call", ["make(getenv('A'))", "make(used=getenv('A'))", "outer(time.time())"])
-def test_warns_of_the_arguments_of_a_job_factory(load: Load, call: str) -> None:
+@pytest.mark.parametrize("call", ["make(uuid.uuid4())", "make(used=date.today())", "outer(time.time())"])
+def test_refuses_the_frozen_arguments_of_a_job_factory(load: Load, call: str) -> None:
     factory = "def make(used):\n @berth.job\n def made(): load(used)\n return made\n"
-    assert len(load(f"flow = {call}", f"{factory}def outer(a): return make(a)", "if True:").warnings) == 1
+    with pytest.raises(berth.GraphError, match=r"frozen\.py:15: this line reads"):
+        load(f"flow = {call}", f"{factory}def outer(a): return make(a)", "if True:")
 
 
 def test_warns_of_a_parameter_that_cannot_be_none(load: Load) -> None:
@@ -115,22 +118,67 @@ def test_warns_of_a_parameter_that_cannot_be_none(load: Load) -> None:
     assert "`n` can never be None" in warning
 
 
-def test_warns_of_a_frozen_default(load: Load) -> None:
-    (warning,) = load("load(day)", head="@berth.job\ndef flow(day: date = date.today()):").warnings
-    assert warning.startswith("frozen.py:11: this line reads the clock")
+@pytest.mark.parametrize("is_cli", [False, True])
+def test_refuses_a_frozen_default(load: Load, is_cli: bool) -> None:
+    with pytest.raises(berth.GraphError, match=r"frozen\.py:11: this line reads the clock"):
+        load("load(day)", head="@berth.job\ndef flow(day: date = date.today()):", is_cli=is_cli)
 
 
 @pytest.mark.parametrize(
-    ("body", "top"),
+    ("body", "top", "message"),
     [
-        ("load(TODAY - timedelta(days=7))", "TODAY = date.today()"),
-        ("load(f'{pd.Timestamp.now() - pd.Timedelta(days=30):%Y%m%d}')", "import pandas as pd"),
-        ("berth.add_task('a', env={'DAY': f'/in/{DAY}'})", "DAY = date.today()"),
+        ("load(TODAY - timedelta(days=7))", "TODAY = date.today()", "9: this line reads the clock"),
+        ("load(M)", "import pandas as pd; M = pd.Timestamp.now().month", "9: this line reads the clock"),
+        ("berth.add_task('a', env={'ID': f'/in/{ID}'})", "ID = uuid.uuid4()", "9: this line reads a random"),
+        ("load(KEY)", "KEY = getenv('API_KEY')", r"12: .* value of \$API_KEY"),
+        ("berth.task('a')(lambda: H)()", "H = getenv('HOST')", r"12: .* `H` .*\$HOST"),
+        ("berth.task('a')(lambda: getenv('HOST'))()", "H = getenv('HOST')", r"12: .* `HOST` .*\$HOST"),
     ],
 )
-def test_warns_of_a_recent_date_whose_clock_was_not_observed(load: Load, body: str, top: str) -> None:
-    (warning,) = load(body, top, is_cli=False).warnings
-    assert "frozen.py:12: every run gets the date" in warning
+def test_client_refuses_what_was_read_before_the_job(load: Load, body: str, top: str, message: str) -> None:
+    with pytest.raises(berth.GraphError, match=rf"frozen\.py:{message}"):
+        load(body, top, is_cli=False)
+
+
+SETTINGS_MODEL = """\
+import functools, pydantic_settings
+class Model(pydantic_settings.BaseSettings, env_prefix='APP_', env_file='.env'):
+    warehouse: str = 'dev'
+    region: str = 'us'
+    retries: int = 3
+MODEL = Model()"""
+
+
+def test_only_the_settings_that_a_task_uses_count(load: Load, tmp_path: Path) -> None:
+    with pytest.raises(berth.GraphError, match=r"`MODEL\.warehouse` .*\$APP_WAREHOUSE"):
+        load("berth.task('a')(lambda: MODEL.warehouse)()", SETTINGS_MODEL)
+    del sys.modules["frozen"]
+    assert load("berth.task('a')(lambda: MODEL.retries + 10)()", SETTINGS_MODEL).warnings == []
+
+
+def test_refuses_a_setting_from_a_file_that_is_not_uploaded(
+    load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(write(tmp_path, {".env": "APP_REGION=eu"}))
+    with pytest.raises(berth.GraphError, match=r"`MODEL\.region` .*`\.env` is not uploaded"):
+        load("berth.task('a')(lambda: MODEL.region)()", SETTINGS_MODEL)
+
+
+@pytest.mark.parametrize(
+    ("change", "top"),
+    [
+        ("G.loc[0, 'a'] = 2", "import pandas as pd; G = pd.DataFrame({'a': [1]})"),
+        ("G[0] = 2", "import numpy as np; G = np.zeros(2)"),
+        ("G.host = 'prod'", "import threading; G = threading.local()"),
+        ("G['host'] = 'prod'", "import collections; G = collections.ChainMap()"),
+        ("G.random()", "G = random.Random(1)"),
+        ("with G.option_context('mode.chained_assignment', None): load()", "import pandas as G"),
+        ("with G.errstate(divide='raise'): load()", "import numpy as G"),
+    ],
+)
+def test_refuses_a_change_to_a_library_s_state(load: Load, change: str, top: str) -> None:
+    with pytest.raises(berth.GraphError, match=r"frozen\.py:1[23]: the job function has changed"):
+        load(f"{change}\nberth.task('a')(lambda: G)()", top)
 
 
 def test_accepts_a_recent_date_that_is_written_out(load: Load) -> None:
@@ -147,6 +195,13 @@ def test_accepts_a_recent_date_that_is_written_out(load: Load) -> None:
         ("logging.warning('at %s', datetime.strptime('2020', '%Y'))", "import logging"),
         ("load(os.getenv('ABSENT'), date(2020, 1, 2).strftime('%F'), f'{date(2020, 1, 2):%Y}')", ""),
         ("load(random.Random(1).random(), str(uuid.uuid5(uuid.NAMESPACE_DNS, 'a')))", ""),
+        (
+            "np.random.seed(1)\nload(np.random.rand(), np.random.default_rng(1).random())",
+            "import numpy as np",
+        ),
+        ("print(pd.Timestamp.now())\nload(pd.Timestamp('2020-01-01').month)", "import pandas as pd"),
+        ("load(settings.config.host)", ""),
+        ("load(1)", "if __name__ == '__main__': load(date.today())"),
         ("try:\n    import missing\nexcept ImportError:\n    load()", ""),
         ("with open(__file__) as file:\n    load(file.readline())", ""),
         ("helper()", "try:\n    def helper(): load()\nfinally:\n    pass"),
@@ -170,13 +225,17 @@ def test_rejects_try_around_task_calls(load: Load, body: str, top: str) -> None:
         load(body, top)
 
 
-def test_cli_and_client_report_the_warnings(
+def test_cli_and_client_refuse_the_job(
     load: Load, cluster: Cluster, client: berth.Client, tmp_path: Path
 ) -> None:
-    with pytest.warns(berth.SpecWarning, match="frozen.py:12"):
-        client.validate(load("load(datetime.now())"))
+    with pytest.raises(berth.GraphError):
+        load("load(datetime.now())")
+    with pytest.raises(berth.GraphError, match=r"frozen\.py:12: this line reads the clock"):
+        client.validate(sys.modules["frozen"].flow)
     for command in ["validate", "apply --plan", "apply -o json"]:
-        assert (
-            "frozen.py:12: this line reads the clock"
-            in cluster.run_in(tmp_path, *f"berth job {command} frozen.py".split()).stdout
-        )
+        line = f"berth job {command} frozen.py"
+        cluster.check(tmp_path, line, "frozen.py:12: this line reads the clock", succeeds=False)
+
+    built = "import berth, time\nberth.Job('built').add('a', delay=f'{time.time():.0f}ms')"
+    write(tmp_path, {"built.py": built})
+    cluster.check(tmp_path, "berth job apply built.py", "built.py:2: this line reads", succeeds=False)

@@ -1,0 +1,340 @@
+"""Checks what a job takes from this machine's environment, which its tasks do not inherit.
+
+- `check_secrets` refuses a spec that contains the value of a variable that looks like a secret.
+- `check_tasks` refuses a task that would see another value than the job function has. It imports the task's
+  module in a new process, as a node does, and compares the global variables that the task uses.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import io
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from base64 import b64encode
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from fnmatch import fnmatch
+from pathlib import Path
+from traceback import walk_tb
+from typing import Any
+from urllib.parse import quote, quote_plus
+
+from .. import _context, _project
+from .._decorators import _Decorated
+from .._errors import GraphError
+from .ambient import Observer, place_of
+from .globals import Reach, follow, state
+from .source import syntax_tree
+
+_SECRET_NAME = re.compile(
+    r"(^|_)(PASS|PWD|KEY|CREDENTIALS?|PAT)(_|$)|PASSW(OR)?D|PASSPHRASE|SECRET|TOKEN(_|$)|(API|ACCESS|PRIVATE)KEY"
+)
+_HARMLESS_NAME = re.compile(
+    r"^PWD$|PUBLIC|_(FILE|PATH|DIR|NAME|ID|URL|LENGTH|TTL|PREFIX|ARN)$|(PRIMARY|FOREIGN|SORT|PARTITION|JOIN|OBJECT|CACHE|ROUTING)_KEY"
+)
+_PASSWORD_IN_VALUE = re.compile(r"://[^/:@\s]*:([^/\s]+)@|(?i:password|pwd|accountkey|sig)=([^;&\s]+)")
+_SECRET_LENGTH_MIN = 4
+_DISTINCTIVE_LENGTH = 8
+"""A shorter secret counts only as a whole word, and only as it is."""
+_HOST_VARIABLE = re.compile(r"(?i)PATH|HOME|TMPDIR|PWD|LANG|_|.*_PROXY|(BERTH|LC|LD|SSL|XDG)_.*|PYTHON.*")
+"""The variables that describe a host, and so should differ on a node."""
+_ENVIRONMENT_NAMES = {"environ", "environb", "getenv", "getenvb", "expandvars"}
+_DOTENV = ".env"
+"""Stands for the `.env` files, which are not uploaded, among the variables that a node lacks."""
+_PROBE = f"import json, sys; sys.path[:] = json.loads(sys.argv.pop()); from {__name__} import probe; probe()"
+_PROBE_TIMEOUT_SECONDS = 120
+
+_Path = tuple[Any, ...]
+"""A path of `Reach`, or `None` and the name of an environment variable."""
+
+
+def check_secrets(constants: Mapping[str, object], source: str) -> None:
+    """`constants` has what the job's code has put into the spec, by the file and line that did."""
+    texts = {origin: json.dumps(value, default=str, skipkeys=True) for origin, value in constants.items()}
+    for name, secret in _secrets():
+        if secret in source:
+            continue
+
+        pattern = re.compile("|".join(_patterns(secret)))
+        if origin := next((origin for origin, text in texts.items() if pattern.search(text)), None):
+            raise GraphError(
+                f"{origin}: this line would store the value of ${name} in the spec, which viewers can read; "
+                f'store it with `berth secret set NAME`, set `env={{"{name}": "${{secrets.NAME}}"}}` on the '
+                "task, and read it there"
+            )
+
+
+def _secrets() -> Iterator[tuple[str, str]]:
+    for name, value in sorted(os.environ.items()):
+        found = [match[1] or match[2] for match in _PASSWORD_IN_VALUE.finditer(value)]
+        is_word = value.lower() in ("true", "false", "none", "null") or (value.isdigit() and len(value) < 6)
+        is_secret = _SECRET_NAME.search(name.upper()) and not _HARMLESS_NAME.search(name.upper())
+        if found:
+            # A short password is often also the name of its user or its database.
+            found = [value, *(password for password in found if len(password) > _DISTINCTIVE_LENGTH)]
+        elif is_secret and not is_word and not os.path.exists(value):
+            found = [value.strip()]
+        yield from ((name, secret) for secret in found if len(secret) >= _SECRET_LENGTH_MIN)
+
+
+def _patterns(secret: str) -> list[str]:
+    """Returns patterns for a secret in JSON: as it is, in a URL, and in Base64 as in an HTTP header."""
+    in_json = re.escape(json.dumps(secret)[1:-1])
+    if len(secret) < _DISTINCTIVE_LENGTH:
+        return [rf"(?<![\w-]){in_json}(?![\w-])"]
+
+    # The characters at both ends of Base64 depend on the text around the secret.
+    content = os.fsencode(secret)
+    encoded = [b64encode(content[start:][: (len(content) - start) // 3 * 3]).decode() for start in range(3)]
+    return [in_json, *map(re.escape, [quote(content), quote(content, ""), quote_plus(content), *encoded])]
+
+
+@dataclass
+class Task:
+    """A call of a task function."""
+
+    name: str
+    function: Any
+    module: dict[str, Any]
+    """What a node imports for it."""
+    env: Mapping[str, object]
+    prefixes: tuple[str, ...]
+    """What the variables of its connections start with."""
+    has_own_image: bool
+
+
+def check_tasks(tasks: Sequence[Task], job: Any, observer: Observer, root: Path, source: str) -> None:
+    words = set(re.findall(r"\w+", source))
+    # Pydantic's settings are named after their variables, in any case.
+    words |= {word.upper() for word in words} if "BaseSettings" in words else set()
+    local = {name for name in os.environ if name in words or name in observer.variables}
+    local = {name for name in local if not _HOST_VARIABLE.fullmatch(name)}
+    if re.search(r"dotenv|['\"/]\.env", source) and any(root.glob(f"{_DOTENV}*")):
+        local.add(_DOTENV)
+
+    # Tasks with the same module and variables share a probe.
+    groups: dict[object, list[Task]] = {}
+    for task in tasks:
+        missing = {name for name in local - task.env.keys() if not name.startswith(task.prefixes)}
+        fixed = {
+            name: str(value) for name, value in task.env.items() if name in words and "${" not in str(value)
+        }
+        replaced = {name: value for name, value in fixed.items() if os.environ.get(name) != value}
+        if missing or replaced:
+            groups.setdefault((id(task.module), frozenset(missing), frozenset(replaced.items())), []).append(
+                task
+            )
+
+    for (_, missing, replaced), group in groups.items():  # type: ignore[misc]
+        reach = Reach(task.function for task in group)
+        paths = {**reach.paths, **_defaults(group), **_shared_variables(reach, missing, observer)}
+        # Blame first the variables that the source names.
+        suspects = sorted(missing, key=lambda name: (name not in words, name == _DOTENV, name))
+        _Comparison(group, root, paths).check(dict.fromkeys(suspects))
+
+        # A task may be given its own value, unless the job function also uses what follows from it.
+        of_job = Reach([job], enters_tasks=False).paths if replaced else {}
+        if shared := {path: place for path, place in paths.items() if path in of_job}:
+            _Comparison(group, root, shared).check(dict(replaced))
+
+
+def _defaults(tasks: Iterable[Task]) -> dict[_Path, tuple[str, int]]:
+    """Returns the paths to the default arguments of the task functions that a node imports."""
+    functions = (task.function for task in tasks if task.function.__name__ == task.function.__qualname__)
+    return {
+        (it.__module__, it.__name__): place_of(it.__code__) for it in functions if hasattr(it, "__code__")
+    }
+
+
+def _shared_variables(reach: Reach, names: Iterable[str], observer: Observer) -> dict[_Path, tuple[str, int]]:
+    """Returns the variables that both the job's definition and a running task read."""
+    trees = (
+        []
+        if observer.sees_imports
+        else [syntax_tree(module["__file__"]) for module in _project.own_modules()]
+    )
+    at_top = [
+        node for tree in trees if tree for node in tree.body if isinstance(node, (ast.Assign, ast.AnnAssign))
+    ]
+    running = set(map(place_of, (function.__code__ for function in reach.functions)))
+    is_read_directly = _uses_environment(node for body in reach.functions.values() for node in body)
+
+    found: dict[_Path, tuple[str, int]] = {}
+    for name in sorted(set(names) - {_DOTENV}):
+        is_read_by_helper = not running.isdisjoint(observer.variables.get(name, ()))
+        is_read_by_job = name in observer.variables or any(
+            _uses_environment([node]) and _find_name(name, [node], False) for node in at_top
+        )
+        for function, body in reach.functions.items() if is_read_by_job else ():
+            if (is_read_directly or is_read_by_helper) and (
+                line := _find_name(name, body, not is_read_directly)
+            ):
+                found.setdefault((None, name), (function.__code__.co_filename, line))
+    return found
+
+
+def _uses_environment(nodes: Iterable[ast.AST]) -> bool:
+    parts = (part for node in nodes for part in ast.walk(node))
+    return any(getattr(part, "attr", getattr(part, "id", "")) in _ENVIRONMENT_NAMES for part in parts)
+
+
+def _find_name(name: str, nodes: Iterable[ast.AST], may_be_field: bool) -> int | None:
+    """Returns a line that names a variable, unless it gives the present value as the default."""
+    harmless = set()
+    for part in (part for node in nodes for part in ast.walk(node)):
+        if isinstance(part, ast.Call) and [getattr(it, "value", None) for it in part.args] == [
+            name,
+            os.environ[name],
+        ]:
+            harmless.add(part.args[0])
+        elif isinstance(part, ast.Constant) and type(part.value) is str and part not in harmless:
+            if part.value == name or re.search(rf"\${{?{re.escape(name)}\b", part.value):
+                return part.lineno
+        elif (
+            may_be_field
+            and isinstance(part, ast.Attribute)
+            and f"_{name}".upper().endswith(f"_{part.attr}".upper())
+        ):
+            return part.lineno
+    return None
+
+
+class _Comparison:
+    """Compares some paths between this process and one that imports their module with other variables."""
+
+    def __init__(self, tasks: Sequence[Task], root: Path, places: Mapping[_Path, tuple[str, int]]) -> None:
+        self._tasks = tasks
+        self._root = root
+        self._places = places
+
+    def check(self, changes: Mapping[str, str | None]) -> None:
+        """`changes` has the value of each variable on the nodes, or `None` if it is not set there."""
+        if not changes or not (there := self._probe(changes)):
+            return
+        here = [_state_at(path) for path in self._places]
+        if there.get("states") == here:
+            return
+
+        # What differs even with the same variables, such as a time or an address, is no setting.
+        if "states" not in (control := self._probe({})):
+            return
+        stable = [mine.items() & theirs.items() for mine, theirs in zip(here, control["states"])]
+        if not (problem := self._find_problem(there, stable)):
+            return
+
+        alone = (name for name in changes if self._find_problem(self._probe({name: changes[name]}), stable))
+        name = next(alone, next(iter(changes)))
+        if name == _DOTENV:
+            cause, remedy = (
+                f"`{_DOTENV}` is not uploaded",
+                "set its variables with `env=` or `secrets=` on the task",
+            )
+        elif changes[name] is not None:
+            cause, remedy = f"`env` gives ${name} another value there", "set the same value in both places"
+        else:
+            value = '"${secrets.NAME}"' if name in dict(_secrets()) else f'os.environ["{name}"]'
+            cause = f"nodes do not have this machine's ${name}"
+            remedy = f'set `defaults={{"env": {{"{name}": {value}}}}}` on the job'
+        raise GraphError(f"{problem}, because {cause}; {remedy}, or pass the value as an argument")
+
+    def _find_problem(self, reply: Mapping[str, Any], stable: Sequence[set[tuple[str, str]]]) -> str | None:
+        # An image can have variables of its own.
+        if "error" in reply and not all(task.has_own_image for task in self._tasks):
+            return f"{reply['error']}: importing this module would fail in `{self._tasks[0].name}`"
+
+        for (path, (file, line)), expected, found in zip(
+            self._places.items(), stable, reply.get("states", ())
+        ):
+            if expected - found.items():
+                name = ".".join(map(str, path[1:]))
+                place = f"{os.path.relpath(file, self._root)}:{line}"
+                return f"{place}: a task would see another value of `{name}` than the job function"
+        return None
+
+    def _probe(self, changes: Mapping[str, str | None]) -> dict[str, Any]:
+        """Returns the reply of `probe`, which is empty if it has none."""
+        module, directories = _project.locate(self._tasks[0].module, self._root)
+        main = vars(sys.modules["__main__"])
+        paths = [
+            [_project.locate(main, self._root)[0], *path[1:]] if path[0] == "__main__" else path
+            for path in self._places
+        ]
+        search_path = [
+            str(Path(__file__).parents[2]),
+            *map(str, directories),
+            *map(os.path.abspath, sys.path),
+        ]
+
+        with tempfile.TemporaryDirectory() as scratch, suppress(subprocess.TimeoutExpired, FileNotFoundError):
+            reply = Path(scratch, "reply.json")
+            request = {"module": module, "changes": changes, "paths": paths, "reply": str(reply)}
+            subprocess.run(
+                [sys.executable, "-B", "-c", _PROBE, json.dumps(search_path)],
+                input=json.dumps(request).encode(),
+                cwd=self._root,
+                capture_output=True,
+                timeout=_PROBE_TIMEOUT_SECONDS,
+            )
+            return dict(json.loads(reply.read_text()))
+        return {}
+
+
+def _state_at(path: Sequence[Any]) -> dict[str, str]:
+    if path[0] is None:
+        return state(os.environ.get(path[1]))
+
+    values = follow(path)
+    if len(values) < len(path):
+        return {}
+    value: Any = values[-1]
+    return state(value.__wrapped__ if issubclass(type(value), _Decorated) else value, is_deep=True)
+
+
+def probe() -> None:
+    """Imports a module as a task would, and writes the state of some paths. It runs in its own process."""
+    request = json.load(sys.stdin)
+    for name, value in request["changes"].items():
+        os.environ.pop(name, None)
+        os.environ.update({} if value is None else {name: value})
+    if _DOTENV in request["changes"]:
+        _hide_dotenv()
+
+    # A script that also submits its job must not do so again.
+    sys.addaudithook(lambda event, _: os._exit(0) if event == "socket.connect" else None)
+    _context.call = {"root": os.getcwd()}
+
+    reply: dict[str, object]
+    try:
+        for module in dict.fromkeys([request["module"], *(path[0] for path in request["paths"] if path[0])]):
+            __import__(module)
+    except (Exception, SystemExit) as error:
+        reply = {"error": _context.own_line(reversed(list(walk_tb(error.__traceback__))))}
+    else:
+        reply = {"states": [_state_at(path) for path in request["paths"]]}
+
+    Path(request["reply"]).write_text(json.dumps(reply))
+    # The module may have started threads.
+    os._exit(0)
+
+
+def _hide_dotenv() -> None:
+    """Makes the `.env` files empty, unless `.berthignore` adds them to the upload."""
+    rules = Path(".berthignore").read_text().split() if os.path.isfile(".berthignore") else []
+    original = builtins.open
+
+    def open_uploaded(file: Any, *args: Any, **kwargs: Any) -> Any:
+        name = os.path.basename(str(file))
+        is_uploaded = any(
+            rule.startswith("!") and fnmatch(name, rule[1:].rpartition("/")[2]) for rule in rules
+        )
+        is_hidden = (name == _DOTENV or name.startswith(f"{_DOTENV}.")) and not is_uploaded
+        return original(os.devnull if is_hidden else file, *args, **kwargs)
+
+    builtins.open = io.open = open_uploaded
