@@ -56,6 +56,8 @@ pub enum Effect {
     Remove { attempt: AttemptHandle, forgotten: Forgotten },
     /// Rewrites the journal without the records of removed attempts.
     PurgeJournal,
+    /// Records that the only tenant that has used the node is erased.
+    Vacate,
     /// Deletes the node's copy of an upload. The next task that needs it downloads it again.
     RemoveUpload(String),
     /// Deletes all of the node's volumes except the listed ones.

@@ -3,6 +3,7 @@
 //! ```text
 //! journal              ID, cluster, epochs and term; fsynced before the agent acts on them
 //! attempts.log         assignments, states, results and acknowledgments; fsynced before an assignment runs
+//! occupant             whose tasks have run here; fsynced before an assignment changes that
 //! attempts/<name>/     the executor's files
 //!   assignment         only if it is too large for the log; fsynced
 //!   result             only if it is too large for the log; not fsynced, because the executor can report it again
@@ -35,13 +36,14 @@ use berth_shim::log::LOG_DIR;
 use berth_shim::record::{self, Record};
 use berth_types::command::AttemptUpdate;
 use berth_types::id::{AttemptHandle, JournalId};
+use berth_types::model::Occupant;
 use berth_types::time::Timestamp;
 use prost::Message;
 
 pub use records::{RestartState, State, StopCause};
 
 use crate::disk::{Disk, Durability, NewDir, VOLUMES};
-use crate::protocol::{Assignment, HighestFence};
+use crate::protocol::{Assignment, HighestFence, Intent};
 use log::{Change, Contents, LoggedAttempt, Payload};
 use records::Header;
 
@@ -69,6 +71,7 @@ const EMFILE: i32 = 24;
 const ENFILE: i32 = 23;
 const JOURNAL: &str = "journal";
 const LOG: &str = "attempts.log";
+const OCCUPANT: &str = "occupant";
 const ASSIGNMENT: &str = "assignment";
 const RESULT: &str = "result";
 /// The size of the largest assignment that is stored in the log itself.
@@ -134,6 +137,9 @@ pub struct Journal<D> {
     boot_id: String,
     header: Header,
     reported: u64,
+    occupant: Occupant,
+    /// What the disk has. It differs from `occupant` after a failed write.
+    stored_occupant: Occupant,
     /// The attempts that have been accepted and not removed.
     names: BTreeSet<String>,
     bytes_until_compaction: usize,
@@ -202,8 +208,12 @@ impl<D: Disk> Journal<D> {
             }
         }
 
+        let stored_occupant = read_occupant(&disk)?;
+        let occupant = with_tenants_of(stored_occupant, entries.iter().map(|entry| &entry.assignment));
         let mut journal = Journal {
             disk,
+            occupant,
+            stored_occupant,
             boot_id: boot_id.to_owned(),
             header,
             reported: contents.reported,
@@ -211,6 +221,7 @@ impl<D: Disk> Journal<D> {
             bytes_until_compaction: GROWTH_BYTES_MIN,
             is_purged: false,
         };
+        tolerate_shortage(OCCUPANT, journal.store_occupant())?;
         if !contents.attempts.is_empty() {
             tolerate_shortage(LOG, journal.compact(contents))?;
         }
@@ -235,6 +246,28 @@ impl<D: Disk> Journal<D> {
         self.reported
     }
 
+    /// Returns whose tasks have run with this data directory.
+    pub fn occupant(&self) -> Occupant {
+        self.occupant
+    }
+
+    /// Records that the files of the only tenant are gone.
+    ///
+    /// # Errors
+    /// Returns an error if the journal cannot be written.
+    pub fn vacate(&mut self) -> Result<(), Error> {
+        self.occupant = Occupant::Nobody;
+        tolerate_shortage(OCCUPANT, self.store_occupant())
+    }
+
+    fn store_occupant(&mut self) -> io::Result<()> {
+        if self.stored_occupant != self.occupant {
+            self.disk.write(OCCUPANT, self.occupant.to_string().as_bytes(), Durability::Synced)?;
+            self.stored_occupant = self.occupant;
+        }
+        Ok(())
+    }
+
     /// Durably records the highest fencing token seen so far.
     ///
     /// # Errors
@@ -257,6 +290,9 @@ impl<D: Disk> Journal<D> {
     /// # Errors
     /// Returns an error if the assignments cannot be written. None of the attempts may then be started.
     pub fn persist_assignments(&mut self, assignments: &[&Assignment]) -> Result<(), Error> {
+        self.occupant = with_tenants_of(self.occupant, assignments.iter().copied());
+        self.store_occupant().map_err(|source| write_error(OCCUPANT, source))?;
+
         let mut lines = Vec::new();
         let mut empty_dirs = Vec::new();
         let mut dirs_with_file = Vec::new();
@@ -469,6 +505,18 @@ impl<D: Disk> Journal<D> {
         self.is_purged = true;
         Ok(())
     }
+}
+
+fn read_occupant(disk: &impl Disk) -> Result<Occupant, Error> {
+    let bytes = disk.read(OCCUPANT).map_err(|source| Error::Read { path: OCCUPANT.to_owned(), source })?;
+    Ok(bytes.map_or(Occupant::Nobody, |bytes| Occupant::parse(&String::from_utf8_lossy(&bytes))))
+}
+
+fn with_tenants_of<'a>(occupant: Occupant, assignments: impl Iterator<Item = &'a Assignment>) -> Occupant {
+    assignments.fold(occupant, |occupant, assignment| match &assignment.intent {
+        Intent::Start(launch) => occupant.with(launch.labels.tenant_id),
+        Intent::Stop { .. } => occupant,
+    })
 }
 
 /// Ignores a lack of space or file descriptors, for a write that the agent can do without.

@@ -89,6 +89,8 @@ pub struct Config {
     pub capacity: Capacity,
     /// Operator-defined node attributes.
     pub attributes: BTreeMap<String, String>,
+    /// Whether tenants may share the node even if it has no sandbox.
+    pub no_sandbox: bool,
     /// A directory shared with other nodes, used for run directories.
     pub shared_dir: Option<SharedDir>,
     /// How long an attempt's logs are kept after the servers stop tracking the attempt.
@@ -117,6 +119,7 @@ impl Config {
             data_dir: data_dir.into(),
             capacity: Capacity::default(),
             attributes: BTreeMap::new(),
+            no_sandbox: false,
             shared_dir: None,
             retention: Retention::default(),
             disk: None,
@@ -245,6 +248,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
             run_dirs: inventory.run_dirs.clone(),
             kinds: offered.clone(),
             facts: NodeFacts { over_disk_quota: over_quota, ..facts.clone() },
+            no_sandbox: config.no_sandbox,
             retention: config.retention,
         },
         FsDisk::new(config.data_dir.clone()),

@@ -24,7 +24,7 @@ use berth_executors::executor::Contact;
 use berth_types::command::{AttemptReport, AttemptUpdate};
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::job_spec::ExecutorKind;
-use berth_types::model::NodeFacts;
+use berth_types::model::{NodeFacts, Occupant};
 use berth_types::time::Millis;
 
 pub(crate) use disk_quota::DiskUsers;
@@ -51,6 +51,7 @@ pub mod health;
 mod interface;
 mod lifecycle;
 mod messages;
+mod occupant;
 pub mod orphans;
 mod readiness;
 pub mod reconcile;
@@ -88,6 +89,7 @@ pub struct Supervisor {
     session: Session,
     /// False if `config.facts` has changed since it was last sent to the leader.
     facts_sent: bool,
+    occupant: Occupant,
     stopping: bool,
     /// True from the start of a shutdown until the leader has answered it with the node's last assignments.
     awaits_last_assignments: bool,
@@ -196,13 +198,16 @@ impl Supervisor {
         // The supervisor decides these two facts, so an inspection of the host does not replace them.
         let unhealthy = self.config.facts.unhealthy.take();
         let over_disk_quota = self.config.facts.over_disk_quota.clone();
-        let facts = NodeFacts { unhealthy, over_disk_quota, ..inspected };
+        self.set_facts(NodeFacts { unhealthy, over_disk_quota, ..inspected });
+        self.update_health();
+    }
 
+    fn set_facts(&mut self, facts: NodeFacts) {
+        let facts = self.with_occupant(facts);
         if self.config.facts != facts {
             self.facts_sent = false;
         }
         self.config.facts = facts;
-        self.update_health();
     }
 
     /// Returns when to send [`Input::Tick`], unless another input arrives first.

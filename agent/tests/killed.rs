@@ -330,6 +330,7 @@ impl Agent {
             run_dirs: data_dir.join("runs"),
             kinds: [ExecutorKind::Exec].into(),
             facts: NodeFacts::default(),
+            no_sandbox: false,
             retention: Retention::default(),
         };
 

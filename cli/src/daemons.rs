@@ -238,6 +238,7 @@ pub(crate) async fn start_agent(
         },
         // `berth dev` has a single user, so it needs no disk quotas.
         disk: (lifetime != TaskLifetime::StopWithAgent).then_some(disk),
+        no_sandbox: policy.no_sandbox,
         stop_tasks_on_exit: lifetime == TaskLifetime::StopWithAgent,
         dialer,
         keys,

@@ -35,8 +35,8 @@ pub struct Policy {
     /// Allows tasks to use the host network, including every service that listens on it. Either `true` or a table
     /// with `tenants`.
     pub host_network: Switch,
-    /// Allows a root agent to run tasks even if sandboxing or cgroups are unavailable. Tasks then run as root
-    /// or without resource limits, respectively.
+    /// Lets tenants share a node that has no sandbox, where they can read each other's files and secrets. Also allows
+    /// a root agent to run tasks as root if it has no sandbox, and without resource limits if it has no cgroups.
     pub no_sandbox: bool,
     /// UIDs that tasks may run as. 0 is root. Each entry is a number, or has a `uid` and `tenants`.
     pub users: Vec<Grant<u32>>,

@@ -92,6 +92,9 @@ impl<D: Disk> EffectRunner<D> {
     /// agent must exit.
     pub fn run(&mut self, effects: Vec<Effect>) -> Result<Vec<EffectResult>, journal::Error> {
         self.persist_fence(&effects)?;
+        if effects.contains(&Effect::Vacate) {
+            self.journal.vacate()?;
+        }
         let rejection = self.persist_assignments(&effects)?;
         let ended = ended_attempts(&effects);
 
@@ -100,8 +103,8 @@ impl<D: Disk> EffectRunner<D> {
             match effect {
                 // Skip the write: the attempt's result is in this batch and already includes the start time.
                 Effect::RecordState { name, state } if state.stop.is_none() && ended.contains(&name) => {}
-                // `persist_fence` has handled this above.
-                Effect::PersistFence(_) => {}
+                // These were handled above, before the assignments.
+                Effect::PersistFence(_) | Effect::Vacate => {}
                 Effect::SetHome(home) => {
                     self.executors.iter_mut().for_each(|executor| executor.on_registered(home));
                 }

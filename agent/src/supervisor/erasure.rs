@@ -122,6 +122,7 @@ impl Supervisor {
         }
 
         tracing::info!(tenants = tenants.len(), "erased the data of deleted tenants");
+        self.vacate(&tenants, out);
         self.erasures.consecutive_failures = 0;
         let pause = Millis(now.since(started).0 * PAUSE_FACTOR).min(PAUSE_MAX);
         self.erasures.retry_at = now + pause;

@@ -36,6 +36,8 @@ pub struct Config {
     /// The enabled executors, whether or not they are ready.
     pub kinds: BTreeSet<ExecutorKind>,
     pub facts: NodeFacts,
+    /// Whether tenants may share the node even if it has no sandbox.
+    pub no_sandbox: bool,
     pub retention: Retention,
 }
 

@@ -92,6 +92,7 @@ impl Supervisor {
                 continue;
             }
 
+            self.occupy(launch);
             self.started += 1;
             let attempt = Attempt {
                 name: assignment.name.clone(),
@@ -121,7 +122,7 @@ impl Supervisor {
         if !self.config.kinds.contains(&kind) {
             return Some(format!("the node has no {} executor", kind.as_str()));
         }
-        if let Some(reason) = self.quota_rejection(launch) {
+        if let Some(reason) = self.occupant_rejection(launch).or(self.quota_rejection(launch)) {
             return Some(reason.to_owned());
         }
 

@@ -135,6 +135,7 @@ impl<D: Disk> Recovery<D> {
             readiness: Readiness::default(),
             session,
             facts_sent: true,
+            occupant: self.journal.occupant(),
             stopping: false,
             awaits_last_assignments: false,
             sessions: 0,
@@ -151,6 +152,8 @@ impl<D: Disk> Recovery<D> {
             rejection: None,
             startup_outputs: Vec::new(),
         };
+
+        supervisor.config.facts = supervisor.with_occupant(supervisor.config.facts.clone());
 
         // Resending is safe, because the server ignores results that it already has.
         for (handle, attempt) in supervisor.attempts.iter() {

@@ -29,6 +29,7 @@ use crate::supervisor::session::SessionId;
 mod crashes;
 mod erasure;
 mod freezing;
+mod occupant;
 mod restarts;
 mod sessions;
 
@@ -48,6 +49,7 @@ fn config() -> Config {
         run_dirs: "/data/runs".into(),
         kinds: [ExecutorKind::Fake].into(),
         facts: NodeFacts::default(),
+        no_sandbox: false,
         retention: Retention { max_age: DAY, max_age_failed: DAY, ..Retention::default() },
     }
 }

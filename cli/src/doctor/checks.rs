@@ -19,6 +19,7 @@ use berth_client::api::{
 };
 use berth_client::time;
 use berth_types::assignment::Discovery;
+use berth_types::model::Occupant;
 
 use super::Finding;
 use super::survey::{CollectError, Survey};
@@ -55,6 +56,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         firewalls(nodes, &mut findings);
         http_proxies(nodes, &mut findings);
         executors(nodes, &mut findings);
+        findings.extend(nodes_for_nobody(nodes));
         findings.extend(work_without_executor(survey, nodes));
     }
 
@@ -483,6 +485,20 @@ fn executors(nodes: &[NodeView], findings: &mut Vec<Finding>) {
         let Some(names) = format_names("node", nodes.into_iter().map(|(node, _)| node)) else { continue };
         findings.push(Finding::note(check, format!("`{kind}` {problem} on {names}"), remedy));
     }
+}
+
+/// Reports the nodes that cannot isolate tenants, and already have the files of several.
+fn nodes_for_nobody(nodes: &[NodeView]) -> Option<Finding> {
+    let closed = nodes.iter().filter(|node| {
+        let occupant = node.facts.as_ref().and_then(|facts| facts.attributes.get(Occupant::ATTRIBUTE));
+        occupant.is_some_and(|text| Occupant::parse(text) == Occupant::Several)
+    });
+    let names = format_names("node", closed.map(|node| &node.name))?;
+
+    let text = format!("no task runs on {names}, because there is no sandbox to protect the files of several tenants");
+    let remedy = "enable user namespaces or run the agent as root; or empty its data directory to serve one tenant; or \
+                  set `policy.no_sandbox` if the tenants trust each other";
+    Some(Finding::problem("tenants_not_isolated", text, remedy))
 }
 
 /// Reports tasks that wait while `exec`, which most tasks need, is unavailable on every node that offers it.

@@ -53,8 +53,8 @@ pub use lineage::{
     WINDOWS_PER_PAGE, Window,
 };
 pub use node::{
-    Drain, ExecutorStatus, Isolation, Node, NodeFacts, NodeState, RemovedNode, Unhealthy, Volume, VolumeDir,
-    Writes,
+    Drain, ExecutorStatus, Isolation, Node, NodeFacts, NodeState, Occupant, RemovedNode, Unhealthy, Volume,
+    VolumeDir, Writes,
 };
 pub use notification::{DatasetEvent, FailureStreak, Notification, NotificationEvent, NotificationState};
 pub use outputs::{OUTPUT_BYTES_MAX, OutputLine, OutputPage, Outputs, RUN_OUTPUT_BYTES_MAX};

@@ -21,6 +21,7 @@ pub mod due;
 pub mod explain;
 pub mod health;
 pub mod health_checks;
+mod occupants;
 pub mod placement;
 pub mod replicas;
 pub mod resume;

@@ -6,5 +6,6 @@ mod erasure;
 mod grants;
 mod joining;
 mod masking;
+mod no_sandbox;
 mod noisy_neighbor;
 mod ownership;

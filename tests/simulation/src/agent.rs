@@ -195,6 +195,7 @@ impl Agent {
             run_dirs: PathBuf::from("/runs"),
             kinds: [ExecutorKind::Fake].into(),
             facts: self.facts(),
+            no_sandbox: false,
             retention: Retention::default(),
         }
     }

@@ -178,6 +178,8 @@ fn lost_node_is_a_problem_unless_drained() {
         NodeView { facts: Some(facts), ..node("b") }
     };
     assert_eq!(with(reporting("berth.unreachable_nodes", "gone,b")), "proxy_unreachable");
+    assert_eq!(with(reporting("berth.occupant", "several")), "tenants_not_isolated");
+    assert_eq!(with(reporting("berth.occupant", "nobody")), "");
     assert_eq!(with(reporting("berth.occupied_ports", "443")), "port_occupied");
     assert_eq!(with(reporting("berth.saturated_ports", "443")), "port_saturated");
     assert_eq!(with(reporting("berth.firewall", "run `nft ...`")), "firewall_blocks_tasks");

@@ -6,6 +6,7 @@
 //! and its recovery after the cluster was restored from a backup.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use crate::encoding::canonical::{Digested, canonical};
 use crate::encoding::level;
@@ -116,6 +117,11 @@ impl NodeFacts {
         self.tenants.is_empty() || path.any(|name| self.tenants.contains(name))
     }
 
+    /// Returns whose files the node has, if it cannot isolate tenants and therefore serves only one.
+    pub fn occupant(&self) -> Option<Occupant> {
+        self.attributes.get(Occupant::ATTRIBUTE).map(|text| Occupant::parse(text))
+    }
+
     /// Returns an explanation if the tenant's disk quota excludes the task from this node.
     pub fn disk_quota_rejection(&self, tenant: &str, writes: Writes) -> Option<&str> {
         let takes_space = writes.volume || (writes.run_dir && self.shared.is_none());
@@ -131,6 +137,48 @@ impl NodeFacts {
     /// Returns the highest feature level that the agent supports.
     pub fn level(&self) -> u32 {
         self.attributes.get(level::ATTRIBUTE).and_then(|level| level.parse().ok()).unwrap_or(level::BASE)
+    }
+}
+
+/// Whose tasks have run on a node, and may have left files there (`docs/design/sandbox.md#nodes-without-a-sandbox`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Occupant {
+    Nobody,
+    Tenant(TenantId),
+    Several,
+}
+
+impl Occupant {
+    /// The attribute of a node that cannot isolate tenants. Other nodes lack it.
+    pub const ATTRIBUTE: &str = "berth.occupant";
+
+    /// Parses the displayed form. Any other text excludes every tenant.
+    pub fn parse(text: &str) -> Occupant {
+        if text == "nobody" {
+            return Occupant::Nobody;
+        }
+        text.parse().map_or(Occupant::Several, Occupant::Tenant)
+    }
+
+    /// Returns the occupant once a task of `tenant` has run too.
+    #[must_use]
+    pub fn with(self, tenant: TenantId) -> Occupant {
+        if self.admits(tenant) { Occupant::Tenant(tenant) } else { Occupant::Several }
+    }
+
+    /// Returns whether a task of `tenant` would find no other tenant's files.
+    pub fn admits(self, tenant: TenantId) -> bool {
+        self == Occupant::Nobody || self == Occupant::Tenant(tenant)
+    }
+}
+
+impl fmt::Display for Occupant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Occupant::Nobody => f.write_str("nobody"),
+            Occupant::Tenant(id) => write!(f, "{id}"),
+            Occupant::Several => f.write_str("several"),
+        }
     }
 }
 

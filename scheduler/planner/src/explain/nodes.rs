@@ -25,12 +25,15 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::reserved::ReservedCapacity;
 use super::size;
+use crate::occupants;
 
 /// The reason a node cannot run a task. Explanations list them in variant order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Blocker {
     /// The node's binding excludes the task's tenant.
     OtherTenants,
+    /// The node has no sandbox, and another tenant's files.
+    Occupied,
     Lost,
     Draining,
     Cordoned,
@@ -337,6 +340,7 @@ fn describe_home(
             }
         },
         Some((Blocker::OtherTenants, _)) => "is bound to other tenants".to_owned(),
+        Some((Blocker::Occupied, _)) => "has no sandbox and holds another tenant's files".to_owned(),
         Some((Blocker::Draining, _)) => "is draining".to_owned(),
         Some((Blocker::Cordoned, _)) => "is cordoned".to_owned(),
         Some((Blocker::Unhealthy, _)) => format!("is unhealthy ({})", unhealthy_reason(node)),
@@ -405,6 +409,9 @@ fn ineligibility(
     if !state.may_run_on(state.tenant_of_step(step), node) {
         return Some(Blocker::OtherTenants);
     }
+    if occupants::is_closed_to(state, state.tenant_of_step(step), handle) {
+        return Some(Blocker::Occupied);
+    }
     if node.state != NodeState::Ready {
         return Some(Blocker::Lost);
     }
@@ -471,6 +478,13 @@ fn describe_group(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &S
 
     match blocker {
         Blocker::OtherTenants => format!("{count} bound to other tenants"),
+        Blocker::Occupied => {
+            format!(
+                "{count} {} no sandbox and {} another tenant's files",
+                plural("has", "have"),
+                plural("holds", "hold")
+            )
+        }
         Blocker::Lost => format!("{count} lost"),
         Blocker::Reserved => format!("{count} reserved for other tasks"),
         Blocker::Draining => format!("{count} draining"),
@@ -556,6 +570,10 @@ fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> 
         Blocker::OtherTenants => {
             "ask an operator to bind a node to your tenant with `berth node bind`".to_owned()
         }
+        Blocker::Occupied => format!(
+            "ask an operator to give node {node} a sandbox (user namespaces or a root agent), or to set `no_sandbox` in \
+             its policy if its tenants trust each other{or_add_node}"
+        ),
         Blocker::Lost => format!("restart the agent of node {node}"),
         Blocker::Unhealthy if nodes.example.facts.shutting_down => {
             format!("wait for node {node} to restart{or_add_node}")

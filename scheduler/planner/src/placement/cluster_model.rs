@@ -26,12 +26,13 @@ use std::collections::BTreeMap;
 
 use berth_state::quota::{Excess, Quota};
 use berth_state::{Party, QuotaTree, Shortage, State, services};
-use berth_types::id::{AttemptHandle, JobHandle, RunHandle, StepHandle, TenantHandle};
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
 use berth_types::job_spec::Spread;
 use berth_types::model::{Claim, Step};
 use berth_types::resources::{MEMORY, Resources};
 use berth_types::time::Millis;
 
+use crate::occupants;
 use demand::{Affinity, Demand, Group};
 use hosts::{Hosts, Requirement};
 use instances::InstanceNodes;
@@ -56,6 +57,8 @@ pub(super) struct ClusterModel<'a> {
     pins: BTreeMap<RunHandle, (Affinity, StepHandle)>,
     /// The nodes of each service that this pass has considered.
     instances: BTreeMap<JobHandle, InstanceNodes>,
+    /// The tenant of each task that this pass has assigned to a node that cannot isolate tenants.
+    occupants: BTreeMap<NodeHandle, Vec<TenantHandle>>,
     /// Whether to use as few nodes as possible, instead of following `spread` and separating the instances of a service.
     pub(super) packs_only: bool,
 }
@@ -148,6 +151,7 @@ impl<'a> ClusterModel<'a> {
             served: BTreeMap::new(),
             pins: BTreeMap::new(),
             instances: BTreeMap::new(),
+            occupants: BTreeMap::new(),
             packs_only: false,
         }
     }
@@ -401,7 +405,15 @@ impl<'a> ClusterModel<'a> {
             .hosts
             .over_disk_quota()
             .filter(|slot| self.state.disk_quota_rejection(pending.step, self.hosts.node(*slot)).is_some());
-        for slot in excluded.chain(over_quota) {
+        let planned = |node| self.occupants.get(&node)?.first().copied();
+        let closed = occupants::closed_to(
+            self.state,
+            group.tenant,
+            self.hosts.single_tenant().iter().copied(),
+            planned,
+        );
+        let occupied = closed.into_iter().filter_map(|node| self.hosts.slot(node));
+        for slot in excluded.chain(over_quota).chain(occupied) {
             nodes.set(slot, false);
         }
 
@@ -532,6 +544,10 @@ impl<'a> ClusterModel<'a> {
         if let Some(usage) = self.usage.get_mut(self.hosts.pools().of(node)) {
             usage.change(&self.quotas, pending.group.tenant, |sum| sum.add(pending.request));
         }
+        let handle = self.hosts.handle(node);
+        if self.hosts.single_tenant().contains(&handle) {
+            self.occupants.entry(handle).or_default().push(pending.group.tenant);
+        }
         pending.assigned.push(node);
         pending.remaining -= 1;
 
@@ -550,6 +566,9 @@ impl<'a> ClusterModel<'a> {
             self.hosts.release(node, pending.request);
             if let Some(usage) = self.usage.get_mut(self.hosts.pools().of(node)) {
                 usage.change(&self.quotas, pending.group.tenant, |sum| sum.saturating_sub(pending.request));
+            }
+            if let Some(tenants) = self.occupants.get_mut(&self.hosts.handle(node)) {
+                tenants.pop();
             }
             pending.remaining += 1;
             pending.spreading = None;

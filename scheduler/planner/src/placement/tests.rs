@@ -8,6 +8,7 @@
 mod advice;
 mod backfill;
 mod binding;
+mod occupants;
 mod fit;
 mod gangs;
 mod guarantees;

@@ -50,6 +50,8 @@ pub(in crate::placement) struct Hosts {
     over_disk_quota: BTreeSet<Slot>,
     /// The nodes that are bound to some tenants.
     tenant_bound: BTreeSet<Slot>,
+    /// The nodes that cannot isolate tenants. It includes lost ones, whose files may be in a shared directory.
+    single_tenant: BTreeSet<NodeHandle>,
     with_requirement: BTreeMap<Requirement, NodeSet>,
     /// The schedulable nodes that meet all requirements of a class.
     for_class: BTreeMap<ClassHandle, NodeSet>,
@@ -130,7 +132,14 @@ impl Hosts {
     /// Updates one node's entries from the state.
     fn refresh_node(&mut self, state: &State, slot: Slot) {
         let handle = self.handles[slot];
-        let node = state.tables().nodes().get(handle).filter(|node| node.state == NodeState::Ready);
+        let record = state.tables().nodes().get(handle);
+        if record.is_some_and(|node| node.facts.occupant().is_some()) {
+            self.single_tenant.insert(handle);
+        } else {
+            self.single_tenant.remove(&handle);
+        }
+
+        let node = record.filter(|node| node.state == NodeState::Ready);
         // A node's reported inventory cannot change unless its epoch changes too.
         let version = |node: &Arc<Node>| (node.epoch, node.unschedulable_reason());
         if node.map(version) != self.records[slot].as_ref().map(version) {
@@ -233,6 +242,10 @@ impl Hosts {
         self.over_disk_quota.iter().copied()
     }
 
+    pub(super) fn single_tenant(&self) -> &BTreeSet<NodeHandle> {
+        &self.single_tenant
+    }
+
     /// Removes the nodes that an operator has dedicated to other tenants.
     pub(in crate::placement) fn retain_admitting(
         &mut self,
@@ -301,6 +314,7 @@ impl Hosts {
     /// Returns true if a class is known to have eligible nodes, whatever its tenant.
     pub(super) fn is_open_to_all(&self, class: ClassHandle) -> bool {
         self.tenant_bound.is_empty()
+            && self.single_tenant.is_empty()
             && self.for_class.get(&class).is_some_and(|nodes| nodes.iter().next().is_some())
     }
 

@@ -94,6 +94,7 @@ impl Node {
             run_dirs: facts.run_dirs.clone().into(),
             kinds: [ExecutorKind::Fake].into(),
             facts,
+            no_sandbox: false,
             retention: Retention { attempts: 0, ..Retention::default() },
         };
         let (supervisor, journal) = Recovery::open(config, NoDisk)?.resume(Vec::new(), None, now);
