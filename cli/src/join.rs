@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use berth_agent::servers::save_servers;
+use berth_client::api::Role;
 use berth_client::internal::IssuedCertificate;
 use berth_client::{Client, Config, Error, IdempotencyKey, JoinedServer};
 use berth_daemon::datadir::DataDir;
@@ -40,7 +41,7 @@ use berth_types::id::TokenHash;
 
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::join_token::JoinToken;
+use crate::join_token::{JoinToken, check_role};
 use crate::session::local_socket;
 
 /// File that stores the hash of the join token that an agent last used, next to its certificate.
@@ -160,7 +161,11 @@ impl AgentToken {
         let mut servers: Vec<String> =
             servers.iter().filter(|server| !server.starts_with(local_socket::SCHEME)).cloned().collect();
 
-        let Some(JoinToken { servers: own, token }) = JoinToken::parse(text) else {
+        let parsed = JoinToken::parse(text);
+        let token = parsed.as_ref().map_or(text, |parsed| &parsed.token);
+        check_role(token, Role::Node, "`agent.join` or `agent.join_file`")?;
+
+        let Some(JoinToken { servers: own, token }) = parsed else {
             if !text.starts_with(bearer::PREFIX) {
                 return Err(invalid_token(text));
             }
@@ -314,6 +319,8 @@ pub(crate) struct Waiting<'a> {
     pub(crate) peer_listen: SocketAddr,
     pub(crate) standby: bool,
     pub(crate) may_found: bool,
+    /// Why nobody could sign in to a cluster that this server founded. It can still be invited into one.
+    pub(crate) mismatch: Option<Failure>,
 }
 
 /// Loads the membership of a server that has a list of peers. If it has no state, waits until it founds a cluster or is
@@ -352,7 +359,7 @@ pub(crate) async fn listed_server(
 
     // A membership without a log or keys is from a first start that was interrupted before the server could vote, so it
     // is safe to forget.
-    let Waiting { formation, peer_listen, standby, may_found } = waiting;
+    let Waiting { formation, peer_listen, standby, may_found, mismatch } = waiting;
     let bound = listen::bind("members", peer_listen, formation.insecure || formation.secret.is_some()).await;
     let (listener, _) = bound.map_err(|error| Failure::other(format!("cannot start the server: {error}")))?;
 
@@ -361,6 +368,10 @@ pub(crate) async fn listed_server(
     let invitation = match formation::wait(formation, listener, process, standby, may_found).await {
         Outcome::Invited(invitation) => invitation,
         Outcome::Found => {
+            if let Some(mismatch) = mismatch {
+                return Err(mismatch);
+            }
+
             tracing::info!("founding a cluster, because all listed servers are new");
             let members = vec![(FIRST_MEMBER, formation.peers[0].clone())];
             let member =
@@ -572,6 +583,12 @@ mod tests {
         assert_eq!(servers("a:1/berth_x.0a", true).as_deref(), Some("a:1"));
         assert_eq!(servers("berth_x.0a\n", true).as_deref(), Some("balancer:1,b:1"));
         assert_eq!(servers("x", false), None);
+
+        // A token that allows more than joining must not stay on an agent's host.
+        assert!(servers("a:1/berth_node_x.0a", true).is_some());
+        for other_role in ["berth_operator_x.0a", "a:1/berth_server_x.0a"] {
+            assert_eq!(servers(other_role, true), None);
+        }
     }
 
     #[test]

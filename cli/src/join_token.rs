@@ -1,5 +1,26 @@
 //! The text form of a join token.
 
+use std::fmt::Display;
+
+use berth_client::api::Role;
+use berth_proto::bearer;
+
+use crate::failure::Failure;
+
+/// Refuses a token that says it is for another role than the setting needs. `origin` names the file or setting.
+pub(crate) fn check_role(token: &str, needed: Role, origin: impl Display) -> Result<(), Failure> {
+    let Some(stated) = bearer::stated_role(token).filter(|stated| *stated != needed) else { return Ok(()) };
+
+    let [stated, needed] = [stated, needed].map(bearer::role_prefix);
+    let message = format!(
+        "cannot use {origin}: its token is for another role (`{stated}...` instead of `{needed}...`)"
+    );
+    Err(Failure::usage(message).help(
+        "agents need `agent.token` or a token from `berth operator join-token agent`, and `server.operator_token_file` \
+         needs `operator.token`; check whether the files are swapped",
+    ))
+}
+
 /// A cluster's server addresses and a token: `10.0.0.1:7070,10.0.0.2:7070/berth_...`.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct JoinToken {

@@ -10,6 +10,7 @@ mod rules;
 mod simulation;
 mod waiting;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +110,17 @@ pub(crate) async fn report_ignored_tokens(log: Log, tokens: Vec<FirstToken>) {
             );
         }
     }
+}
+
+/// Returns the names of the tokens that are used in another role than the cluster gives them: those in this server's
+/// token files, and those with which agents have joined.
+pub(crate) fn misplaced_tokens(state: &State, configured: &[FirstToken]) -> BTreeSet<String> {
+    let in_files = configured.iter().map(|token| (token.hash, token.role));
+    let joins = state.tables().identities().iter().filter_map(|(_, identity)| identity.token);
+
+    let uses = in_files.chain(joins.map(|hash| (hash, Role::Node)));
+    let misplaced = uses.filter_map(|(hash, role)| state.tables().tokens().get(&hash).filter(|token| token.role != role));
+    misplaced.map(|token| token.name.clone()).collect()
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::auth::listener::Limiters;
+use crate::formation;
 use crate::raft_log::Log;
 use crate::raft_log::disk_space::DiskSpace;
 
@@ -64,19 +65,29 @@ impl Collector for ListenerCollector {
     }
 }
 
-/// Exports `server.peers`, which `berth operator doctor` compares with the members.
+/// Exports what `berth operator doctor` needs to compare this server's list and token files with the cluster.
 #[derive(Debug)]
-struct PeersCollector(Vec<String>);
-
-pub(crate) fn register_peers(registry: &Registry, peers: Vec<String>) {
-    registry.component("scheduler").collect(Box::new(PeersCollector(peers)));
+struct FormationCollector {
+    config: formation::Config,
+    log: Log,
 }
 
-impl Collector for PeersCollector {
+pub(crate) fn register_formation(registry: &Registry, config: formation::Config, log: Log) {
+    registry.component("scheduler").collect(Box::new(FormationCollector { config, log }));
+}
+
+impl Collector for FormationCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let help = "1 for each name in this server's list of peers";
         let mut family = encoder.encode_descriptor("listed_servers", help, None, MetricType::Gauge)?;
-        for name in &self.0 {
+        for name in &self.config.peers {
+            let labels = [("name", name.as_str())];
+            ConstGauge::new(1_i64).encode(family.encode_family(&labels)?)?;
+        }
+
+        let help = "1 for each token that a token file or an agent uses in another role than it has";
+        let mut family = encoder.encode_descriptor("misplaced_tokens", help, None, MetricType::Gauge)?;
+        for name in formation::misplaced_tokens(&self.log.latest().state, &self.config.tokens) {
             let labels = [("name", name.as_str())];
             ConstGauge::new(1_i64).encode(family.encode_family(&labels)?)?;
         }

@@ -262,7 +262,7 @@ impl Server {
         metrics::register(registry, &log, metrics, lag);
 
         // The leader admits the listed servers that wait for a cluster.
-        metrics::register_peers(registry, config.formation.peers.clone());
+        metrics::register_formation(registry, config.formation.clone(), log.clone());
         if let Some(admitter) = Admitter::new(config.formation.clone(), log.clone(), keys.clone()) {
             tasks.spawn_until_stop("admission", OnFailure::StopProcess, admitter.run());
         }

@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use berth_client::JoinedServer;
+use berth_client::{JoinedServer, api};
 use berth_daemon::metrics::{Health, Status};
 use berth_daemon::tasks::Tasks;
 use berth_proto::bearer;
+use berth_proto::convert::ProtoEnum as _;
 use berth_scheduler::config::{Bootstrap, FIRST_MEMBER};
 use berth_scheduler::formation::{self, FirstToken};
 use berth_scheduler::recovery::restore::{TRIAL_MARKER, has_state};
@@ -17,7 +18,7 @@ use berth_types::model::Role;
 use crate::config;
 use crate::failure::Failure;
 use crate::join::{self, Waiting};
-use crate::join_token::JoinToken;
+use crate::join_token::{JoinToken, check_role};
 
 /// The fewest characters in a token's secret. Backups contain its hash, so a short one could be guessed offline.
 const SECRET_CHARACTERS_MIN: usize = 32;
@@ -35,7 +36,7 @@ pub(super) async fn find(
     health: &Health,
     tasks: &Tasks,
 ) -> Result<Membership, Failure> {
-    let formation = formation_config(config)?;
+    let (formation, mismatch) = formation_config(config)?;
 
     let joined = if formation.peers.is_empty() || config.join.is_some() {
         let address = config.advertised(None)?.for_peers.unwrap_or_else(|| config.peer_listen.to_string());
@@ -46,6 +47,7 @@ pub(super) async fn find(
             peer_listen: config.peer_listen,
             standby: config.standby,
             may_found: may_found(config, &formation),
+            mismatch,
         };
 
         health.report("raft", Status::NotReady("waiting for a cluster".to_owned()));
@@ -85,10 +87,12 @@ fn may_found(config: &config::Server, formation: &formation::Config) -> bool {
     config.operator_token_file.is_some() && formation.tokens.len() == configured
 }
 
-fn formation_config(config: &config::Server) -> Result<formation::Config, Failure> {
+/// Also returns an error for a token that does not pin the servers' secret. That is normal after a rotation, and prevents
+/// only the founding of a cluster.
+fn formation_config(config: &config::Server) -> Result<(formation::Config, Option<Failure>), Failure> {
     // A drill that has inherited the real configuration must not admit the real cluster's servers.
     if config.peers.is_empty() || berth_durable::exists(config.data_dir.join(TRIAL_MARKER))? {
-        return Ok(formation::Config::default());
+        return Ok((formation::Config::default(), None));
     }
 
     let secret = config.secret_file.as_deref().map(ServersSecret::read).transpose();
@@ -96,13 +100,14 @@ fn formation_config(config: &config::Server) -> Result<formation::Config, Failur
         secret.map_err(|error| Failure::other(format!("cannot use `server.secret_file`: {error}")))?;
 
     let mut tokens: Vec<FirstToken> = Vec::new();
-    for (file, name, role) in [
-        (&config.operator_token_file, "first-operator", Role::Operator),
-        (&config.agent_token_file, "first-agents", Role::Node),
+    let mut foreign_files = Vec::new();
+    for (file, setting, name, role) in [
+        (&config.operator_token_file, "server.operator_token_file", "first-operator", Role::Operator),
+        (&config.agent_token_file, "server.agent_token_file", "first-agents", Role::Node),
     ] {
         let Some(file) = file else { continue };
-        let hash = match read_token(file) {
-            Ok(Some(hash)) => hash,
+        let (hash, pin) = match read_token(file, setting, role) {
+            Ok(Some(token)) => token,
             Ok(None) => {
                 tracing::info!(file = %file.display(), "a token file does not exist");
                 continue;
@@ -117,19 +122,32 @@ fn formation_config(config: &config::Server) -> Result<formation::Config, Failur
         if tokens.iter().any(|other| other.hash == hash) {
             return Err(Failure::usage("the agents and the first operator must have different tokens"));
         }
+        if secret.as_ref().is_some_and(|secret| secret.fingerprint() != pin) {
+            foreign_files.push(file.display().to_string());
+        }
         tokens.push(FirstToken { name, role, hash });
     }
 
-    Ok(formation::Config {
+    let mismatch = config.secret_file.as_ref().filter(|_| !foreign_files.is_empty()).map(|secret_file| {
+        let message = format!(
+            "cannot found a cluster: {} does not belong to {}, so clients would not trust the servers",
+            secret_file.display(),
+            foreign_files.join(" and ")
+        );
+        Failure::usage(message).help("use the three files from one run of `berth operator init`")
+    });
+
+    let formation = formation::Config {
         peers: config.peers.clone(),
         secret: secret.map(Arc::new),
         insecure: config.insecure,
         tokens,
-    })
+    };
+    Ok((formation, mismatch))
 }
 
-/// Returns the hash of the token in a file, or `None` if the file does not exist.
-fn read_token(file: &Path) -> Result<Option<TokenHash>, Failure> {
+/// Returns the hash of the token in a file and the fingerprint that it pins, or `None` if the file does not exist.
+fn read_token(file: &Path, setting: &str, role: Role) -> Result<Option<(TokenHash, Fingerprint)>, Failure> {
     let text = berth_durable::if_exists(berth_text::read_file(file))
         .map_err(|error| Failure::other(format!("cannot read {}: {error}", file.display())))?;
     let Some(text) = text else { return Ok(None) };
@@ -137,17 +155,20 @@ fn read_token(file: &Path) -> Result<Option<TokenHash>, Failure> {
     // After a rotation, the agents' file may hold the output of `berth operator join-token`.
     let token = JoinToken::parse(&text).map_or_else(|| text.trim().to_owned(), |join_token| join_token.token);
     let (secret, pin) = bearer::split_token(&token);
-    let random = secret.strip_prefix(bearer::PREFIX).unwrap_or_default();
+    let role = api::Role::try_from(role.to_proto()).unwrap_or_default();
+    check_role(secret, role, format_args!("{} as `{setting}`", file.display()))?;
 
-    let is_valid = random.len() >= SECRET_CHARACTERS_MIN
-        && random.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-        && pin.is_some_and(|pin| pin.parse::<Fingerprint>().is_ok());
-    if !is_valid {
-        return Err(Failure::usage(format!(
-            "cannot use {}: it does not contain a complete token",
-            file.display()
-        ))
-        .help("generate the files with `berth operator init`"));
+    let random =
+        secret.strip_prefix(&bearer::role_prefix(role)).or_else(|| secret.strip_prefix(bearer::PREFIX));
+    let is_complete = random.is_some_and(|random| {
+        random.len() >= SECRET_CHARACTERS_MIN
+            && random.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    });
+    match pin.and_then(|pin| pin.parse().ok()) {
+        Some(pin) if is_complete => Ok(Some((TokenHash::of(secret), pin))),
+        Some(_) | None => {
+            let message = format!("cannot use {}: it does not contain a complete token", file.display());
+            Err(Failure::usage(message).help("generate the files with `berth operator init`"))
+        }
     }
-    Ok(Some(TokenHash::of(secret)))
 }

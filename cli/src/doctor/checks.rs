@@ -42,6 +42,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     members(survey, &mut findings);
     servers::listed_names(survey, &mut findings);
+    servers::misplaced_tokens(survey, &mut findings);
     redundancy(survey, &mut findings);
     servers::alarms(survey, &mut findings);
     servers::metrics(survey, &mut findings);
@@ -495,7 +496,9 @@ fn nodes_for_nobody(nodes: &[NodeView]) -> Option<Finding> {
     });
     let names = format_names("node", closed.map(|node| &node.name))?;
 
-    let text = format!("no task runs on {names}, because there is no sandbox to protect the files of several tenants");
+    let text = format!(
+        "no task runs on {names}, because there is no sandbox to protect the files of several tenants"
+    );
     let remedy = "enable user namespaces or run the agent as root; or empty its data directory to serve one tenant; or \
                   set `policy.no_sandbox` if the tenants trust each other";
     Some(Finding::problem("tenants_not_isolated", text, remedy))

@@ -85,11 +85,10 @@ impl Server {
         lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap_or(0)
     }
 
-    /// The names in the server's `server.peers`.
-    pub(crate) fn listed_names(&self) -> impl Iterator<Item = &str> {
+    /// The values of a metric's only label, `name`.
+    pub(crate) fn names_in(&self, metric: &'static str) -> impl Iterator<Item = &str> {
         let lines = self.metrics.iter().flat_map(|text| text.lines());
-        lines
-            .filter_map(|line| line.strip_prefix("berth_scheduler_listed_servers{name=\"")?.split('"').next())
+        lines.filter_map(move |line| line.strip_prefix(metric)?.strip_prefix("{name=\"")?.split('"').next())
     }
 }
 

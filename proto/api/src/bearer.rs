@@ -8,6 +8,8 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
+use crate::v1::Role;
+
 pub const HEADER: &str = "authorization";
 /// Carries the original client address when the web gateway forwards a request.
 pub const RELAYED_HEADER: &str = "berth-relayed-for";
@@ -31,6 +33,19 @@ pub fn split_token(token: &str) -> (&str, Option<&str>) {
         Some((secret, fingerprint)) => (secret, Some(fingerprint)),
         None => (token, None),
     }
+}
+
+/// Returns how a generated token for this role starts, such as `berth_operator_`.
+pub fn role_prefix(role: Role) -> String {
+    let name = role.as_str_name().trim_start_matches("ROLE_");
+    format!("{PREFIX}{}_", name.to_ascii_lowercase())
+}
+
+/// Returns the role that a token says it is for. That only reveals mistakes: its rights are those in the cluster.
+pub fn stated_role(token: &str) -> Option<Role> {
+    let (name, _) = token.strip_prefix(PREFIX)?.split_once('_')?;
+    let role = Role::from_str_name(&format!("ROLE_{}", name.to_ascii_uppercase()))?;
+    (role != Role::Unspecified).then_some(role)
 }
 
 /// Appends a CA fingerprint to a secret, unless the fingerprint is empty.
@@ -134,6 +149,15 @@ pub fn hash_secret(secret: &str) -> [u8; 16] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn token_may_state_its_role() {
+        assert_eq!(role_prefix(Role::Node), "berth_node_");
+        assert_eq!(stated_role("berth_operator_0a1b.2c"), Some(Role::Operator));
+        for silent in ["berth_0a1b.2c", "berth_x_y", "berth_operator", "node_x"] {
+            assert_eq!(stated_role(silent), None, "{silent}");
+        }
+    }
 
     #[test]
     fn malformed_token_is_relayed_as_an_unknown_one() {

@@ -179,7 +179,9 @@ impl Call {
     /// Creates a token. As in the SDK, the secret is generated locally so that only its hash reaches the Raft
     /// log.
     async fn create_token(mut self, client: &Client) -> Result<Value, ApiError> {
-        let (secret, hash) = berth_client::generate_token();
+        let role = self.request.get_field_by_name("role").and_then(|role| role.as_enum_number());
+        let role = role.and_then(|number| number.try_into().ok()).unwrap_or_default();
+        let (secret, hash) = berth_client::generate_token_for(role);
         self.request.set_field_by_name("hash", prost_reflect::Value::Bytes(hash.into()));
 
         let reply = self.send(client, None).await?;

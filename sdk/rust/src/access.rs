@@ -49,7 +49,16 @@ pub enum CreatedTokens {
 
 /// Generates a token secret. Returns the secret and the hash to send to the servers.
 pub fn generate_token() -> (String, Vec<u8>) {
-    let secret = format!("{PREFIX}{}{}", IdempotencyKey::random(), IdempotencyKey::random());
+    generate_with_prefix(PREFIX)
+}
+
+/// Like [`generate_token`], for a secret that says which role it is for.
+pub fn generate_token_for(role: Role) -> (String, Vec<u8>) {
+    generate_with_prefix(&bearer::role_prefix(role))
+}
+
+fn generate_with_prefix(prefix: &str) -> (String, Vec<u8>) {
+    let secret = format!("{prefix}{}{}", IdempotencyKey::random(), IdempotencyKey::random());
     let hash = bearer::hash_secret(&secret).to_vec();
     (secret, hash)
 }
@@ -70,7 +79,7 @@ impl Client {
     /// # Errors
     /// Also returns [`Error::NotFound`] if the binding names an unknown tenant.
     pub async fn create_join_token(&self, options: TokenOptions, terms: JoinTerms) -> Result<String, Error> {
-        let (token, hash) = generate_token();
+        let (token, hash) = generate_token_for(options.role);
         let key = IdempotencyKey::random();
         let request = CreateTokenRequest {
             tenant: options.tenant,

@@ -64,7 +64,7 @@ mod sso;
 mod tasks;
 mod tenants;
 
-pub use access::{CreatedTokens, JoinTerms, TokenOptions, generate_token};
+pub use access::{CreatedTokens, JoinTerms, TokenOptions, generate_token, generate_token_for};
 pub use client::Client;
 pub use client::config::Config;
 pub use client::encoded::RetryMode;

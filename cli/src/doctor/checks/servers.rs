@@ -97,7 +97,7 @@ pub(super) fn connections(survey: &Survey, findings: &mut Vec<Finding>) {
 
 /// Reports the names in `server.peers` at which the cluster has no member.
 pub(super) fn listed_names(survey: &Survey, findings: &mut Vec<Finding>) {
-    let mut names: BTreeSet<&str> = survey.servers.iter().flat_map(Server::listed_names).collect();
+    let mut names = names_in(survey, "berth_scheduler_listed_servers");
     names.retain(|name| survey.members.iter().all(|member| member.address != *name));
 
     if let Some(servers) = format_names("server", names) {
@@ -106,6 +106,20 @@ pub(super) fn listed_names(survey: &Survey, findings: &mut Vec<Finding>) {
                       see the leader's log if it is not admitted; or correct the list on all servers";
         findings.push(Finding::problem("server_not_member", text, remedy));
     }
+}
+
+/// Reports tokens that have another role in the cluster than their place suggests, as after two files were swapped.
+pub(super) fn misplaced_tokens(survey: &Survey, findings: &mut Vec<Finding>) {
+    if let Some(tokens) = format_names("token", names_in(survey, "berth_scheduler_misplaced_tokens")) {
+        let text = format!("in the wrong role, in a server's token file or on an agent's host: {tokens}");
+        let remedy = "through a server's socket, create successors and run `berth token revoke` for each; see \
+                      docs/guides/certificates.md#rotate-the-first-secrets";
+        findings.push(Finding::problem("token_in_wrong_role", text, remedy));
+    }
+}
+
+fn names_in<'a>(survey: &'a Survey, metric: &'static str) -> BTreeSet<&'a str> {
+    survey.servers.iter().flat_map(|server| server.names_in(metric)).collect()
 }
 
 pub(super) fn alarms(survey: &Survey, findings: &mut Vec<Finding>) {

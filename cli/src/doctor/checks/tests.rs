@@ -132,6 +132,7 @@ fn checks_metrics_of_each_server() {
         ("berth_raft_recent_fsync_milliseconds 600", "disk_slow"),
         ("berth_scheduler_nearly_full_tenants 1\nberth_scheduler_leading_servers 1", "tenant_near_share"),
         ("berth_raft_election_backoff_level 3", "elections_failing"),
+        ("berth_scheduler_misplaced_tokens{name=\"first-operator\"} 1", "token_in_wrong_role"),
         ("berth_raft_unreachable_peers 1", "peer_unreachable"),
         ("berth_raft_unreadable_snapshots_total 1", "snapshot_unreadable"),
     ] {

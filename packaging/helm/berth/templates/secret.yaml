@@ -17,7 +17,7 @@ data:
   {{- $ca := genCA "Berth servers" 36500 }}
   {{- $fingerprint := regexReplaceAll "-----[A-Z ]+-----|\\s" $ca.Cert "" | b64dec | sha256sum | trunc 32 }}
   server.pem: {{ print $ca.Cert $ca.Key | b64enc }}
-  agent.token: {{ printf "berth_%s.%s" (randAlphaNum 43) $fingerprint | b64enc }}
-  operator.token: {{ printf "berth_%s.%s" (randAlphaNum 43) $fingerprint | b64enc }}
+  agent.token: {{ printf "berth_node_%s.%s" (randAlphaNum 43) $fingerprint | b64enc }}
+  operator.token: {{ printf "berth_operator_%s.%s" (randAlphaNum 43) $fingerprint | b64enc }}
   {{- end }}
 {{- end }}

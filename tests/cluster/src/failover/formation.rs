@@ -95,6 +95,21 @@ impl Fixture {
         Ok(())
     }
 
+    /// Starts the first server, which must fail without creating state. Returns its log.
+    async fn refusal(&mut self) -> Result<String> {
+        self.start(&[1])?;
+        let status = self.servers.get_mut(&1).context("no server")?.wait_for_exit(TIMEOUT).await?;
+        ensure!(!status.success() && !self.has_state(1), "{status}");
+        Ok(fs::read_to_string(self.path("s1.log"))?)
+    }
+
+    fn swap_tokens(&self) -> Result<()> {
+        let [agent, operator] = ["secrets/agent.token", "secrets/operator.token"].map(|name| self.path(name));
+        let for_agents = fs::read(&agent)?;
+        fs::copy(&operator, &agent)?;
+        Ok(fs::write(operator, for_agents)?)
+    }
+
     fn start_agent(&mut self) -> Result<()> {
         self.agent = None;
         self.agent = Some(self.hosts.agent("a", None)?);
@@ -209,6 +224,67 @@ fn identical_servers_form_a_cluster_that_survives_new_addresses_and_a_lost_disk(
         fixture.run_ok(2, "operator remove 1")?;
         fixture.wait_for_members(2, "2 berth-2, 3 berth-3, 4 berth-1").await?;
         fixture.run_ok(1, "job run hello --wait")
+    });
+}
+
+#[test]
+fn files_that_do_not_belong_together_found_no_cluster() {
+    with_fixture(async |fixture| {
+        fixture.listed = 1;
+        fixture.swap_tokens()?;
+        let log = fixture.refusal().await?;
+        ensure!(
+            log.contains("operator.token as `server.operator_token_file`: its token is for another role"),
+            "{log}"
+        );
+
+        // An agent refuses the operator's token too.
+        let status = fixture.hosts.agent("a", None)?.wait_for_exit(TIMEOUT).await?;
+        ensure!(!status.success() && fs::read_to_string(fixture.path("a.log"))?.contains("for another role"));
+
+        fixture.swap_tokens()?;
+        fixture.secrets = "other";
+        let log = fixture.refusal().await?;
+        for file in ["other/server.pem", "secrets/operator.token", "secrets/agent.token"] {
+            ensure!(log.contains(file), "{log}");
+        }
+
+        // One foreign token is enough.
+        fixture.secrets = "secrets";
+        fs::copy(fixture.path("other/agent.token"), fixture.path("secrets/agent.token"))?;
+        let log = fixture.refusal().await?;
+        ensure!(log.contains("secrets/agent.token") && !log.contains("operator.token"), "{log}");
+        Ok(())
+    });
+}
+
+#[test]
+fn tokens_that_state_no_role_work_and_doctor_reports_swapped_ones() {
+    with_fixture(async |fixture| {
+        for (file, role) in [("secrets/agent.token", "node_"), ("secrets/operator.token", "operator_")] {
+            fs::write(fixture.path(file), fs::read_to_string(fixture.path(file))?.replace(role, ""))?;
+        }
+        fixture.listed = 1;
+        fixture.swap_tokens()?;
+        fixture.start(&[1])?;
+        fixture.wait_for_members(1, "1 berth-1").await?;
+
+        // The agent has the right file, and thus an operator's token.
+        fixture.swap_tokens()?;
+        fixture.start_agent()?;
+        fixture.hosts.wait_for_nodes(1, &["a"]).await?;
+        let doctor = |fixture: &Fixture| fixture.hosts.run_local(1, &["operator", "doctor"]);
+        check_output(&doctor(fixture)?, exit::UNHEALTHY, &["wrong role", "token first-operator"])?;
+
+        // Correcting the server's files does not change the roles.
+        fixture.start(&[1])?;
+        fixture.wait_for_members(1, "1 berth-1").await?;
+        check_output(&doctor(fixture)?, exit::UNHEALTHY, &["tokens first-agents, first-operator"])?;
+
+        fixture.run_ok(1, "token revoke first-agents")?;
+        fixture.run_ok(1, "token revoke first-operator")?;
+        ensure!(!String::from_utf8(doctor(fixture)?.stdout)?.contains("wrong role"));
+        Ok(())
     });
 }
 

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use berth_client::generate_token;
+use berth_client::api::Role;
+use berth_client::generate_token_for;
 use berth_durable::{create_private_dir, write_private_file};
 use berth_proto::bearer;
 use berth_tls::ServersSecret;
@@ -50,10 +51,10 @@ impl Init {
         let failed = |error| Failure::other(format!("cannot generate the servers' secret: {error}"));
         let pem = ServersSecret::generate().map_err(failed)?;
         let pin = ServersSecret::parse(pem.as_bytes()).map_err(failed)?.fingerprint().to_string();
-        let token = || bearer::with_fingerprint(&generate_token().0, &pin) + "\n";
+        let token = |role| bearer::with_fingerprint(&generate_token_for(role).0, &pin) + "\n";
 
         create_private_dir(&self.dir).map_err(|error| Failure::cannot_write(&self.dir, &error))?;
-        for (name, text) in FILES.into_iter().zip([token(), token(), pem]) {
+        for (name, text) in FILES.into_iter().zip([token(Role::Node), token(Role::Operator), pem]) {
             let path = self.dir.join(name);
             write_private_file(&path, text.as_bytes())
                 .map_err(|error| Failure::cannot_write(&path, &error))?;
