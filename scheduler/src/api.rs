@@ -41,6 +41,7 @@ use agents::routes::RouteFeed;
 
 pub use authorize::Subsystems;
 pub use history::{Sampler, UsageStore};
+pub use operator::require_auth::ExposedKeys;
 pub use request_span::{RequestSpanLayer, RequestSpanService};
 pub use shares::{SharesLayer, SharesService};
 pub use tasks::broker::ExecBroker;

@@ -39,7 +39,7 @@ pub struct Config {
     pub peers: Vec<String>,
     /// Without a secret, a new cluster has no TLS.
     pub secret: Option<Arc<ServersSecret>>,
-    /// Whether the operator trusts every host on the network. Only then may keys travel without a secret.
+    /// Whether the operator trusts every host on the network. Only then may servers get keys without a secret.
     pub insecure: bool,
     pub tokens: Vec<FirstToken>,
 }
@@ -119,7 +119,8 @@ pub(crate) fn misplaced_tokens(state: &State, configured: &[FirstToken]) -> BTre
     let joins = state.tables().identities().iter().filter_map(|(_, identity)| identity.token);
 
     let uses = in_files.chain(joins.map(|hash| (hash, Role::Node)));
-    let misplaced = uses.filter_map(|(hash, role)| state.tables().tokens().get(&hash).filter(|token| token.role != role));
+    let misplaced =
+        uses.filter_map(|(hash, role)| state.tables().tokens().get(&hash).filter(|token| token.role != role));
     misplaced.map(|token| token.name.clone()).collect()
 }
 

@@ -159,6 +159,23 @@ pub struct Log {
 }
 
 impl Log {
+    /// Waits until an operator has required authentication. Never returns if the server stops first.
+    pub(crate) async fn auth_required(&self) {
+        let mut views = self.views();
+        loop {
+            let view = views.latest();
+            if view.state.tables().header.auth_required {
+                return;
+            }
+
+            let next = view.applied.index + 1;
+            drop(view);
+            if views.at_least(next).await.is_none() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// Creates the handle. `disk_space` reports this member's free space. `rate_limit` is the default
     /// per-tenant limit for writes, which applies while this member is the leader.
     pub fn new(

@@ -33,7 +33,7 @@ use futures_util::Stream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{ExecBroker, Sampler, Subsystems};
+use crate::api::{ExecBroker, ExposedKeys, Sampler, Subsystems};
 use crate::auth::known_agents::KnownAgents;
 use crate::auth::rotation::KeyringReplica;
 use crate::auth::sso::Sso;
@@ -274,6 +274,11 @@ impl Server {
         tasks.spawn_until_stop("require-auth", OnFailure::Log, require_auth);
         let key_metrics = keys::Metrics::new(registry);
         let (on_former_server, former_server_seen) = watch::channel(Instant::now());
+        let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
+        if let Some((keyring, vault)) = keyring.clone().zip(vault.clone()) {
+            let exposed = ExposedKeys::new(log.clone(), keyring, vault, config.insecure);
+            tasks.spawn_until_stop("exposed-keys", OnFailure::Log, exposed.run());
+        }
         if let Some(keyring) = keyring {
             epoch_fencing::watch(
                 &tasks,
@@ -293,7 +298,6 @@ impl Server {
 
         // Start the subsystems that act outside the cluster: notifications, autoscaling and backups.
         let hub = LogHub::default();
-        let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
         let notifier =
             Notifier::new(log.clone(), hub.clone(), vault.clone(), config.channels.clone(), config.ui_url);
         tasks.spawn_until_stop("notifier", OnFailure::StopProcess, notifier.run());
@@ -343,6 +347,7 @@ impl Server {
             providers: config.providers,
             backup_alarm,
             insecure: config.insecure,
+            first_tokens: config.formation.tokens.iter().map(|token| token.hash).collect(),
             keys: keys.clone(),
             task_logs,
             vault,

@@ -79,6 +79,35 @@ impl Authority {
     }
 }
 
+/// The keys that strangers could fetch while the cluster required no authentication: the oldest of each kind.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Exposure {
+    #[prost(uint64, tag = "1")]
+    authorities: u64,
+    #[prost(uint64, tag = "2")]
+    secrets_keys: u64,
+}
+
+impl Exposure {
+    /// Returns the exposure of all keys in a keyring, including staged ones.
+    pub fn of(keyring: &Keyring) -> Exposure {
+        let Contents { authorities, secrets_keys, .. } = &keyring.0;
+        Exposure { authorities: authorities.len() as u64, secrets_keys: secrets_keys.len() as u64 }
+    }
+
+    pub fn has_active_authority(self, keyring: &Keyring) -> bool {
+        u64::from(keyring.0.active_authority) < self.authorities
+    }
+
+    pub fn has_trusted_authority(self, keyring: &Keyring) -> bool {
+        (0..self.authorities).zip(&keyring.0.authorities).any(|(_, authority)| !authority.retired)
+    }
+
+    pub fn has_active_secrets_key(self, keyring: &Keyring) -> bool {
+        u64::from(keyring.0.active_secrets_key) < self.secrets_keys
+    }
+}
+
 impl fmt::Debug for Keyring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Keyring").field("version", &self.0.version).finish_non_exhaustive()

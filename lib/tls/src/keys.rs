@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `credentials` | this host's private key and certificate, and the [`Keyring`] | all hosts |
 //! | `mixed` | nothing | servers whose peers may not have certificates yet |
+//! | `exposed` | an [`Exposure`] | servers whose keys anyone could fetch, until those are replaced |
 //! | `epoch` | the signed epoch of the last restore | servers of a restored cluster |
 //! | `replaced` | a later signed epoch | fenced servers, which must never start again |
 
@@ -23,12 +24,13 @@ use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
 use crate::certificate::{Certificate, CertificateRequest, Identity};
-use crate::keyring::Keyring;
+use crate::keyring::{Exposure, Keyring};
 use crate::servers_secret::ServersSecret;
 use crate::signed_epoch::SignedEpoch;
 
 const CREDENTIALS: &str = "credentials";
 const MIXED: &str = "mixed";
+const EXPOSED: &str = "exposed";
 
 /// An error loading or storing credentials.
 #[derive(Debug, thiserror::Error)]
@@ -387,6 +389,27 @@ impl Credentials {
     /// Fails if the marker file cannot be written or removed.
     pub fn set_mixed(&self, mixed: bool) -> Result<(), Error> {
         set_mixed_marker(&self.dir, mixed)
+    }
+
+    /// Returns the keys that must be replaced once authentication is required, if any.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read.
+    pub fn exposure(&self) -> Result<Option<Exposure>, Error> {
+        let bytes = read(&self.dir.join(EXPOSED))?;
+        bytes.map(|bytes| Exposure::decode(&bytes[..]).map_err(invalid_key)).transpose()
+    }
+
+    /// Stores the result of [`Credentials::exposure`].
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written or removed.
+    pub fn set_exposure(&self, exposure: Option<Exposure>) -> Result<(), Error> {
+        let path = self.dir.join(EXPOSED);
+        match exposure {
+            Some(exposure) => write(&path, &exposure.encode_to_vec()),
+            None => berth_durable::remove_file(&path).map_err(|source| Error::File { path, source }),
+        }
     }
 
     /// Replaces a node's key and certificate. Existing connections are not affected.

@@ -28,7 +28,7 @@ pub use berth_api::tls::{Connector, Dialer, Duplex, Fingerprint, ParseFingerprin
 pub use ca::CertificateAuthority;
 pub use certificate::{Certificate, CertificateRequest, Identity};
 pub use incoming::{AcceptPolicy, Accepted, PeerInfo, incoming};
-pub use keyring::{Keyring, SecretsKey};
+pub use keyring::{Exposure, Keyring, SecretsKey};
 pub use keys::{CredentialBundle, Credentials, Error, HostKey, LiveKeys};
 pub use names::ServerNames;
 pub use node::NodeTls;

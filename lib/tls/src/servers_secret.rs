@@ -19,7 +19,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, Signer, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, CommonState, ServerConfig, SignatureScheme};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use x509_cert::der::{Decode as _, Tag, Tagged as _};
 use x509_cert::name::Name;
 
@@ -103,6 +103,35 @@ impl ServersSecret {
     /// # Errors
     /// Fails if the other end does not have the secret.
     pub async fn connect(&self, stream: Stream) -> io::Result<Stream> {
+        let stream = self.connect_to_anyone(stream).await?;
+        self.check_peer(stream.get_ref().1)?;
+        Ok(Box::new(stream))
+    }
+
+    /// Performs the client's side of a handshake that authenticates neither end, and so only keeps out eavesdroppers
+    /// (RFC 7435).
+    ///
+    /// # Errors
+    /// Fails if the handshake does.
+    pub async fn connect_without_secret(stream: Stream) -> io::Result<Stream> {
+        Ok(Box::new(ServersSecret::ephemeral()?.connect_to_anyone(stream).await?))
+    }
+
+    /// Performs the server's side of [`ServersSecret::connect_without_secret`].
+    ///
+    /// # Errors
+    /// Fails if the handshake does.
+    pub async fn accept_without_secret(stream: Stream) -> io::Result<Stream> {
+        Ok(Box::new(ServersSecret::ephemeral()?.accept_anyone(stream).await?))
+    }
+
+    fn ephemeral() -> io::Result<ServersSecret> {
+        ServersSecret::generate()
+            .and_then(|pem| ServersSecret::parse(pem.as_bytes()))
+            .map_err(io::Error::other)
+    }
+
+    async fn connect_to_anyone(&self, stream: Stream) -> io::Result<client::TlsStream<Stream>> {
         // TLS 1.2 signs bytes that the peer chooses without a context, which a key that signs certificates must not.
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
@@ -112,9 +141,7 @@ impl ServersSecret {
             .with_client_cert_resolver(self.resolver());
 
         let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
-        let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
-        self.check_peer(stream.get_ref().1)?;
-        Ok(Box::new(stream))
+        TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
 
     /// Performs the server's side of [`ServersSecret::connect`].
@@ -122,15 +149,19 @@ impl ServersSecret {
     /// # Errors
     /// Fails if the other end does not have the secret.
     pub async fn accept(&self, stream: Stream) -> io::Result<Stream> {
+        let stream = self.accept_anyone(stream).await?;
+        self.check_peer(stream.get_ref().1)?;
+        Ok(Box::new(stream))
+    }
+
+    async fn accept_anyone(&self, stream: Stream) -> io::Result<server::TlsStream<Stream>> {
         let config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?
             .with_client_cert_verifier(Arc::new(KeyPossession(provider())))
             .with_cert_resolver(self.resolver());
 
-        let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
-        self.check_peer(stream.get_ref().1)?;
-        Ok(Box::new(stream))
+        TlsAcceptor::from(Arc::new(config)).accept(stream).await
     }
 
     /// Returns a dialer that accepts only the servers of the cluster that `keyring` belongs to. Returns `None` if someone

@@ -373,6 +373,8 @@ pub struct Subsystems {
     pub backup_alarm: watch::Receiver<Option<String>>,
     /// Whether unauthenticated callers have full access.
     pub insecure: bool,
+    /// The tokens in this server's token files.
+    pub first_tokens: Vec<TokenHash>,
     pub keys: Option<Arc<Credentials>>,
     pub vault: Option<Arc<Vault>>,
     /// Whether peers without TLS certificates are still accepted.

@@ -12,11 +12,11 @@ mod keys;
 mod notifications;
 mod promotion;
 mod recovery;
+pub(super) mod require_auth;
 mod reset_clock;
 mod standby;
 mod upgrades;
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use berth_planner::explain::AWAITING_RESUME;
@@ -39,7 +39,6 @@ use super::{
 use crate::auth::Resource;
 use crate::clock::{self, ClockSkew};
 use crate::notifier;
-use crate::raft_log::Log;
 use crate::raft_log::audit::audit_event;
 
 /// How long to keep retrying while another membership change is in progress. Must be below the client's
@@ -284,31 +283,12 @@ impl Operator for Api {
         request: Request<v1::RequireAuthRequest>,
     ) -> Result<Response<v1::RequireAuthReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let server @ Subsystems { log, .. } = admitted.server;
 
         // Agents connect only to the leader.
-        require_leader(log).await?;
+        require_leader(&admitted.server.log).await?;
 
-        let view = admitted.read(false).await?;
-        let nodes = view.state.tables().nodes().iter().map(|(_, node)| node);
-        let ready = nodes.filter(|node| node.state == NodeState::Ready);
-        let unauthenticated: Vec<&str> =
-            ready.map(|node| node.name.as_str()).filter(|name| !server.known_agents.contains(name)).collect();
-        if !unauthenticated.is_empty() && !request.force {
-            let message = format!(
-                "these nodes would be disconnected because their agents have no certificate or token: {}. \
-            Start each agent once with a token from `berth operator join-token agent`, or pass --force",
-                unauthenticated.join(", ")
-            );
-            return Err(error_status(ErrorCode::Membership, message));
-        }
-
-        if !request.force {
-            check_all_have_certificates(log, server.keys.is_some()).await?;
-        }
-
-        let (index, _) =
-            admitted.write(parse_idempotency_key(&request.idempotency_key)?, Command::RequireAuth).await?;
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let index = require_auth::require(&admitted, key, request.force).await?;
         Ok(Response::new(v1::RequireAuthReply { index }))
     }
 
@@ -382,7 +362,7 @@ async fn active_alarms(server: &Subsystems, state: &State) -> (Vec<i32>, Vec<Str
     let clock = log.time().skew.filter(ClockSkew::is_alarm).map(|doubt| doubt.to_string());
     let disk = log.disk_space().alarm().map(str::to_owned);
     let restored = state.is_frozen().then(|| AWAITING_RESUME.to_owned());
-    let auth_disabled = auth_disabled(server, state);
+    let auth_disabled = require_auth::alarm(server, state);
 
     // Checking the channels reads their file, so it runs on the blocking thread pool.
     let copy = state.clone();
@@ -435,42 +415,6 @@ fn role(status: &driver::Status, id: MemberId) -> MemberRole {
         Some(Suffrage::Nonvoter) if status.membership.is_standby(id) => MemberRole::Standby,
         Some(Suffrage::Nonvoter | Suffrage::Learner) | None => MemberRole::Learner,
     }
-}
-
-/// Checks that every server has TLS certificates. A server without them would keep accepting unauthenticated
-/// connections on its peer port.
-async fn check_all_have_certificates(log: &Log, has_own_keys: bool) -> Result<(), Status> {
-    let own_id = log.node().identity().member;
-    let ids = log.members();
-    for id in ids {
-        let has_keys = if id == own_id { has_own_keys } else { log.has_keys(id).await == Some(true) };
-        if !has_keys {
-            let message = format!(
-                "server {id} has no TLS certificates or is not responding. Start it once with a \
-                 token from `berth operator join-token server`, remove it, or pass --force"
-            );
-            return Err(error_status(ErrorCode::Membership, message));
-        }
-    }
-    Ok(())
-}
-
-/// Returns the warning for operators if this server accepts anyone without authentication.
-fn auth_disabled(server: &Subsystems, state: &State) -> Option<String> {
-    if state.tables().header.auth_required {
-        let message = "this server has no TLS certificates, so its peer port is unauthenticated; start it \
-             once with a token from `berth operator join-token server`";
-        return server.keys.is_none().then(|| message.to_owned());
-    }
-
-    let problem = if server.insecure {
-        "anyone who can reach this server has full access (--insecure)"
-    } else if server.mixed.load(Ordering::Relaxed) {
-        "servers without TLS certificates are still accepted"
-    } else {
-        return None;
-    };
-    Some(format!("{problem}; run `berth operator require-auth` to require authentication"))
 }
 
 fn user_ids(state: &State) -> v1::UserIds {

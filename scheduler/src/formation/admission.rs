@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::Config;
-use super::conversation::{self, Greeting, Invitation, Verdict};
+use super::conversation::{self, Greeting, Invitation};
 use super::rules::{self, Step};
 use crate::raft_log::audit::audit_event;
 use crate::raft_log::{Log, Request};
@@ -39,6 +39,8 @@ enum Error {
         "the cluster requires authentication; set `server.secret_file` on all servers, or use a join token"
     )]
     SecretRequired,
+    #[error("its version would receive the cluster's keys in plaintext; upgrade it, or use a join token")]
+    Outdated,
     #[error(transparent)]
     Change(#[from] ChangeError),
     #[error("cannot send the invitation: {0}")]
@@ -58,8 +60,8 @@ pub(crate) struct Admitter {
 }
 
 impl Admitter {
-    /// Returns `None` if this server admits nobody: it has no list, or would have to send its keys in plaintext
-    /// without being insecure.
+    /// Returns `None` if this server admits nobody: it has no list, or would have to send its keys to an
+    /// unauthenticated server without being insecure.
     pub(crate) fn new(config: Config, log: Log, keys: Option<Arc<Credentials>>) -> Option<Admitter> {
         if config.peers.is_empty() {
             return None;
@@ -129,7 +131,7 @@ impl Admitter {
         step: Step,
         name: &str,
         greeting: &Greeting,
-        mut stream: Stream,
+        stream: Stream,
     ) -> Result<(), Error> {
         // A stale name may lead to a server of another cluster that has the same secret.
         if !greeting.peers.iter().any(|listed| listed == name) {
@@ -141,10 +143,13 @@ impl Admitter {
         if exposes_keys && self.log.latest().state.tables().header.auth_required {
             return Err(Error::SecretRequired);
         }
+        if exposes_keys && !greeting.can_start_tls {
+            return Err(Error::Outdated);
+        }
 
         match step {
             Step::Refuse(id) => {
-                conversation::send(&mut stream, &Verdict { invitation: None, must_remove: id }).await?;
+                conversation::refuse(stream, id).await?;
                 Err(Error::StillMember(id))
             }
             Step::RemoveLearner(id) => {
@@ -156,8 +161,12 @@ impl Admitter {
                 let added = self
                     .change(ChangeRequest::Admit { address: name.to_owned(), standby: greeting.standby })
                     .await?;
-                let verdict = Verdict { invitation: Some(self.invitation(&added)), must_remove: 0 };
-                conversation::send(&mut stream, &verdict).await?;
+                Box::pin(conversation::invite(
+                    stream,
+                    self.config.secret.as_deref(),
+                    self.invitation(&added),
+                ))
+                .await?;
                 self.had_state.insert(name.to_owned(), Instant::now());
 
                 tracing::info!(name, member = added.id, "admitted a listed server");

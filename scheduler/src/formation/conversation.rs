@@ -8,7 +8,8 @@
 //!     ─── Verdict ───>                         only from a leader
 //! ```
 //!
-//! Each message is a protobuf after its length, in four bytes.
+//! Each message is a protobuf after its length, in four bytes. Keys travel only inside TLS. Without a secret, a verdict that
+//! has them therefore follows one that starts TLS.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,6 +36,9 @@ pub(super) struct Greeting {
     pub(super) peers: Vec<String>,
     #[prost(bool, tag = "3")]
     pub(super) standby: bool,
+    /// Whether it understands [`Verdict::starts_tls`].
+    #[prost(bool, tag = "4")]
+    pub(super) can_start_tls: bool,
 }
 
 /// The leader's answer to a greeting.
@@ -45,6 +49,9 @@ pub(super) struct Verdict {
     /// Without an invitation, the member that an operator must remove first.
     #[prost(uint64, tag = "2")]
     pub(super) must_remove: u64,
+    /// Whether a TLS handshake follows, and then the actual verdict.
+    #[prost(bool, tag = "3")]
+    starts_tls: bool,
 }
 
 /// Everything that a new member needs to start.
@@ -124,10 +131,38 @@ pub(super) async fn accept(stream: TcpStream, secret: Option<&ServersSecret>) ->
 pub(super) async fn greet(mut stream: Stream, greeting: &Greeting) -> io::Result<Verdict> {
     stream.write_all(PREAMBLE).await?;
     send(&mut stream, greeting).await?;
-    receive(&mut stream).await
+
+    let verdict: Verdict = receive(&mut stream).await?;
+    if !verdict.starts_tls {
+        return Ok(verdict);
+    }
+    receive(&mut Box::pin(ServersSecret::accept_without_secret(stream)).await?).await
 }
 
-pub(super) async fn send(stream: &mut Stream, message: &impl Message) -> io::Result<()> {
+/// Tells a server which member must be removed before it can join.
+pub(super) async fn refuse(mut stream: Stream, must_remove: u64) -> io::Result<()> {
+    send(&mut stream, &Verdict { must_remove, ..Verdict::default() }).await
+}
+
+/// Sends an invitation on a connection from [`call`] with the same `secret`.
+pub(super) async fn invite(
+    mut stream: Stream,
+    secret: Option<&ServersSecret>,
+    invitation: Invitation,
+) -> io::Result<()> {
+    if secret.is_none() && !invitation.keyring.is_empty() {
+        send(&mut stream, &Verdict { starts_tls: true, ..Verdict::default() }).await?;
+        stream = timeout(GREETING_TIMEOUT, Box::pin(ServersSecret::connect_without_secret(stream))).await??;
+    }
+
+    send(&mut stream, &Verdict { invitation: Some(invitation), ..Verdict::default() }).await?;
+
+    // Closing with unread data, such as a TLS session ticket, would reset the connection before the server has read all.
+    let _ = timeout(GREETING_TIMEOUT, stream.read_u8()).await;
+    Ok(())
+}
+
+async fn send(stream: &mut Stream, message: &impl Message) -> io::Result<()> {
     let bytes = message.encode_to_vec();
     stream.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
     stream.write_all(&bytes).await?;
@@ -149,4 +184,50 @@ async fn expect_preamble(stream: &mut Stream) -> io::Result<()> {
     let mut received = [0; PREAMBLE.len()];
     stream.read_exact(&mut received).await?;
     if received == *PREAMBLE { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncRead, AsyncWrite, duplex, split};
+
+    use super::*;
+
+    /// Copies a stream, and returns what has passed.
+    async fn overhear(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> Vec<u8> {
+        let mut heard = Vec::new();
+        while let Ok(byte) = from.read_u8().await {
+            heard.push(byte);
+            let _ = to.write_u8(byte).await;
+        }
+        let _ = to.shutdown().await;
+        heard
+    }
+
+    #[tokio::test]
+    async fn keys_cannot_be_overheard_without_a_secret() {
+        const KEYS: &[u8] = b"the cluster's private keys";
+        let (leader, leader_tap) = duplex(1 << 16);
+        let (server, server_tap) = duplex(1 << 16);
+        let ((from_leader, to_leader), (from_server, to_server)) = (split(leader_tap), split(server_tap));
+
+        let inviting = async {
+            let (_, stream) = ask_for_greeting(Box::new(leader), None).await?;
+            invite(stream, None, Invitation { keyring: KEYS.to_vec(), ..Invitation::default() }).await
+        };
+        let waiting = async {
+            let mut stream: Stream = Box::new(server);
+            expect_preamble(&mut stream).await?;
+            greet(stream, &Greeting::default()).await
+        };
+        let (invited, verdict, heard, _) = tokio::join!(
+            inviting,
+            waiting,
+            overhear(from_leader, to_server),
+            overhear(from_server, to_leader)
+        );
+
+        invited.unwrap();
+        assert_eq!(verdict.unwrap().invitation.unwrap().keyring, KEYS);
+        assert!(heard.starts_with(PREAMBLE) && !heard.windows(KEYS.len()).any(|bytes| bytes == KEYS));
+    }
 }

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     fn greeting(process: u64) -> Greeting {
-        Greeting { process, peers: vec!["a:1".into(), "b:1".into(), "c:1".into()], standby: false }
+        Greeting { process, peers: vec!["a:1".into(), "b:1".into(), "c:1".into()], ..Greeting::default() }
     }
 
     #[test]

@@ -106,7 +106,7 @@ impl World<'_> {
         if !self.reaches(from, to) || server.disk.is_some() || server.conversation.is_some() {
             return None;
         }
-        Some(Greeting { process: server.process?, peers: self.names.clone(), standby: false })
+        Some(Greeting { process: server.process?, peers: self.names.clone(), ..Greeting::default() })
     }
 
     fn is_live(&self, from: usize, member: Identity) -> bool {
@@ -170,7 +170,8 @@ impl World<'_> {
         if next < self.names.len() {
             let mut answer = self.greeting(at, next);
             if self.bug == Some(Bug::FoundsOnSilence) && answer.is_none() {
-                answer = Some(Greeting { process: self.next(), peers: self.names.clone(), standby: false });
+                answer =
+                    Some(Greeting { process: self.next(), peers: self.names.clone(), ..Greeting::default() });
             }
             self.servers[at].answers.push(answer);
             return Ok(());
@@ -180,7 +181,7 @@ impl World<'_> {
         let own = Greeting {
             process: self.servers[at].process.unwrap(),
             peers: self.names.clone(),
-            standby: false,
+            ..Greeting::default()
         };
         if rules::check_founding(&own, &answers).is_err() {
             return Ok(());

@@ -38,7 +38,7 @@ pub async fn wait(
     standby: bool,
     may_found: bool,
 ) -> Outcome {
-    let own = Greeting { process, peers: config.peers.clone(), standby };
+    let own = Greeting { process, peers: config.peers.clone(), standby, can_start_tls: true };
     if !may_found {
         tracing::info!(
             "waiting for a cluster, whose leader must list this server and have the same secret; this server founds \

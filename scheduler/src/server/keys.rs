@@ -83,13 +83,7 @@ fn host_of(address: &str) -> &str {
 
 /// Waits until an operator requires authentication, then stops accepting peers without certificates.
 pub(super) async fn enforce_peer_tls(log: Log, keys: Option<Arc<Credentials>>, mixed: Arc<AtomicBool>) {
-    let mut views = log.views();
-    while !views.latest().state.tables().header.auth_required {
-        let next = views.latest().applied.index + 1;
-        if views.at_least(next).await.is_none() {
-            return;
-        }
-    }
+    log.auth_required().await;
 
     if let Some(keys) = keys
         && mixed.swap(false, Ordering::Relaxed)

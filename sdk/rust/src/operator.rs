@@ -74,7 +74,8 @@ impl Client {
         self.write(IdempotencyKey::random(), call!(OperatorClient::switch_over, request)).await
     }
 
-    /// Enables mandatory authentication, so that every request needs a certificate or token.
+    /// Enables mandatory authentication, so that every request needs a certificate or token. A cluster that was open
+    /// also revokes its join tokens, and replaces its keys in the background.
     ///
     /// # Errors
     /// Returns [`Error::Conflict`] if this would disconnect agents, unless `force` is set.

@@ -138,6 +138,10 @@ const KEYS_REMAIN: &str = "the `keys` directory of a removed server still holds 
                            rotate them with `berth operator keys`; if its name is in `server.peers`, a server that has \
                            the secret and an empty data directory is admitted there again";
 
+const AFTER_REQUIRE_AUTH: &str = "if the cluster was open until now, its join tokens are revoked and its keys are being \
+                                  replaced; once `berth operator status` shows no alarm, save a new copy of one server's \
+                                  `keys` directory, and check `berth token list` and `berth operator members`";
+
 /// How long `status` waits for the member list.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -176,6 +180,7 @@ impl Operator {
             Operator::Resume(command) => command.run(session, &client).await,
             Operator::RequireAuth { force } => {
                 client.require_auth(force).await?;
+                session.output.info(AFTER_REQUIRE_AUTH);
                 let text = "authentication is now required for all requests\n".to_owned();
                 session.output.data(|| text, || json!({ "auth_required": true }))
             }

@@ -139,7 +139,7 @@ fn rotation_failed(error: rotation::Error) -> Status {
 }
 
 /// Returns the registered nodes whose certificate is from another CA than `authority`.
-fn nodes_without(state: &State, authority: Fingerprint) -> impl Iterator<Item = &str> {
+pub(super) fn nodes_without(state: &State, authority: Fingerprint) -> impl Iterator<Item = &str> {
     let others =
         state.node_certificates().filter(move |(_, certificate)| certificate.authority != authority.0);
     others.map(|(name, _)| name).filter(|name| state.node_named(name).is_some())
@@ -160,7 +160,7 @@ fn check_nodes_have_renewed(state: &State, authority: Fingerprint) -> Result<(),
 }
 
 /// Parses the key of a page's first secret.
-fn parse_page_token(token: &str) -> Option<(TenantHandle, String)> {
+pub(super) fn parse_page_token(token: &str) -> Option<(TenantHandle, String)> {
     if token.is_empty() {
         return Some((TenantHandle(0), String::new()));
     }
@@ -173,7 +173,7 @@ fn parse_page_token(token: &str) -> Option<(TenantHandle, String)> {
 ///
 /// Each value carries the fingerprint of the ciphertext that it replaces, so that it cannot overwrite a value
 /// that a user sets in the meantime.
-fn reencrypt_page(
+pub(super) fn reencrypt_page(
     state: &State,
     vault: &Vault,
     first: (TenantHandle, String),

@@ -121,7 +121,7 @@ fn list_alone_refills_an_insecure_cluster_after_a_recovery_until_authentication_
         wait_for_success(cluster, "operator recover --data-dir server-2 --yes").await?;
         restart_and_run_job(cluster).await?;
 
-        // The first server loses its disk again, but now the keys must not be sent in plaintext.
+        // The first server loses its disk again, but now the list alone must not give it the keys.
         let address = cluster.servers[0].peers.to_string();
         let members = cluster.client()?.members().await?;
         let lost = members.iter().find(|member| member.address == address).context("no such member")?;

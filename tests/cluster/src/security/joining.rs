@@ -7,7 +7,8 @@
 //! job from its name, number of tasks, CPU per task and script.
 
 use anyhow::{Context as _, ensure};
-use berth_client::{Client, Config};
+use berth_client::api::Role;
+use berth_client::{Client, Config, TokenOptions};
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
@@ -47,6 +48,10 @@ fn enables_tls_on_running_cluster_without_losing_work() {
             exit::CONFLICT,
             &["would be disconnected", ": a.", "join-token agent"],
         )?;
+        // Anyone can get the keys now, or a token that fetches them later.
+        let stranger = cluster.join_token("server")?;
+        let exposed = client.keys_status().await?;
+
         cluster.agents[0].join = Some(cluster.join_token("agent")?);
         cluster.kill_agent(0)?;
         cluster.start_agent(0)?;
@@ -64,12 +69,38 @@ fn enables_tls_on_running_cluster_without_losing_work() {
         let local = Client::connect(Config::new([&socket]))?;
         until("a leader", READY_TIMEOUT, async || Ok(Some(local.members().await?))).await?;
 
+        let mut keys = exposed.clone();
+        until("new keys", READY_TIMEOUT, async || {
+            keys = local.keys_status().await?;
+            let is_done = cluster.servers.iter().all(|server| !server.data_dir.join("keys/exposed").exists());
+            Ok((is_done && keys.secrets_key_number == exposed.secrets_key_number + 1).then_some(()))
+        })
+        .await?;
+        ensure!(
+            keys.ca_fingerprint != exposed.ca_fingerprint && keys.previous_ca_fingerprints.is_empty(),
+            "{keys:?}"
+        );
+
+        let (_, token) = stranger.split_once('/').context("no token")?;
+        let stranger = Client::connect(Config::new([cluster.servers[0].clients.to_string()]).token(token))?;
+        let rejected = stranger.who_am_i().await.err().context("the join token is still valid")?;
+        ensure!(rejected.to_string().contains("invalid token"), "{rejected}");
+
+        // Repeating the command changes nothing.
+        let options =
+            TokenOptions { tenant: String::new(), name: "pool".into(), role: Role::Node, lifetime: None };
+        local.create_token(options).await?;
+        local.require_auth(false).await?;
+        ensure!(local.tokens("").await?.iter().map(|token| &token.name).eq(["pool"]));
+
         let view = local.run(&run).await?;
         ensure!(view.steps[0].live == 1 && started() == "x\n", "the task did not keep running: {view:?}");
 
         let second = specs::shell("short", 1, "100m", "true")?;
         let second = local.submit(specs::submit(second).start()).await?.run.context("a run")?;
         ensure!(local.wait(&second).await?.succeeded(), "the agent lost contact");
+
+        ensure!(local.keys_status().await?.ca_fingerprint == keys.ca_fingerprint);
 
         let status_output =
             cluster.command().args(["operator", "status"]).env("BERTH_SERVER", &socket).output()?;
