@@ -115,6 +115,7 @@ impl Sections for Settings {
         ("policy.docker_engine", Kind::BooleanOrMap),
         ("policy.privileged", Kind::BooleanOrMap),
         ("policy.proxy_password", Kind::BooleanOrMap),
+        ("policy.index_password", Kind::BooleanOrMap),
     ];
 
     /// Lets `BERTH_SERVER`, which client commands use to find the cluster, configure agents too.

@@ -55,6 +55,9 @@ pub struct Policy {
     /// Passes the password in the agent's proxy URL to downloads, Python builds and transfers, where a tenant's code
     /// can read it. Either `true` or a table with `tenants`.
     pub proxy_password: Switch,
+    /// Passes the credentials in the URLs of `[agent.python]` to Python builds, where a tenant's code can read them.
+    /// Either `true` or a table with `tenants`.
+    pub index_password: Switch,
     /// Directories that the transfers of some tenants can read regardless of file permissions, for backups.
     /// Each entry has a `path` and `tenants`.
     pub read_grants: Vec<ReadGrant>,

@@ -9,8 +9,8 @@ use crate::args::duration::DurationArg;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Python {
-    /// URL of the package index for tasks and projects that set none. If `None`, uses uv's default. Every tenant
-    /// can read these settings, including credentials in URLs.
+    /// URL of the package index for tasks and projects that set none. If `None`, uses uv's default. Credentials
+    /// in these URLs need `policy.index_password`.
     pub(crate) index: Option<String>,
     /// URLs of indexes that are searched before the default index.
     pub(crate) extra_indexes: Vec<String>,

@@ -14,6 +14,8 @@ pub(super) struct Egress {
     proxies: Proxies,
     /// True if a proxy has credentials that the tenant does not get.
     pub(super) withholds_password: bool,
+    /// True if the tenant gets the credentials of the node's package indexes.
+    pub(super) has_index_password: bool,
     ca_file: Option<String>,
     /// A list in the format of `PATH`.
     ca_dirs: Option<String>,
@@ -30,6 +32,7 @@ impl Egress {
         let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
         Egress {
             withholds_password: proxies != of_agent,
+            has_index_password: policy.index_password.tenants.includes(tenant),
             proxies,
             ca_file: variable(CA_FILE_VARIABLE),
             ca_dirs: variable(CA_DIR_VARIABLE),

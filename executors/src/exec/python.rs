@@ -39,6 +39,8 @@ const METADATA_START: &str = "# /// script";
 /// The maximum size of a script or of pins, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 const INDEX_VARIABLE: &str = "UV_DEFAULT_INDEX";
+/// Holds the node's [`Indexes`] with their credentials, which other users could see in the builder's arguments.
+const CREDENTIALS_VARIABLE: &str = "BERTH_NODE_INDEXES";
 
 /// Environment variables that may contain secrets.
 type Variables = BTreeMap<String, Vec<Part>>;
@@ -107,6 +109,7 @@ struct Request<'a> {
     output: PathBuf,
     error_file: PathBuf,
     withholds_proxy_password: bool,
+    withholds_index_password: bool,
     /// What never uses a proxy, in the format of `NO_PROXY`.
     local_destinations: String,
 }
@@ -117,22 +120,51 @@ struct Plan<'a> {
     source: &'a Source<'a>,
     /// The name of the upload, if any of its files can affect the result.
     upload: Option<&'a String>,
-    index: Option<&'a String>,
-    extra_indexes: &'a [String],
-    find_links: &'a [String],
+    #[serde(flatten)]
+    indexes: Indexes,
     /// The builder's environment variables, with the names of secrets in place of their values.
     variables: Vec<String>,
     /// An environment links to its interpreter, and would break if that were replaced by another version.
     interpreters: Vec<PathBuf>,
 }
 
-impl Plan<'_> {
+/// The node's package sources, as in [`PythonConfig`].
+#[derive(Default, PartialEq, Serialize)]
+struct Indexes {
+    index: Option<String>,
+    extra_indexes: Vec<String>,
+    find_links: Vec<String>,
+}
+
+impl Indexes {
+    fn of(config: &PythonConfig) -> Indexes {
+        let PythonConfig { index, extra_indexes, find_links, .. } = config.clone();
+        Indexes { index, extra_indexes, find_links }
+    }
+
+    fn without_credentials(&self) -> Indexes {
+        let all = |urls: &[String]| urls.iter().map(|url| without_userinfo(url)).collect();
+        Indexes {
+            index: self.index.as_deref().map(without_userinfo),
+            extra_indexes: all(&self.extra_indexes),
+            find_links: all(&self.find_links),
+        }
+    }
+
     /// Returns the package sources that are local directories, which the sandbox of the builder must see.
     fn local_sources(&self) -> Vec<PathBuf> {
-        let urls = self.find_links.iter().chain(self.extra_indexes).chain(self.index);
+        let urls = self.find_links.iter().chain(&self.extra_indexes).chain(&self.index);
         let paths = urls.map(|url| PathBuf::from(url.trim_start_matches("file://")));
         paths.filter(|path| path.is_absolute()).collect()
     }
+}
+
+/// Removes the user name and password from a URL (RFC 3986, section 3.2.1). Either can be a token.
+fn without_userinfo(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let authority = rest.split('/').next().unwrap_or_default();
+    let host_start = authority.rfind('@').map_or(0, |at| at + 1);
+    format!("{scheme}://{}", &rest[host_start..])
 }
 
 /// Where the builder learns which packages to install.
@@ -344,7 +376,8 @@ impl PythonTasks {
 
         // If the task names its own index, leave out all of the node's package sources. The node's extra
         // indexes would otherwise take precedence over it.
-        let uses_defaults = !variables.contains_key(INDEX_VARIABLE);
+        let indexes =
+            if variables.contains_key(INDEX_VARIABLE) { Indexes::default() } else { Indexes::of(config) };
         let settings: Vec<String> =
             variables.iter().map(|(name, parts)| format!("{name}={parts:?}")).collect();
 
@@ -362,13 +395,12 @@ impl PythonTasks {
         let plan = Plan {
             source,
             upload: if uses_upload { launch.params.upload.as_ref() } else { None },
-            index: if uses_defaults { config.index.as_ref() } else { None },
-            extra_indexes: if uses_defaults { config.extra_indexes.as_slice() } else { &[] },
-            find_links: if uses_defaults { config.find_links.as_slice() } else { &[] },
+            indexes: indexes.without_credentials(),
             variables: settings,
             interpreters: self.interpreters()?,
         };
 
+        let has_credentials = plan.indexes != indexes;
         let output = builder_dir.join(BUILD_DIR);
         let error_file = builder_dir.join(ERROR_FILE);
         let request = serde_json::to_string(&Request {
@@ -380,10 +412,11 @@ impl PythonTasks {
             output,
             error_file,
             withholds_proxy_password: egress.withholds_password,
+            withholds_index_password: has_credentials && !egress.has_index_password,
             local_destinations: Proxies::local_destinations(),
         })?;
 
-        let mut read_only_paths = plan.local_sources();
+        let mut read_only_paths = plan.indexes.local_sources();
         read_only_paths.push(uv.to_owned());
         read_only_paths.extend(config.ca_file.clone());
         read_only_paths.extend(egress.ca_paths());
@@ -392,6 +425,9 @@ impl PythonTasks {
         let mut of_node = egress.proxy_variables();
         if config.ca_file.is_none() {
             of_node.extend(egress.ca_variables());
+        }
+        if has_credentials && egress.has_index_password {
+            of_node.push((CREDENTIALS_VARIABLE.to_owned(), serde_json::to_string(&indexes)?));
         }
         variables.extend(of_node.into_iter().map(|(name, value)| (name, vec![Part::Text(value)])));
 

@@ -386,6 +386,25 @@ fn index_password_reaches_only_the_index() {
 }
 
 #[test]
+fn password_of_the_nodes_index_reaches_only_tenants_that_are_granted_it() {
+    let Some(mut node) = Node::new(Best) else { return };
+    let private = format!("{}/private", node.url.replace("://", "://ann:s3cr3t%2Fp%40ss@"));
+    node.fixture.python.index = Some(private.clone());
+    node.fixture.python.extra_indexes = vec![private];
+
+    let denied = node.launch(code(PRINT_VERSION, &["alpha"]));
+    let dir = denied.dir.clone();
+    let message = start_failure(&mut node.fixture.start(), denied, FailureSource::Task);
+    assert!(message.contains("grant `index_password`"), "{message}");
+    let found = Command::new("grep").args(["-rl", "s3cr3t"]).arg(dir).output().unwrap();
+    assert_eq!(found.status.code(), Some(1), "{found:?}");
+
+    node.fixture.policy.index_password = true.into();
+    let granted = node.launch(code(PRINT_VERSION, &["alpha"]));
+    assert_eq!(node.run(&mut node.fixture.start(), &granted), "2\n");
+}
+
+#[test]
 fn hostile_build_sees_neither_cache_nor_task_and_cannot_publish_a_symlink() {
     let Some(mut node) = Node::sandboxed() else { return };
     // A package's build backend can do whatever uv can. With `sh` as uv, `uv venv` runs the project's file `venv`.

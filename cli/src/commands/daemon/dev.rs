@@ -251,6 +251,7 @@ impl Dev {
             no_sandbox: true,
             // The only user is the host's own, who builds images locally.
             docker_engine: true.into(),
+            index_password: true.into(),
             static_ports: all_ports(),
             publish_ports: all_ports(),
             ..config::Policy::default()

@@ -47,6 +47,9 @@ def use_proxies(request):
 def explain(error, request):
     if request["withholds_proxy_password"] and re.search(r"\b407\b|proxy auth", str(error), re.IGNORECASE):
         return f"the node's proxy requires a password; grant `proxy_password` in the node's policy: {error}"
+    if request["withholds_index_password"]:
+        # Many indexes answer a stranger as if the package did not exist.
+        return f"if the node's index requires its password, grant `index_password` in the node's policy: {error}"
     return str(error)
 
 
@@ -83,6 +86,7 @@ def configure(plan, manifest, scratch):
 
 def install(request, scratch, venv):
     plan, root = request["plan"], Path(request["root"] or ".").absolute()
+    plan.update(json.loads(os.environ.pop("BERTH_NODE_INDEXES", "{}")))
     declaration = dependencies.Declaration(**plan["source"].get("declared", {}))
     use_proxies(request)
     configure(plan, None, scratch)
