@@ -104,10 +104,9 @@ pub(super) fn libraries() -> Result<String> {
     let tree = ["tree", "--edges=normal,no-proc-macro", "--prefix=none", "--format={p}: {l}"];
     let trees = CRATES.iter().map(|crates| quiet(cargo(&tree).args(*crates))).collect::<Result<Vec<_>>>()?;
 
-    let third_party = trees
-        .iter()
-        .flat_map(|tree| tree.lines())
-        .filter(|line| !line.is_empty() && !line.starts_with("berth-"));
+    // The workspace's own crates are listed with their paths.
+    let third_party =
+        trees.iter().flat_map(|tree| tree.lines()).filter(|line| !line.is_empty() && !line.contains(" (/"));
     let lines = third_party.map(with_license).collect::<Result<BTreeSet<_>>>()?;
     Ok(lines.into_iter().collect())
 }

@@ -51,3 +51,15 @@ fn connect_error(display_name: &str, error: &mysql::Error) -> Error {
     };
     tls_error.unwrap_or_else(|| convert_error(display_name, error))
 }
+
+#[cfg(test)]
+mod tests {
+    /// No test can get a certificate from a public CA, so this checks that the driver has none to trust.
+    #[test]
+    fn driver_is_built_without_public_roots() {
+        let lock = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.lock"));
+        let roots: Vec<&str> =
+            lock.split("[[package]]").filter(|package| package.contains("name = \"webpki-roots\"")).collect();
+        assert!(matches!(roots[..], [local] if !local.contains("source = ")), "{roots:?}");
+    }
+}
