@@ -16,6 +16,8 @@
 //! The engine stores a container's environment on disk, so variables with secrets are empty there. If
 //! `BERTH_SECRET_ENV` names a file, both forms replace them with its NUL-terminated `NAME=VALUE` entries.
 //!
+//! If `BERTH_OUTPUT_KEY` names a file, `supervise` encrypts the task's output with that key, for the same reason.
+//!
 //! If `BERTH_SHARES_FILES` is set, new files are not world-readable, because other tenants can see some of them.
 //!
 //! If `BERTH_START_GATE` names a file, `supervise` starts the command once that file exists. Meanwhile, the agent
@@ -35,7 +37,11 @@
 use core::arch::{asm, global_asm};
 use core::mem::MaybeUninit;
 
+use relay::Relay;
+
+mod cipher;
 mod ownership;
+mod relay;
 
 /// System call numbers.
 #[cfg(target_arch = "x86_64")]
@@ -43,19 +49,24 @@ mod number {
     pub const CHDIR: usize = 80;
     pub const CLONE: usize = 56;
     pub const CLOSE: usize = 3;
+    pub const DUP3: usize = 292;
     pub const EXECVE: usize = 59;
     pub const EXIT_GROUP: usize = 231;
     pub const FCHOWNAT: usize = 260;
+    pub const FCNTL: usize = 72;
     pub const GETDENTS64: usize = 217;
     pub const GETPID: usize = 39;
     pub const KILL: usize = 62;
     pub const MKDIRAT: usize = 258;
     pub const NANOSLEEP: usize = 35;
     pub const OPENAT: usize = 257;
+    pub const PIPE2: usize = 293;
+    pub const PPOLL: usize = 271;
     pub const READ: usize = 0;
     pub const RT_SIGPROCMASK: usize = 14;
     pub const RT_SIGTIMEDWAIT: usize = 128;
     pub const SETPGID: usize = 109;
+    pub const SIGNALFD4: usize = 289;
     pub const STATX: usize = 332;
     pub const UMASK: usize = 95;
     pub const WAIT4: usize = 61;
@@ -68,25 +79,31 @@ mod number {
     pub const CHDIR: usize = 49;
     pub const CLONE: usize = 220;
     pub const CLOSE: usize = 57;
+    pub const DUP3: usize = 24;
     pub const EXECVE: usize = 221;
     pub const EXIT_GROUP: usize = 94;
     pub const FCHOWNAT: usize = 54;
+    pub const FCNTL: usize = 25;
     pub const GETDENTS64: usize = 61;
     pub const GETPID: usize = 172;
     pub const KILL: usize = 129;
     pub const MKDIRAT: usize = 34;
     pub const NANOSLEEP: usize = 101;
     pub const OPENAT: usize = 56;
+    pub const PIPE2: usize = 59;
+    pub const PPOLL: usize = 73;
     pub const READ: usize = 63;
     pub const RT_SIGPROCMASK: usize = 135;
     pub const RT_SIGTIMEDWAIT: usize = 137;
     pub const SETPGID: usize = 154;
+    pub const SIGNALFD4: usize = 74;
     pub const STATX: usize = 291;
     pub const UMASK: usize = 166;
     pub const WAIT4: usize = 260;
     pub const WRITE: usize = 64;
 }
 
+const SIGKILL: isize = 9;
 const SIGTERM: isize = 15;
 const SIGCHLD: isize = 17;
 const SIG_SETMASK: usize = 2;
@@ -175,6 +192,8 @@ unsafe extern "C" fn start(stack: *mut usize) -> ! {
 
         // Blocked signals stay pending until `supervise` waits for them.
         set_blocked_signals(ALL_SIGNALS);
+        let key_file = variable(environment, "BERTH_OUTPUT_KEY=");
+        let mut relay = if *key_file == 0 { None } else { Some(Relay::start(key_file)) };
         match syscall(number::CLONE, SIGCHLD as usize, 0, 0, 0) {
             0 => {
                 set_blocked_signals(0);
@@ -183,24 +202,33 @@ unsafe extern "C" fn start(stack: *mut usize) -> ! {
                 wait_for_gate(variable(environment, "BERTH_START_GATE="));
                 run(arguments.add(6), environment)
             }
-            task @ 1.. => supervise(&Supervision {
-                task,
-                stop_signal: parse_number(*arguments.add(2)),
-                stop_target: if **arguments.add(3) == b'm' { task } else { EVERY_PROCESS },
-                stopped_marker: *arguments.add(4),
-                exited_marker: *arguments.add(5),
-            }),
-            _ => fail("berth: cannot create the task's process\n", EXIT_NOT_EXECUTABLE),
+            task @ 1.. => supervise(
+                &Supervision {
+                    task,
+                    stop_signal: parse_number(*arguments.add(2)),
+                    stop_target: if **arguments.add(3) == b'm' { task } else { EVERY_PROCESS },
+                    stopped_marker: *arguments.add(4),
+                    exited_marker: *arguments.add(5),
+                },
+                &mut relay,
+            ),
+            _ => {
+                print("berth: cannot create the task's process\n");
+                finish(&mut relay, EXIT_NOT_EXECUTABLE)
+            }
         }
     }
 }
 
 /// Forwards signals and reaps processes until the task has finished.
-fn supervise(supervision: &Supervision) -> ! {
+fn supervise(supervision: &Supervision, relay: &mut Option<Relay>) -> ! {
     let Supervision { task, stop_signal, stop_target, stopped_marker, exited_marker } = *supervision;
     let mut stopping = false;
     let mut exit_code = None;
     loop {
+        if let Some(relay) = relay {
+            relay.copy_until_signal();
+        }
         let signal = wait_for_signal();
         match signal.number {
             SIGTERM if stopping => {}
@@ -228,13 +256,22 @@ fn supervise(supervision: &Supervision) -> ! {
                 }
                 if let Some(code) = exit_code {
                     create_dir(exited_marker);
-                    exit(code);
+                    finish(relay, code);
                 }
             }
             number @ 1.. if exit_code.is_none() => kill(task, number),
             _ => {}
         }
     }
+}
+
+/// Delivers the last output, and exits. The remaining processes would die with the init anyway.
+fn finish(relay: &mut Option<Relay>, code: usize) -> ! {
+    if let Some(relay) = relay {
+        kill(EVERY_PROCESS, SIGKILL);
+        relay.drain();
+    }
+    exit(code)
 }
 
 /// Waits until `path` exists, unless it is empty. Exits if that takes too long, as after a crash of the agent.

@@ -72,6 +72,7 @@ pub use storage::{ENGINE_DIRS_FILE, engine_dirs};
 mod attempt;
 mod container;
 mod disconnect;
+mod encryption;
 mod engine;
 mod erasure;
 mod handle;

@@ -198,8 +198,13 @@ impl Secrets {
 
     /// Returns the secrets of a prepared attempt, which are empty if it uses none.
     pub(crate) fn get(&self, kind: Kind, name: &str) -> io::Result<SecretValues> {
-        let Some(dir) = self.0.find_dir()? else { return Ok(SecretValues::default()) };
-        Ok(berth_durable::if_exists(SecretDir(dir.join(file_name(kind, name))).values())?.unwrap_or_default())
+        let Some(dir) = self.dir(kind, name)? else { return Ok(SecretValues::default()) };
+        Ok(berth_durable::if_exists(dir.values())?.unwrap_or_default())
+    }
+
+    /// Returns where an attempt's secrets would be, or `None` if the node has none at all.
+    pub(crate) fn dir(&self, kind: Kind, name: &str) -> io::Result<Option<SecretDir>> {
+        Ok(self.0.find_dir()?.map(|dir| SecretDir(dir.join(file_name(kind, name)))))
     }
 
     /// Returns the directories of all attempts of this kind.

@@ -22,6 +22,7 @@ use super::Config;
 use crate::container::init::PATH_IN_CONTAINER;
 use crate::container::{Command, DEFAULT_CAPABILITIES, users};
 use crate::executor::{Launch, Program};
+use crate::secrets::uses_secrets;
 use permissions::{User, Writable};
 
 pub(super) mod endpoint;
@@ -173,8 +174,10 @@ fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>)
     let owner = format!(",uid={},gid={}", user.id, user.group);
     let tmpfs = tmpfs.map(|path| (path.clone(), format!("rw,nosuid,nodev,mode=1777{owner}")));
 
+    // Encrypted output is twice as large.
+    let growth = if uses_secrets(&launch.params) { 2 } else { 1 };
     let log = HashMap::from([
-        ("max-size".to_owned(), config.log.segment_bytes.to_string()),
+        ("max-size".to_owned(), (config.log.segment_bytes * growth).to_string()),
         ("max-file".to_owned(), config.log.segments.to_string()),
     ]);
 

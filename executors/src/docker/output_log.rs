@@ -31,6 +31,7 @@ use tokio::net::UnixDatagram;
 use tokio::time::{sleep, timeout};
 
 use super::container::permissions::progress_dir;
+use super::encryption::Decryption;
 use super::engine::Engine;
 use crate::executor::Kind;
 use crate::secrets::Secrets;
@@ -66,6 +67,7 @@ pub(super) struct OutputLog {
     /// The store and the attempt's name in it, until the secrets to mask have been read.
     unread_secrets: Option<(Secrets, String)>,
     matcher: Arc<Matcher>,
+    decryption: Decryption,
 }
 
 impl OutputLog {
@@ -84,6 +86,7 @@ impl OutputLog {
             has_cursor: false,
             unread_secrets: None,
             matcher: Arc::default(),
+            decryption: Decryption::default(),
             streams,
             saved: None,
             dir: dir.to_owned(),
@@ -130,7 +133,9 @@ impl OutputLog {
     /// Returns what recognizes the attempt's secrets.
     pub(super) fn matcher(&mut self) -> io::Result<Arc<Matcher>> {
         if let Some((secrets, name)) = &self.unread_secrets {
+            let decryption = Decryption::of(&self.dir, secrets.dir(Kind::Container, name)?.as_ref())?;
             self.mask(secrets.get(Kind::Container, name)?.matcher());
+            self.decryption = decryption;
         }
         Ok(Arc::clone(&self.matcher))
     }
@@ -205,6 +210,9 @@ impl OutputLog {
             sleep(RETRY_DELAY).await;
         }
 
+        if matches!(self.decryption, Decryption::KeyLost) {
+            self.mark_truncated();
+        }
         self.streams.iter_mut().for_each(|stream| stream.writer.flush());
         self.save_progress(true);
         self.save();
@@ -236,6 +244,10 @@ impl OutputLog {
             // The output stays in the engine's log until the caller tries again.
             tracing::debug!(container, %error, "cannot read the attempt's secrets or the end of its log");
             return None;
+        }
+
+        if matches!(self.decryption, Decryption::KeyLost) {
+            return Some(());
         }
 
         let client = engine.client().ok()?;
@@ -290,14 +302,17 @@ impl OutputLog {
         let [stdout, stderr] = &mut self.streams;
         match message {
             LogOutput::StdOut { message } | LogOutput::Console { message } => {
-                let new_bytes = stdout.append(&message);
+                let (time, line) = split(&message);
+                let decrypted = self.decryption.decrypt(line);
+                let new_bytes = stdout.append(time, decrypted.as_deref().unwrap_or(line));
                 for report in self.marks.scan(new_bytes) {
                     self.progress.apply(report);
                 }
                 self.save_progress(false);
             }
             LogOutput::StdErr { message } => {
-                stderr.append(&message);
+                let (time, line) = split(&message);
+                stderr.append(time, self.decryption.decrypt(line).as_deref().unwrap_or(line));
             }
             LogOutput::StdIn { .. } => return,
         }
@@ -379,8 +394,7 @@ impl StreamState {
     }
 
     /// Writes the part of a message that has not been written yet, and returns that part.
-    fn append<'a>(&mut self, message: &'a [u8]) -> &'a [u8] {
-        let (time, bytes) = split(message);
+    fn append<'a>(&mut self, time: Option<i64>, bytes: &'a [u8]) -> &'a [u8] {
         let previous_time = if self.at.is_some() { self.time } else { self.position.time };
         let time = time.unwrap_or(previous_time);
 

@@ -58,7 +58,8 @@ impl Charge {
             let entry = |(name, parts): &(String, Vec<Part>)| {
                 name.len() as u64 + 2 + parts.iter().map(length).sum::<u64>()
             };
-            launch.secret_env.iter().map(entry).sum()
+            // The key for its output takes another page.
+            launch.secret_env.iter().map(entry).sum::<u64>() + PAGE_BYTES
         });
 
         let sizes = files

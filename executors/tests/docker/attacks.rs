@@ -393,6 +393,31 @@ fn secret_variable_reaches_the_task_but_not_the_engine() {
 }
 
 #[test]
+fn log_of_the_engine_has_no_output_of_a_task_with_secrets() {
+    let Some(fixture) = privileged_fixture() else { return };
+    let dir = fixture.path().join("secrets");
+    fs::create_dir(&dir).unwrap();
+    let secrets = Secrets::new(dir.clone(), Some(Arc::new(Logins)));
+    let mut agent = Agent::new(Config { secrets, ..fixture.config() });
+
+    let text = "echo \"out $PW\"; echo \"err $PW\" >&2; echo \"init $PW\" > /proc/1/fd/1; seq 100000; printf end; \
+                while :; do echo >&2; done &";
+    let mut launch = script(&fixture, A, text);
+    launch.params.secret_env = vec![("PW".to_owned(), vec![Part::Secret("right".into())])];
+    let output = run(&fixture, &mut agent, &launch);
+    let check = format!(
+        "log=$(docker inspect --format '{{{{.LogPath}}}}' {}); test -s $log && ! grep -E 'out |err |init ' $log",
+        fixture.container(&launch)
+    );
+    on_host(&fixture, &format!("umount --lazy {} || true; {check}", dir.display()));
+
+    let numbers: Vec<String> = (1..=100_000).map(|number| number.to_string()).collect();
+    assert!(output.starts_with("out *") && output.contains("*\ninit *"), "{}", &output[..100]);
+    assert!(output.ends_with(&format!("*\n{}\nend", numbers.join("\n"))));
+    assert!(fixture.read_log(&launch, Stream::Stderr).starts_with(b"err *"));
+}
+
+#[test]
 fn containers_cannot_take_all_pids_of_the_host() {
     let Some(fixture) = privileged_fixture() else { return };
     let mut agent = fixture.start();

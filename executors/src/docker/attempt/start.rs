@@ -44,6 +44,7 @@ use crate::docker::container::endpoint::{EndpointPlan, RunningContainer};
 use crate::docker::container::image_files::{Probe, Summary};
 use crate::docker::container::permissions::{self, PASSWD, User, Writable};
 use crate::docker::container::{self, init, mount_points, populate, volumes};
+use crate::docker::encryption;
 use crate::docker::engine::phase::{Exit, Phase, parse_phase};
 use crate::docker::images::{self, Lookup};
 use crate::docker::monitor::PROBE_INTERVAL;
@@ -246,6 +247,9 @@ impl Attempt {
 
         // Fill the task's directories on the host.
         let secrets = self.fetch_secrets().await?;
+        let output_key =
+            secrets.as_ref().map(|secrets| encryption::prepare(&self.launch.dir, secrets)).transpose();
+        let output_key = output_key.map_err(Error::host("store the key for the task's output"))?;
         let dirs = writable.clone();
         let files = self.launch.params.files.clone();
         let secret_dir = secrets.clone();
@@ -263,9 +267,9 @@ impl Attempt {
         let mut body = container::body(config, &self.launch, &id, &command, &defaults, user, &writable)
             .map_err(Error::Unfit)?;
         let variables = devices.variables.into_iter().chain(ports.iter().map(ports::variable));
-        body.env
-            .get_or_insert_default()
-            .extend(variables.map(|(key, value)| format!("{key}={value}")).chain(secret_env));
+        body.env.get_or_insert_default().extend(
+            variables.map(|(key, value)| format!("{key}={value}")).chain(secret_env).chain(output_key),
+        );
 
         let host = body.host_config.get_or_insert_default();
         host.devices.get_or_insert_default().extend(devices.paths.iter().map(|path| container::device(path)));
