@@ -4,14 +4,14 @@
 use berth_transfer_spec::secrets::UrlSecret;
 
 use super::template::{Piece, Template};
-use super::{ConditionKind, FileContent, ProgramSpec, TaskSpec};
+use super::{ConditionKind, FileContent, ProgramSpec, TaskSpec, Transfer};
 
 /// Stands for a secret, or for a shell's variable, in the text that is searched.
-const SECRET: char = '$';
+const SECRET: char = '\u{1}';
 /// Stands for any other variable.
 const VALUE: char = '\0';
 /// The fields of a query that hold a credential, in lowercase and without punctuation.
-const CREDENTIAL_FIELDS: [&str; 17] = [
+const CREDENTIAL_FIELDS: [&str; 18] = [
     "accesskey",
     "accesstoken",
     "apikey",
@@ -24,13 +24,14 @@ const CREDENTIAL_FIELDS: [&str; 17] = [
     "privatetoken",
     "pwd",
     "secret",
+    "sig",
     "signature",
     "token",
     "xamzsecuritytoken",
     "xamzsignature",
     "xgoogsignature",
 ];
-/// A shorter value of such a field is an ordinary word, as in `token=ETH`, unless the field is a password.
+/// A value of such a field that is shorter or has only lowercase letters is an ordinary word, as in `token=ETH`, unless the field is a password.
 const FIELD_BYTES_MIN: usize = 8;
 /// From this length, the user of an HTTP URL without a password is a token.
 const TOKEN_BYTES_MIN: usize = 16;
@@ -65,6 +66,10 @@ impl Template {
                 None if url_secret(piece).is_some() => text.push(SECRET),
                 None => text.push(VALUE),
             }
+        }
+
+        if Transfer::is_command(&text) {
+            text = text.replace('$', &SECRET.to_string());
         }
 
         let stretches = text.split("://");
@@ -106,6 +111,7 @@ impl TaskSpec {
             "store it with `berth secret set NAME`, and write `${secrets.NAME}` in its place";
         const IN_COMMAND: &str = "store it with `berth secret set NAME`, add `env: { PASSWORD: \"${secrets.NAME}\" }`, \
                                   and write `$PASSWORD` in the command";
+        const IN_CONNECTION: &str = "store it with `berth connection set`, and name that connection in the location";
         const IN_DOWNLOAD: &str = "download the file to `${run.dir}` with a `transfer`, whose `from` can have \
                                    `${secrets.NAME}` in its place";
 
@@ -128,7 +134,14 @@ impl TaskSpec {
         }
         if let Some((field, location)) = locations.iter().find(|(_, location)| location.exposes_credential())
         {
-            return Some((field, if location.is_http_url() { IN_URL } else { IN_COMMAND }));
+            let help = if Transfer::is_command(&location.to_string()) {
+                IN_COMMAND
+            } else if location.is_http_url() && self.sources().contains(location) {
+                IN_URL
+            } else {
+                IN_CONNECTION
+            };
+            return Some((field, help));
         }
 
         let mut downloads =
@@ -171,7 +184,8 @@ fn has_query_credential(url: &str) -> bool {
         }
 
         let is_password = matches!(name.as_str(), "passwd" | "password" | "pwd");
-        if is_password { !value.is_empty() } else { value.len() >= FIELD_BYTES_MIN && !value.contains(VALUE) }
+        let is_word = value.len() < FIELD_BYTES_MIN || value.chars().all(|character| character.is_ascii_lowercase());
+        if is_password { !value.is_empty() } else { !is_word && !value.contains(VALUE) }
     })
 }
 
@@ -192,6 +206,9 @@ mod tests {
             "https://ghp_0123456789abcdef@h/a.csv",
             "https://h/a.csv?v=1&api_key=0123456789",
             "https://h/a.csv?password=abc",
+            "https://ann:$ecret99@h/a.csv",
+            "https://h/a.csv?password=pa$word",
+            "https://a.file.core.windows.net/s/x?sv=1&sig=AbCd0123%2B",
             "https://b.s3.amazonaws.com/a?X-Amz-Expires=60&X-Amz-Signature=0123456789abcdef",
             "pipe:pg_dump postgres://ann:hunter2@db/crm",
         ] {
@@ -207,6 +224,7 @@ mod tests {
             "https://ann@h:8443/a@2.tgz?mail=a:b@c",
             "https://h/a.csv?token=ETH&page_token=0123456789&key=reports/2026.csv",
             "https://h/a.csv?api_key=${secrets.key}&token=${tasks.first.outputs.next}",
+            "https://h/a.csv?auth=anonymous&token=ethereum",
             "abfss://a-long-container-name@account.dfs.core.windows.net/a",
             "pipe:pg_dump postgres://ann:$PASSWORD@db/crm",
             "pipe:curl https://h:8443 -H 'From: ann@example.org'",
