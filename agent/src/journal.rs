@@ -34,6 +34,7 @@ use berth_proto::agent as wire;
 use berth_proto::convert::{assignment, report};
 use berth_shim::log::LOG_DIR;
 use berth_shim::record::{self, Record};
+use berth_types::assignment::TenantKey;
 use berth_types::command::AttemptUpdate;
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::model::Occupant;
@@ -209,7 +210,8 @@ impl<D: Disk> Journal<D> {
         }
 
         let stored_occupant = read_occupant(&disk)?;
-        let occupant = with_tenants_of(stored_occupant, entries.iter().map(|entry| &entry.assignment));
+        let earlier = if stored_occupant == Occupant::Nobody { occupant_by_files(&disk)? } else { stored_occupant };
+        let occupant = with_tenants_of(earlier, entries.iter().map(|entry| &entry.assignment));
         let mut journal = Journal {
             disk,
             occupant,
@@ -510,6 +512,18 @@ impl<D: Disk> Journal<D> {
 fn read_occupant(disk: &impl Disk) -> Result<Occupant, Error> {
     let bytes = disk.read(OCCUPANT).map_err(|source| Error::Read { path: OCCUPANT.to_owned(), source })?;
     Ok(bytes.map_or(Occupant::Nobody, |bytes| Occupant::parse(&String::from_utf8_lossy(&bytes))))
+}
+
+/// Returns whose files a data directory has. One of feature level 1 has no record of its occupant.
+fn occupant_by_files(disk: &impl Disk) -> Result<Occupant, Error> {
+    let mut occupant = Occupant::Nobody;
+    for dir in [RUNS, UPLOADS, VENVS] {
+        let names = disk.list(dir).map_err(|source| Error::Read { path: dir.to_owned(), source })?;
+        for owner in names.iter().filter_map(|name| TenantKey::of_entry(name)) {
+            occupant = occupant.with(owner.id);
+        }
+    }
+    Ok(occupant)
 }
 
 fn with_tenants_of<'a>(occupant: Occupant, assignments: impl Iterator<Item = &'a Assignment>) -> Occupant {
