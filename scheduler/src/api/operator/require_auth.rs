@@ -142,13 +142,13 @@ async fn check_servers(log: &Log, has_own_keys: bool) -> Result<(), Status> {
     Ok(())
 }
 
-/// Revokes the join tokens that no other token has created. An anonymous caller chooses its own name, so the state cannot
-/// tell its tokens from those of root on a server's socket.
+/// Revokes all join tokens but those of the server's token files. An anonymous caller chooses its own name and can create
+/// operators' tokens, so the state cannot tell which are a stranger's.
 async fn revoke_join_tokens(admitted: &Authorized<'_>) -> Result<(), Status> {
     let view = admitted.read(false).await?;
     for (hash, token) in view.state.tables().tokens().iter() {
         let is_join_token = matches!(token.role, Role::Node | Role::Server);
-        if is_join_token && token.parent.is_none() && !admitted.server.first_tokens.contains(hash) {
+        if is_join_token && !admitted.server.first_tokens.contains(hash) {
             let name = token.name.clone();
             admitted
                 .write(None, Command::RevokeToken { tenant: String::new(), name, keep_created: false })
