@@ -25,7 +25,7 @@ pub(super) fn prepare(dir: &Path, secrets: &SecretDir) -> io::Result<String> {
     let file = secrets.files().join(KEY_FILE);
     fs::write(&file, key)?;
     fs::set_permissions(&file, Permissions::from_mode(0o444))?;
-    File::create(dir.join(MARKER))?;
+    berth_durable::write_private_file(&dir.join(MARKER), &[])?;
     Ok(format!("BERTH_OUTPUT_KEY={}", file.display()))
 }
 
