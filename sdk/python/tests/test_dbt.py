@@ -23,7 +23,10 @@ from cluster import NOBODY, ROOT, Cluster, free_address, wait_until, write
 from guide import blocks
 
 import berth
+from berth import _context
+from berth._dbt.runner import dbt_parse
 from berth._project import runtime_files
+from berth._values import SEARCHABLE_FLAG
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -325,16 +328,13 @@ def test_edit_changes_only_the_tasks_that_run_the_code(project: Path) -> None:
     assert {name for name in before if before[name] != after[name]} == {"loans", "book_loans", *affected}
 
 
-# `save` takes a map from secret values to their names, and returns None if the parse result may reveal one.
 # `_restore` returns whether a task may use the saved result instead of parsing again.
 REUSE = """
 import os, pathlib, unittest.mock
 from berth._dbt.runner import _open
 
 with _open(".", {}) as project:
-    for secret in ["hunter2", "written-in-a-model", "library"]:
-        assert project.save({secret: "a"}) is None
-    parsed = project.save({"unread": "a", "duckdb": "b", "select": "c"})
+    parsed = project.save()
 
     def is_reused(*flags, **env):
         with unittest.mock.patch.dict(os.environ, env):
@@ -354,10 +354,14 @@ with _open(".", {}) as project:
 """
 
 
-def test_parse_is_shared_only_with_equal_inputs_and_without_secrets(project: Path) -> None:
+def test_parse_is_shared_only_with_equal_inputs(project: Path) -> None:
     write(project, {"models/env.sql": "select '{{ env_var('TOKEN') }}{{ env_var('OPTIONAL', '') }}'"})
-    write(project, {"models/literal.sql": "select 'written-in-a-model'"})
     python(project, REUSE, TOKEN="hunter2", **warehouse("localhost:1", "absent"))
+
+
+def test_parse_is_not_stored_in_a_job_with_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_context, "call", {"flags": [SEARCHABLE_FLAG]})
+    assert dbt_parse(".", {}) is None
 
 
 def test_task_runs_exactly_its_nodes_or_fails(project: Path, tmp_path: Path) -> None:

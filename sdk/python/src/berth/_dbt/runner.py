@@ -28,15 +28,12 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Any
 
-from .. import _context
+from .._values import is_searched
 from .checksums import Checksums, is_ephemeral
-from .inputs import digest, fingerprint, packages, settings, source_files, strings, variables
+from .inputs import digest, fingerprint, packages, source_files
 
 _BUILT = ("model", "seed", "snapshot", "function")
 _TESTS = ("test", "unit_test")
-_SECRET_LENGTH_MIN = 4
-_DISTINCTIVE_LENGTH = 12
-"""A shorter secret, such as `password`, can be in dbt's own macros by coincidence."""
 
 
 class DbtError(Exception):
@@ -184,35 +181,13 @@ class _Project:
     def _fingerprint(self) -> str:
         return digest([fingerprint(self._config, self._manifest), self.selection, self._dates])
 
-    def save(self, secrets: Mapping[str, str]) -> bytes | None:
-        """Returns the manifest and the plan for other tasks, unless they may contain a secret."""
+    def save(self) -> bytes:
+        """Returns the manifest and the plan for other tasks."""
         # The private attributes are a lock, and indexes that dbt builds on demand.
         state = {name: value for name, value in vars(self._manifest).items() if not name.startswith("_")}
         # Planning changes the manifest, so it comes second.
         manifest = pickle.dumps(state)
-
-        if leak := self._find_secret(secrets, manifest):
-            print(f"warning: {leak}, so every task will parse the project again; use it only as a password")
-            return None
-
         return _header() + zlib.compress(pickle.dumps((self._fingerprint(), manifest, self.plan())))
-
-    def _find_secret(self, secrets: Mapping[str, str], manifest: bytes) -> str | None:
-        """Says which secret the manifest may reveal. No later check can see through its compression."""
-        read = "\0".join(strings(variables(self._config, self._manifest)))
-        visible = "\0".join(strings(settings(self._config)))
-
-        for text, name in secrets.items():
-            if text in read:
-                return f"the project reads `{name}` through `vars` or `env_var`"
-            # Every manifest names its adapter, whether or not the password is `postgres`.
-            if text == self._manifest.metadata.adapter_type or text.encode() not in manifest:
-                continue
-            if text in visible:
-                return f"the value of `{name}` is also in the target or in dbt_project.yml"
-            if len(text) >= _DISTINCTIVE_LENGTH:
-                return f"the value of `{name}` is also in the project's files"
-        return None
 
     def _restore(self, parsed: bytes) -> bool:
         """Adopts the result of `save`. Returns false if this task's own parse could differ from it."""
@@ -348,13 +323,13 @@ def _exit_early() -> None:
 
 def dbt_parse(directory: str, options: dict[str, Any]) -> bytes | None:
     """The function of the group's first task. It parses the project for the others."""
+    # A manifest can contain a secret, if only because it names the adapter and the password is `postgres`.
+    if is_searched():
+        print("The job has secrets, so each task parses the project itself.")
+        return None
+
     with _open(directory, options) as project:
-        call = _context.call or {}
-        secrets: dict[str, str] = {}
-        for number, name in enumerate(call.get("secrets", [])):
-            lines = Path(call["directory"], f"secret.{number}").read_text("utf-8").splitlines()
-            secrets.update((line.strip(), name) for line in lines if len(line.strip()) >= _SECRET_LENGTH_MIN)
-        return project.save(secrets)
+        return project.save()
 
 
 def dbt_build(
