@@ -113,7 +113,7 @@ def check(observer: Observer, root: Path, sites: Iterable[tuple[str, int]]) -> N
         return
 
     program = _Program(observer, root, {*observer.sites, *sites})
-    for read, statement in program.reads():
+    for read, statement in program.reads:
         if user := program.find_use(statement):
             file, line = next(user.places())
             through = "" if user is statement else f" through {os.path.relpath(file, root)}:{line}"
@@ -140,27 +140,33 @@ class _Program:
             if not sites.isdisjoint(statement.places()):
                 self._pass_arguments(statement)
 
+        self.reads = list(self._find_reads())
         self._readers: dict[_Symbol, list[_Statement]] = {}
         for statement in self._statements:
             for symbol in statement.loads:
                 self._readers.setdefault(symbol, []).append(statement)
 
-    def reads(self) -> Iterator[tuple[Read, _Statement]]:
-        observed: dict[tuple[str, int], list[Read]] = {}
-        for read in sorted(self._observer.reads, key=str):
-            observed.setdefault((read.file, read.line), []).append(read)
-
-        calls = (call for statement in self._statements for call in statement.calls())
-        is_seeded = any(_name_of(call.func) == "seed" and _is_fixed(call.args) for call in calls)
+    def _find_reads(self) -> Iterator[tuple[Read, _Statement]]:
+        """Yields the reads that taint a statement, and makes those of a seeded generator use its seed."""
+        reads: list[Read] = []
+        statements: dict[tuple[str, int], list[_Statement]] = {}
         for statement in self._statements:
-            reads = [read for place in statement.places() for read in observed.get(place, ())]
+            for place in statement.places():
+                statements.setdefault(place, []).append(statement)
             if not self._observer.sees_imports and not statement.scope.is_function:
                 reads += _written_reads(statement)
 
-            for read in reads:
-                if not (read.source is Source.GENERATOR and is_seeded) and not _only_converts(
-                    statement, read
-                ):
+        seeds: dict[Source, _Symbol] = {}
+        for read in [*reads, *self._observer.reads]:
+            for statement in statements.get((read.file, read.line), ()):
+                if read.function == "seed":
+                    seeds[read.source] = (read, "seed")
+                    statement.stores.add(seeds[read.source])
+                    if any(re.search(r"\bseed\((None)?\)$", ast.unparse(it)) for it in statement.calls()):
+                        yield read, statement
+                elif read.source in seeds:
+                    statement.loads.add(seeds[read.source])
+                elif not _only_converts(statement, read):
                     yield read, statement
 
     def find_use(self, start: _Statement) -> _Statement | None:
@@ -360,10 +366,6 @@ def _is_main_guard(node: ast.AST) -> bool:
 
 def _name_of(node: ast.AST) -> str:
     return str(getattr(node, "attr", getattr(node, "id", "")))
-
-
-def _is_fixed(arguments: Sequence[ast.expr]) -> bool:
-    return bool(arguments) and not any(isinstance(part, ast.Call) for part in ast.walk(arguments[0]))
 
 
 def _written_reads(statement: _Statement) -> Iterator[Read]:
