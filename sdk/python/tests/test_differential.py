@@ -57,6 +57,7 @@ FILES = {
         def or_default(value): return "default" if value is None else value
         """,
     "staged.py": "import os; SCHEMA = os.getenv('STAGE', 'dev')",
+    "stopwatch.py": "import time; TABLES = START = time.time()",
     "tools/__init__.py": "",
     "tools/text.py": "def shout(text): return text.upper()",
     "tools/threads.py": "import os; os.environ['THREADS'] = '1'; COUNT = 1",

@@ -1,6 +1,6 @@
 """Refuses a job that depends on the time at which it is applied, or on a random value of that moment.
 
-This is a flow-insensitive taint analysis of the statements that have run (`docs/design/python.md`). A
+This is a taint analysis of the statements that have run (`docs/design/python.md`). A
 statement is tainted if it has read a clock, uses a name that a tainted one binds, or depends on a tainted
 condition. It is an error if such a statement adds something to a job. In
 
@@ -16,8 +16,10 @@ from __future__ import annotations
 import ast
 import os
 import re
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from importlib.util import resolve_name
 from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any
@@ -31,9 +33,8 @@ from .globals import globals_read
 from .source import syntax_tree
 
 _Symbol = tuple[object, str]
-"""A name with its scope, or with one of the kinds below."""
+"""A name with the `key` of its scope, or with one of the kinds below."""
 _ATTRIBUTE = "an attribute of any object"
-_EXPORT = "a global variable of any module"
 _INSTANCE = "what calling a class of this name returns"
 _ARGUMENTS = "what is passed to a function of this name"
 _MUTATOR = re.compile("(add|append|extend|insert|put|set|setdefault|update)(_|left$|$)")
@@ -45,6 +46,9 @@ class _Scope:
         self.node = node
         self.parent = parent
         self.module = module
+        self.key = node if parent else module["__name__"]
+        self.last: list[_Statement] = []
+        """The statements that can run just before the next one that is added, or at the end."""
         self.is_function = isinstance(node, (*_FUNCTIONS, ast.Lambda))
         self.parameters = (
             {arg.arg for arg in ast.walk(node.args) if isinstance(arg, ast.arg)}
@@ -67,14 +71,17 @@ class _Scope:
         return scope
 
     def load(self, name: str) -> _Symbol:
-        owner = self.owner(name)
-        return (owner.node, name) if name in owner.names else (_EXPORT, name)
+        return self.owner(name).key, name
 
     def store(self, name: str) -> set[_Symbol]:
-        owner = self.owner(name)
-        if owner.is_function:
-            return {(owner.node, name)}
-        return {(owner.node, name), (_ATTRIBUTE if owner.parent else _EXPORT, name)}
+        is_member = isinstance(self.owner(name).node, ast.ClassDef)
+        return {self.load(name), (_ATTRIBUTE, name)} if is_member else {self.load(name)}
+
+    def nesting(self) -> Iterator[_Scope]:
+        """Yields this scope and those around it, without the module's."""
+        if self.parent:
+            yield self
+            yield from self.parent.nesting()
 
     def resolve(self, node: ast.AST) -> object:
         """Returns the value of a global variable, or of its attribute if it is a module or a class."""
@@ -98,6 +105,10 @@ class _Statement:
     lines: range = range(0)
     dependents: list[_Statement] = field(default_factory=list)
     """The statements for which it decides whether they run."""
+    binds: set[_Symbol] = field(default_factory=set)
+    """The variables whose earlier value it replaces."""
+    successors: list[_Statement] = field(default_factory=list)
+    """The statements of its scope that can run next."""
 
     def calls(self) -> Iterator[ast.Call]:
         parts = (part for node in self.nodes for part in [node, *_walk_scope(node)])
@@ -131,6 +142,8 @@ class _Program:
         self._functions: dict[tuple[str, int], Any] = {}
         """The definitions of the functions that have run."""
         self._statements: list[_Statement] = []
+        self._classes: dict[ast.AST, _Statement] = {}
+        """The head of each class's definition."""
         for module in _project.own_modules():
             file = _project.file_of(module)
             if file and file.is_relative_to(root) and (tree := syntax_tree(module["__file__"])):
@@ -142,9 +155,13 @@ class _Program:
 
         self.reads = list(self._find_reads())
         self._readers: dict[_Symbol, list[_Statement]] = {}
+        self._bodies: dict[str, list[_Statement]] = {}
+        """The statements in the functions and classes of each name."""
         for statement in self._statements:
             for symbol in statement.loads:
                 self._readers.setdefault(symbol, []).append(statement)
+            for scope in statement.scope.nesting():
+                self._bodies.setdefault(scope.node.name, []).append(statement)
 
     def _find_reads(self) -> Iterator[tuple[Read, _Statement]]:
         """Yields the reads that taint a statement, and makes those of a seeded generator use its seed."""
@@ -171,20 +188,77 @@ class _Program:
 
     def find_use(self, start: _Statement) -> _Statement | None:
         """Returns a statement that is tainted by `start`, and adds something to a job or would have."""
-        seen = {start}
-        pending = [start]
-        while pending:
-            statement = pending.pop(0)
-            if not self._sites.isdisjoint(statement.places()):
+        for statement in self.tainted(start):
+            if self._is_site(statement):
                 return statement
             if any(_may_add(call, other.scope) for other in statement.dependents for call in other.calls()):
                 return statement
+        return None
 
-            readers = (reader for symbol in statement.stores for reader in self._readers.get(symbol, ()))
+    def tainted(self, start: _Statement) -> Iterator[_Statement]:
+        seen = {start}
+        pending = [start]
+        for statement in pending:
+            yield statement
+            readers = (reader for symbol in statement.stores for reader in self._reached(statement, symbol))
             fresh = [other for other in dict.fromkeys([*readers, *statement.dependents]) if other not in seen]
             seen.update(fresh)
             pending += fresh
-        return None
+
+    def _is_site(self, statement: _Statement) -> bool:
+        return not self._sites.isdisjoint(statement.places())
+
+    def _reached(self, writer: _Statement, symbol: _Symbol) -> list[_Statement]:
+        """Returns the readers of a symbol that can see what `writer` has stored in it."""
+        readers = self._readers.get(symbol, [])
+        if readers and symbol[0] is _ATTRIBUTE:
+            holders = self._holders(writer)
+            return [reader for reader in readers if reader in holders]
+        if not readers or symbol[0] != writer.scope.key:
+            return readers
+
+        live: set[_Statement] = set()
+        pending = list(writer.successors)
+        while pending:
+            if (statement := pending.pop()) not in live:
+                live.add(statement)
+                pending += [] if symbol in statement.binds else statement.successors
+
+        # Other scopes see the value if it lasts, or if they can run before it is replaced.
+        keeping = [writer, *(statement for statement in live if symbol not in statement.binds)]
+        escapes = any(it in writer.scope.last or self._is_site(it) for it in keeping)
+        called = {it for user in live for _, name in user.loads for it in self._bodies.get(name, ())}
+
+        def sees(reader: _Statement) -> bool:
+            if reader.scope is not writer.scope:
+                return escapes or reader in called
+            # An earlier statement may have made an alias of what is changed in place.
+            is_earlier = reader.lines.start < writer.lines.start and not self._is_site(reader)
+            return reader in live or (is_earlier and symbol not in writer.binds)
+
+        return list(filter(sees, readers))
+
+    def _holders(self, writer: _Statement) -> set[_Statement]:
+        """Returns the statements that may have the object whose attribute `writer` sets."""
+        variables = {symbol for symbol in writer.stores if symbol[0] is not _ATTRIBUTE}
+        pending = [writer, *(it for it in self._statements if not variables.isdisjoint(it.stores))]
+        found: set[_Statement] = set()
+        while pending:
+            if (statement := pending.pop()) in found:
+                continue
+            found.add(statement)
+
+            pending += [
+                self._classes[it.node] for it in statement.scope.nesting() if it.node in self._classes
+            ]
+            for symbol in statement.stores:
+                for reader in self._readers.get(symbol, ()) if symbol[0] is not _ATTRIBUTE else ():
+                    # It may pass the object to whatever else it names.
+                    names = {name for _, name in reader.loads} - {symbol[1]}
+                    pending += [reader, *(it for name in names for it in self._bodies.get(name, ()))]
+                if statement in self._classes.values():
+                    pending += self._bodies.get(symbol[1], ())
+        return found
 
     def _pass_arguments(self, statement: _Statement) -> None:
         """Follows variables into a helper that adds tasks, because it may only log them."""
@@ -203,9 +277,11 @@ class _Program:
             if isinstance(argument, ast.Name) and used.count(argument.id) == 1:
                 variable = statement.scope.load(argument.id)
                 statement.loads.discard(variable)
-                self._statements.append(
-                    _Statement(statement.scope, [], {variable}, {(definition, str(name))})
-                )
+                passing = _Statement(statement.scope, [], {variable}, {(definition, str(name))})
+                self._statements.append(passing)
+                for other in self._statements:
+                    if statement in other.successors:
+                        other.successors.append(passing)
 
     def _add_scope(self, scope: _Scope) -> None:
         exits: list[tuple[_Statement, int]] = []
@@ -219,15 +295,28 @@ class _Program:
             if isinstance(node, _FUNCTIONS):
                 self._add_function(node, scope)
             elif isinstance(node, ast.ClassDef):
+                self._classes[node] = self._add(node.bases, scope)
+                self._classes[node].stores |= scope.store(node.name)
                 self._add_scope(_Scope(node, scope, scope.module))
             elif isinstance(node, ast.ImportFrom):
-                for alias in node.names:
-                    stores = scope.store(alias.asname or alias.name)
-                    self._statements.append(_Statement(scope, [], {(_EXPORT, alias.name)}, stores))
+                self._add_import(node, scope)
             elif not hasattr(node, "body") and not hasattr(node, "cases"):
                 self._add_simple(node, scope)
             elif scope.module["__name__"] == "__main__" or not _is_main_guard(node):
                 self._add_compound(node, scope, exits)
+
+    def _add_import(self, node: ast.ImportFrom, scope: _Scope) -> None:
+        try:
+            module = resolve_name("." * node.level + (node.module or ""), scope.module.get("__package__"))
+        except (ImportError, ValueError):
+            return
+
+        names = {alias.asname or alias.name: alias.name for alias in node.names}
+        if "*" in names:
+            names = {name: name for name in getattr(sys.modules.get(module), "__dict__", ())}
+        for name, original in names.items():
+            binds = set() if node.names[0].name == "*" else {scope.load(name)}
+            self._append(_Statement(scope, [], {(module, original)}, scope.store(name), binds=binds))
 
     def _add_simple(self, node: ast.stmt, scope: _Scope) -> None:
         statement = self._add([node], scope)
@@ -236,7 +325,7 @@ class _Program:
 
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call):
             changed = {symbol for argument in node.value.args for symbol in _changed(argument, scope)}
-            self._statements.append(_Statement(scope, [], {(_ARGUMENTS, _name_of(node.value.func))}, changed))
+            self._append(_Statement(scope, [], {(_ARGUMENTS, _name_of(node.value.func))}, changed))
 
     def _add_compound(self, node: Any, scope: _Scope, exits: list[tuple[_Statement, int]]) -> None:
         heads: list[ast.AST] = [part for part in ast.iter_child_nodes(node) if isinstance(part, ast.expr)]
@@ -245,8 +334,18 @@ class _Program:
         head = self._add(heads, scope)
 
         first = len(self._statements)
-        for name in ("body", "handlers", "cases", "orelse", "finalbody"):
-            self._add_block(getattr(node, name, ()), scope, exits)
+        self._add_block(getattr(node, "body", ()), scope, exits)
+        if isinstance(node, ast.If):
+            taken, scope.last = scope.last, [head]
+            self._add_block(node.orelse, scope, exits)
+            scope.last = [*scope.last, *taken]
+        elif not isinstance(node, ast.With):
+            # Any other block can be skipped, or left early.
+            scope.last = [head, *(it for it in self._statements[first:] if it.scope is scope)]
+            for statement in scope.last if isinstance(node, (ast.For, ast.While)) else ():
+                statement.successors.append(head)
+            for name in ("handlers", "cases", "orelse", "finalbody"):
+                self._add_block(getattr(node, name, ()), scope, exits)
 
         # A context manager decides nothing, unless it is Berth's condition.
         if not isinstance(node, ast.With) or any(_name_of(call.func) == "if_" for call in head.calls()):
@@ -266,7 +365,7 @@ class _Program:
             self._functions[scope.module["__file__"], first_line] = node
             self._add_scope(_Scope(node, scope, scope.module))
         else:
-            self._statements.append(_Statement(scope, [], self._captures(node, scope), head.stores))
+            self._append(_Statement(scope, [], self._captures(node, scope), head.stores))
 
     def _add(self, nodes: Sequence[Any], scope: _Scope) -> _Statement:
         loads = {symbol for node in nodes for symbol in self._loads(node, scope)}
@@ -277,25 +376,36 @@ class _Program:
             statement.lines = range(
                 min(node.lineno for node in nodes), max(node.end_lineno for node in nodes) + 1
             )
+        statement.binds = {
+            scope.load(name)
+            for node in nodes
+            if not isinstance(node, ast.AugAssign)
+            for part in [node, *_walk_scope(node)]
+            for name in _bound_names(part)
+        }
+        return self._append(statement)
+
+    def _append(self, statement: _Statement) -> _Statement:
+        for previous in statement.scope.last:
+            previous.successors.append(statement)
+        statement.scope.last = [statement]
         self._statements.append(statement)
         return statement
 
     def _loads(self, node: ast.AST, scope: _Scope) -> Iterator[_Symbol]:
+        hidden = set(_comprehension_variables(node))
         for part in [node, *_walk_scope(node)]:
             if isinstance(part, ast.Lambda):
                 inner = _Scope(part, scope, scope.module)
                 has_run = (scope.module["__file__"], part.lineno) in self._observer.executed
                 yield from self._loads(part.body, inner) if has_run else self._captures(part, scope)
-            elif isinstance(part, ast.Name) and isinstance(part.ctx, ast.Load):
+            elif isinstance(part, ast.Name) and isinstance(part.ctx, ast.Load) and part not in hidden:
                 yield scope.load(part.id)
             elif isinstance(part, ast.Call):
                 yield _INSTANCE, _name_of(part.func)
             elif isinstance(part, ast.Attribute):
                 base = scope.resolve(part.value)
-                if type(base) is not ModuleType:
-                    yield _ATTRIBUTE, part.attr
-                elif _project.is_own(getattr(base, "__file__", None) or ""):
-                    yield _EXPORT, part.attr
+                yield base.__name__ if type(base) is ModuleType else _ATTRIBUTE, part.attr
 
     def _captures(self, function: Any, scope: _Scope) -> set[_Symbol]:
         """Returns the local variables that a function uses. A task reads global ones on the node."""
@@ -315,6 +425,15 @@ def _walk_scope(node: ast.AST) -> Iterator[ast.AST]:
             pending += [part.iter, *part.ifs]
         elif not isinstance(part, (*_FUNCTIONS, ast.Lambda, ast.ClassDef)):
             pending += ast.iter_child_nodes(part)
+
+
+def _comprehension_variables(node: ast.AST) -> Iterator[ast.AST]:
+    """Yields the uses of the variables that a comprehension binds for itself."""
+    for part in ast.walk(node):
+        if loops := getattr(part, "generators", None):
+            names = {name for loop in loops for it in ast.walk(loop.target) for name in _bound_names(it)}
+            inside = set(ast.walk(part)) - set(ast.walk(loops[0].iter))
+            yield from (it for it in inside if isinstance(it, ast.Name) and it.id in names)
 
 
 def _bound_names(node: ast.AST) -> list[str]:
@@ -347,7 +466,8 @@ def _changed(node: ast.AST, scope: _Scope) -> Iterator[_Symbol]:
     """Yields what is affected when an expression's value is changed in place."""
     while isinstance(node, (ast.Attribute, ast.Subscript)):
         if isinstance(node, ast.Attribute):
-            yield _EXPORT if type(scope.resolve(node.value)) is ModuleType else _ATTRIBUTE, node.attr
+            base = scope.resolve(node.value)
+            yield base.__name__ if type(base) is ModuleType else _ATTRIBUTE, node.attr
         node = node.value
     if not isinstance(node, ast.Name) or type(scope.resolve(node)) is ModuleType:
         return
