@@ -143,6 +143,40 @@ def test_client_refuses_what_was_read_before_the_job(load: Load, body: str, top:
         load(body, top, is_cli=False)
 
 
+@pytest.mark.parametrize(
+    ("variable", "is_secret"),
+    [
+        ("S3_KEY=in/orders.csv", False),
+        ("INPUT_KEY=in/9f86d081884c7d659a2f.csv", False),
+        ("JIRA_PROJECT_KEY=DATA", False),
+        ("DATE_KEY=20260131", False),
+        ("PASS_THRESHOLD=0.95", False),
+        ("SECRET_MANAGER_PROJECT=acme-prod", False),
+        ("SECRET_ID=prod/warehouse", False),
+        ("DB_PASSWORD_PROD=hunter2", True),
+        ("STRIPE_KEY=sk_test_a1b2c3d4e5f6g7h8i9", True),
+        ("VAULT_SECRET_ID=841771dc-11c9-bbc7-bcac-6a3945a69cd9", True),
+        ("SLACK_WEBHOOK_URL=https://hooks.example/services/T0/B0/XXXXXXXX", True),
+    ],
+)
+def test_tells_secrets_from_settings(
+    load: Load, monkeypatch: pytest.MonkeyPatch, variable: str, is_secret: bool
+) -> None:
+    name, value = variable.split("=")
+    monkeypatch.setenv(name, value)
+    with pytest.raises(berth.GraphError, match=f"value of .{name}") if is_secret else nullcontext():
+        load(f"load(getenv({name!r}))")
+
+
+@pytest.mark.parametrize("top", ["", "COPY = dict(os.environ)"])
+def test_accepts_a_word_that_is_also_an_unread_password(
+    load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, top: str
+) -> None:
+    monkeypatch.setenv("POSTGRES_PASSWORD", "analytics")
+    monkeypatch.chdir(write(tmp_path, {"database.yaml": "analytics"}))
+    load("with open('database.yaml') as file: load(file.read())", top)
+
+
 SETTINGS_MODEL = """\
 import functools, pydantic_settings
 class Model(pydantic_settings.BaseSettings, env_prefix='APP_', env_file='.env'):

@@ -34,15 +34,24 @@ from .globals import Reach, follow, state
 from .source import syntax_tree
 
 _SECRET_NAME = re.compile(
-    r"(^|_)(PASS|PWD|KEY|CREDENTIALS?|PAT)(_|$)|PASSW(OR)?D|PASSPHRASE|SECRET|TOKEN(_|$)|(API|ACCESS|PRIVATE)KEY"
+    r"((^|_)(PASS|PWD|PAT|CREDENTIALS?)|PASSW(OR)?D|PASSPHRASE|SECRET|TOKEN|WEBHOOK(_URL)?"
+    r"|(API|ACCESS|ACCOUNT|AUTH|ENCRYPTION|LICENSE|MASTER|PRIVATE|SECRET|SIGNING)_?KEY)"
+    r"(_(PROD|PRODUCTION|STAGING|DEV|TEST|B64|BASE64|\d+))?$"
 )
+_AMBIGUOUS_NAME = re.compile(r"(^|_)(PASS|PWD|PAT|KEY|CREDENTIALS?)(_|$)|PASSW|SECRET|TOKEN|APIKEY")
+"""Such a variable, as `STRIPE_KEY` or `S3_KEY`, is a secret only if its value looks generated."""
+_GENERATED = re.compile(r"(?i)(?=[a-z]*\d)(?=\d*[a-z])[a-z\d]{16}|[a-f\d]{8}(-[a-f\d]{4}){3}-[a-f\d]{12}")
+_FILE_NAME = re.compile(r"\.[a-z][a-z\d]{1,6}$|/$")
 _HARMLESS_NAME = re.compile(
-    r"^PWD$|PUBLIC|_(FILE|PATH|DIR|NAME|ID|URL|LENGTH|TTL|PREFIX|ARN)$|(PRIMARY|FOREIGN|SORT|PARTITION|JOIN|OBJECT|CACHE|ROUTING)_KEY"
+    r"^PWD$|PUBLIC|_(FILE|PATH|DIR|NAME|URL|PREFIX|ARN)(?<!WEBHOOK_URL)$|(?<!SECRET)_ID$"
+    r"|(PRIMARY|FOREIGN|SORT|PARTITION|JOIN|OBJECT|S3|CACHE|ROUTING|IDEMPOTENCY)_KEY"
 )
 _PASSWORD_IN_VALUE = re.compile(r"://[^/:@\s]*:([^/\s]+)@|(?i:password|pwd|accountkey|sig)=([^;&\s]+)")
 _SECRET_LENGTH_MIN = 4
 _DISTINCTIVE_LENGTH = 8
 """A shorter secret counts only as a whole word, and only as it is."""
+_UNREAD_LENGTH_MIN = 16
+"""A shorter value is in the spec by coincidence, unless the job has read its variable."""
 _HOST_VARIABLE = re.compile(r"(?i)PATH|HOME|TMPDIR|PWD|LANG|_|.*_PROXY|(BERTH|LC|LD|SSL|XDG)_.*|PYTHON.*")
 """The variables that describe a host, and so should differ on a node."""
 _ENVIRONMENT_NAMES = {"environ", "environb", "getenv", "getenvb", "expandvars"}
@@ -55,11 +64,18 @@ _Path = tuple[Any, ...]
 """A path of `Reach`, or `None` and the name of an environment variable."""
 
 
-def check_secrets(constants: Mapping[str, object], source: str) -> None:
+def check_secrets(constants: Mapping[str, object], source: str, observer: Observer) -> None:
     """`constants` has what the job's code has put into the spec, by the file and line that did."""
     texts = {origin: json.dumps(value, default=str, skipkeys=True) for origin, value in constants.items()}
+    # A copy of the whole environment does not show which variables the job uses. Their names do.
+    is_copied = observer.variables.keys() >= os.environ.keys()
+    read = set() if is_copied else set(observer.variables)
+    if is_copied or not observer.sees_imports:
+        words = set(re.findall(r"\w+", " ".join([source, *texts.values()]).upper()))
+        read.update(name for name in os.environ if name.upper() in words)
+
     for name, secret in _secrets():
-        if secret in source:
+        if secret in source or (name not in read and len(secret) < _UNREAD_LENGTH_MIN):
             continue
 
         pattern = re.compile("|".join(_patterns(secret)))
@@ -75,11 +91,14 @@ def _secrets() -> Iterator[tuple[str, str]]:
     for name, value in sorted(os.environ.items()):
         found = [match[1] or match[2] for match in _PASSWORD_IN_VALUE.finditer(value)]
         is_word = value.lower() in ("true", "false", "none", "null") or (value.isdigit() and len(value) < 6)
-        is_secret = _SECRET_NAME.search(name.upper()) and not _HARMLESS_NAME.search(name.upper())
+        is_generated = _GENERATED.search(value) and not _FILE_NAME.search(value)
+        is_secret = _SECRET_NAME.search(name.upper()) or (
+            is_generated and _AMBIGUOUS_NAME.search(name.upper())
+        )
         if found:
             # A short password is often also the name of its user or its database.
             found = [value, *(password for password in found if len(password) > _DISTINCTIVE_LENGTH)]
-        elif is_secret and not is_word and not os.path.exists(value):
+        elif is_secret and not (is_word or _HARMLESS_NAME.search(name.upper()) or os.path.exists(value)):
             found = [value.strip()]
         yield from ((name, secret) for secret in found if len(secret) >= _SECRET_LENGTH_MIN)
 
