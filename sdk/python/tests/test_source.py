@@ -9,6 +9,7 @@ If `top` is empty, the decorator and signature in `head` are lines 10 and 11, an
 """
 
 import importlib
+import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
@@ -184,6 +185,46 @@ class Model(pydantic_settings.BaseSettings, env_prefix='APP_', env_file='.env'):
     region: str = 'us'
     retries: int = 3
 MODEL = Model()"""
+
+
+HOST = "H = getenv('HOST', 'dev')"
+CONNECT = """\
+import socket
+with socket.create_server(('127.0.0.1', 0)) as server:
+    socket.create_connection(server.getsockname()).close()"""
+
+
+@pytest.mark.parametrize(
+    ("top", "message"),
+    [
+        (f"{HOST}\n{CONNECT}", "would see another value of `H`"),
+        (f"{CONNECT}\n{HOST}", "may see another value of `H`.*connects to a server"),
+        (f"if not getenv('HOST'): time.sleep(600)\n{HOST}", "may see .*(takes too long|does not finish)"),
+        (f"{HOST}; H = os.path.join(os.path.dirname(__file__), H)", "would see another value of `H`"),
+    ],
+)
+def test_refuses_a_setting_although_the_import_is_cut_short(
+    load: Load, monkeypatch: pytest.MonkeyPatch, top: str, message: str
+) -> None:
+    if "sleep" in top:
+        monkeypatch.setattr("berth._authoring.settings._PROBE_TIMEOUT_SECONDS", 1)
+    with pytest.raises(berth.GraphError, match=rf"frozen\.py:\d+: a task {message}.*\$HOST"):
+        load("berth.task('a')(lambda host: H)(H)", top)
+
+
+def test_accepts_a_constant_after_a_connection(load: Load) -> None:
+    load("if H != 'dev': berth.task('a')(lambda: TABLE)()", f"{CONNECT}\n{HOST}\nTABLE = 'orders'")
+
+
+@pytest.mark.parametrize(
+    "path", ["'generated'", "os.path.dirname(__file__) + '/generated'", "'{}/generated'"]
+)
+def test_comparing_settings_changes_no_file(
+    load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    load("load(H)", f"{HOST}\nwith open({path.format(tmp_path)}, 'w') as file: file.write(H)")
+    assert (tmp_path / "generated").read_text() == os.environ["HOST"]
 
 
 def test_only_the_settings_that_a_task_uses_count(load: Load, tmp_path: Path) -> None:

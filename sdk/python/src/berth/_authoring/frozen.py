@@ -135,13 +135,26 @@ def check(observer: Observer, root: Path, sites: Iterable[tuple[str, int]]) -> N
             )
 
 
+def variables_from(pattern: str, observer: Observer, root: Path) -> set[_Symbol]:
+    """Returns the variables that follow from a statement which matches a pattern, and also reaches a job."""
+    program = _Program(observer, root, observer.sites)
+    starts = (it for it in program.statements if re.search(pattern, " ".join(map(ast.unparse, it.nodes))))
+    return {
+        symbol
+        for it in starts
+        if program.find_use(it)
+        for user in program.tainted(it)
+        for symbol in user.stores
+    }
+
+
 class _Program:
     def __init__(self, observer: Observer, root: Path, sites: set[tuple[str, int]]) -> None:
         self._observer = observer
         self._sites = sites
         self._functions: dict[tuple[str, int], Any] = {}
         """The definitions of the functions that have run."""
-        self._statements: list[_Statement] = []
+        self.statements: list[_Statement] = []
         self._classes: dict[ast.AST, _Statement] = {}
         """The head of each class's definition."""
         for module in _project.own_modules():
@@ -149,7 +162,7 @@ class _Program:
             if file and file.is_relative_to(root) and (tree := syntax_tree(module["__file__"])):
                 self._add_scope(_Scope(tree, None, module))
 
-        for statement in list(self._statements):
+        for statement in list(self.statements):
             if not sites.isdisjoint(statement.places()):
                 self._pass_arguments(statement)
 
@@ -157,7 +170,7 @@ class _Program:
         self._readers: dict[_Symbol, list[_Statement]] = {}
         self._bodies: dict[str, list[_Statement]] = {}
         """The statements in the functions and classes of each name."""
-        for statement in self._statements:
+        for statement in self.statements:
             for symbol in statement.loads:
                 self._readers.setdefault(symbol, []).append(statement)
             for scope in statement.scope.nesting():
@@ -167,7 +180,7 @@ class _Program:
         """Yields the reads that taint a statement, and makes those of a seeded generator use its seed."""
         reads: list[Read] = []
         statements: dict[tuple[str, int], list[_Statement]] = {}
-        for statement in self._statements:
+        for statement in self.statements:
             for place in statement.places():
                 statements.setdefault(place, []).append(statement)
             if not self._observer.sees_imports and not statement.scope.is_function:
@@ -241,7 +254,7 @@ class _Program:
     def _holders(self, writer: _Statement) -> set[_Statement]:
         """Returns the statements that may have the object whose attribute `writer` sets."""
         variables = {symbol for symbol in writer.stores if symbol[0] is not _ATTRIBUTE}
-        pending = [writer, *(it for it in self._statements if not variables.isdisjoint(it.stores))]
+        pending = [writer, *(it for it in self.statements if not variables.isdisjoint(it.stores))]
         found: set[_Statement] = set()
         while pending:
             if (statement := pending.pop()) in found:
@@ -278,8 +291,8 @@ class _Program:
                 variable = statement.scope.load(argument.id)
                 statement.loads.discard(variable)
                 passing = _Statement(statement.scope, [], {variable}, {(definition, str(name))})
-                self._statements.append(passing)
-                for other in self._statements:
+                self.statements.append(passing)
+                for other in self.statements:
                     if statement in other.successors:
                         other.successors.append(passing)
 
@@ -287,7 +300,7 @@ class _Program:
         exits: list[tuple[_Statement, int]] = []
         self._add_block(scope.node.body, scope, exits)
         for condition, position in exits:
-            condition.dependents += self._statements[position:]
+            condition.dependents += self.statements[position:]
 
     def _add_block(self, block: Iterable[Any], scope: _Scope, exits: list[tuple[_Statement, int]]) -> None:
         """`exits` collects the conditions that can skip the rest of the scope, with where that starts."""
@@ -333,7 +346,7 @@ class _Program:
             heads += ast.iter_child_nodes(item)
         head = self._add(heads, scope)
 
-        first = len(self._statements)
+        first = len(self.statements)
         self._add_block(getattr(node, "body", ()), scope, exits)
         if isinstance(node, ast.If):
             taken, scope.last = scope.last, [head]
@@ -341,7 +354,7 @@ class _Program:
             scope.last = [*scope.last, *taken]
         elif not isinstance(node, ast.With):
             # Any other block can be skipped, or left early.
-            scope.last = [head, *(it for it in self._statements[first:] if it.scope is scope)]
+            scope.last = [head, *(it for it in self.statements[first:] if it.scope is scope)]
             for statement in scope.last if isinstance(node, (ast.For, ast.While)) else ():
                 statement.successors.append(head)
             for name in ("handlers", "cases", "orelse", "finalbody"):
@@ -349,9 +362,9 @@ class _Program:
 
         # A context manager decides nothing, unless it is Berth's condition.
         if not isinstance(node, ast.With) or any(_name_of(call.func) == "if_" for call in head.calls()):
-            head.dependents = self._statements[first:]
+            head.dependents = self.statements[first:]
             if any(isinstance(part, (ast.Return, ast.Break, ast.Continue)) for part in _walk_scope(node)):
-                exits.append((head, len(self._statements)))
+                exits.append((head, len(self.statements)))
 
     def _add_function(self, node: Any, scope: _Scope) -> None:
         defaults = [*node.args.defaults, *filter(None, node.args.kw_defaults)]
@@ -389,7 +402,7 @@ class _Program:
         for previous in statement.scope.last:
             previous.successors.append(statement)
         statement.scope.last = [statement]
-        self._statements.append(statement)
+        self.statements.append(statement)
         return statement
 
     def _loads(self, node: ast.AST, scope: _Scope) -> Iterator[_Symbol]:

@@ -13,9 +13,11 @@ import io
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -23,15 +25,17 @@ from dataclasses import dataclass
 from fnmatch import fnmatch
 from pathlib import Path
 from traceback import walk_tb
-from typing import Any
+from types import ModuleType
+from typing import Any, NoReturn
 from urllib.parse import quote, quote_plus
 
 from .. import _context, _project
 from .._decorators import _Decorated
 from .._errors import GraphError
 from .ambient import Observer, place_of
+from .frozen import variables_from
 from .globals import Reach, follow, state
-from .source import syntax_tree
+from .source import ignored, syntax_tree
 
 _SECRET_NAME = re.compile(
     r"((^|_)(PASS|PWD|PAT|CREDENTIALS?)|PASSW(OR)?D|PASSPHRASE|SECRET|TOKEN|WEBHOOK(_URL)?"
@@ -59,6 +63,10 @@ _DOTENV = ".env"
 """Stands for the `.env` files, which are not uploaded, among the variables that a node lacks."""
 _PROBE = f"import json, sys; sys.path[:] = json.loads(sys.argv.pop()); from {__name__} import probe; probe()"
 _PROBE_TIMEOUT_SECONDS = 120
+_COPIED_BYTES_MAX = 16 << 20
+_NOT_COPIED = (".git", ".mypy_cache", "__pycache__", "node_modules")
+_FILE_EVENTS = {"open": 1, "os.remove": 1, "os.rename": 2, "os.truncate": 1, "shutil.rmtree": 1}
+"""The audit events that can change files, with how many of their arguments are paths."""
 
 _Path = tuple[Any, ...]
 """A path of `Reach`, or `None` and the name of an environment variable."""
@@ -156,12 +164,12 @@ def check_tasks(tasks: Sequence[Task], job: Any, observer: Observer, root: Path,
         paths = {**reach.paths, **_defaults(group), **_shared_variables(reach, missing, observer)}
         # Blame first the variables that the source names.
         suspects = sorted(missing, key=lambda name: (name not in words, name == _DOTENV, name))
-        _Comparison(group, root, paths).check(dict.fromkeys(suspects))
+        _Comparison(group, root, paths, observer).check(dict.fromkeys(suspects))
 
         # A task may be given its own value, unless the job function also uses what follows from it.
         of_job = Reach([job], enters_tasks=False).paths if replaced else {}
         if shared := {path: place for path, place in paths.items() if path in of_job}:
-            _Comparison(group, root, shared).check(dict(replaced))
+            _Comparison(group, root, shared, observer).check(dict(replaced))
 
 
 def _defaults(tasks: Iterable[Task]) -> dict[_Path, tuple[str, int]]:
@@ -228,28 +236,45 @@ def _find_name(name: str, nodes: Iterable[ast.AST], may_be_field: bool) -> int |
 class _Comparison:
     """Compares some paths between this process and one that imports their module with other variables."""
 
-    def __init__(self, tasks: Sequence[Task], root: Path, places: Mapping[_Path, tuple[str, int]]) -> None:
+    def __init__(
+        self, tasks: Sequence[Task], root: Path, places: Mapping[_Path, tuple[str, int]], observer: Observer
+    ) -> None:
         self._tasks = tasks
+        self._observer = observer
         self._root = root
         self._places = places
 
     def check(self, changes: Mapping[str, str | None]) -> None:
         """`changes` has the value of each variable on the nodes, or `None` if it is not set there."""
-        if not changes or not (there := self._probe(changes)):
+        if not changes:
             return
+        there = self._probe(changes)
         here = [_state_at(path) for path in self._places]
-        if there.get("states") == here:
+        if there["states"] == here and "error" not in there:
             return
 
         # What differs even with the same variables, such as a time or an address, is no setting.
-        if "states" not in (control := self._probe({})):
-            return
+        control = self._probe({})
         stable = [mine.items() & theirs.items() for mine, theirs in zip(here, control["states"])]
-        if not (problem := self._find_problem(there, stable)):
+        if "error" in control:
+            there.pop("error", None)
+
+        if problem := self._find_problem(there, stable):
+            alone = (
+                name for name in changes if self._find_problem(self._probe({name: changes[name]}), stable)
+            )
+            name = next(alone, next(iter(changes)))
+        elif stop := there.get("stop") or control.get("stop"):
+            unknown = [
+                path for path, mine, theirs in zip(self._places, here, there["states"]) if mine != theirs
+            ]
+            if not (found := self._find_setting(unknown, changes)):
+                return
+            path, name = found
+            problem = self._describe(path, "may") + f" (Berth cannot compare them, as the import {stop})"
+        else:
             return
 
-        alone = (name for name in changes if self._find_problem(self._probe({name: changes[name]}), stable))
-        name = next(alone, next(iter(changes)))
         if name == _DOTENV:
             cause, remedy = (
                 f"`{_DOTENV}` is not uploaded",
@@ -268,17 +293,54 @@ class _Comparison:
         if "error" in reply and not all(task.has_own_image for task in self._tasks):
             return f"{reply['error']}: importing this module would fail in `{self._tasks[0].name}`"
 
-        for (path, (file, line)), expected, found in zip(
-            self._places.items(), stable, reply.get("states", ())
-        ):
-            if expected - found.items():
-                name = ".".join(map(str, path[1:]))
-                place = f"{os.path.relpath(file, self._root)}:{line}"
-                return f"{place}: a task would see another value of `{name}` than the job function"
+        for path, expected, found in zip(self._places, stable, reply["states"]):
+            if expected - found.items() and (found or "stop" not in reply):
+                return self._describe(path, "would")
         return None
 
+    def _find_setting(self, paths: Sequence[_Path], names: Iterable[str]) -> tuple[_Path, str] | None:
+        """Returns a path that follows from a variable which the job also uses, judging by the source."""
+        for name in names:
+            pattern = "environ|getenv" if name == _DOTENV else rf"['${{]{re.escape(name)}\b"
+            variables = variables_from(f"{pattern}|BaseSettings", self._observer, self._root)
+            for path in paths:
+                steps = zip(follow(path), path[1:])
+                if any(type(it) is ModuleType and (it.__name__, step) in variables for it, step in steps):
+                    return path, name
+        return None
+
+    def _describe(self, path: _Path, verb: str) -> str:
+        file, line = self._places[path]
+        place, name = f"{os.path.relpath(file, self._root)}:{line}", ".".join(map(str, path[1:]))
+        return f"{place}: a task {verb} see another value of `{name}` than the job function"
+
+    def _copy_project(self, copy: Path) -> None:
+        """Leaves out large files, and those that Git ignores unless they are modules or `.env` files."""
+        paths: set[str] = set()
+        for directory, children, names in os.walk(self._root):
+            if "pyvenv.cfg" in names:
+                children.clear()
+            children[:] = set(children).difference(_NOT_COPIED)
+            paths.update(os.path.relpath(os.path.join(directory, name), self._root) for name in names)
+
+        files = {self._root / path for path in paths - ignored(self._root, paths) or paths}
+        files.update(
+            filter(None, map(_project.file_of, _project.own_modules())), self._root.glob(f"{_DOTENV}*")
+        )
+        copy.mkdir(parents=True)
+        for file in files:
+            with suppress(PermissionError):
+                if (
+                    file.is_relative_to(self._root)
+                    and file.is_file()
+                    and file.stat().st_size <= _COPIED_BYTES_MAX
+                ):
+                    target = copy / file.relative_to(self._root)
+                    target.parent.mkdir(parents=True, exist_ok=True)
+                    shutil.copy(file, target)
+
     def _probe(self, changes: Mapping[str, str | None]) -> dict[str, Any]:
-        """Returns the reply of `probe`, which is empty if it has none."""
+        """Returns the reply of `probe`, which runs in a copy of the project."""
         module, directories = _project.locate(self._tasks[0].module, self._root)
         main = vars(sys.modules["__main__"])
         paths = [
@@ -291,18 +353,25 @@ class _Comparison:
             *map(os.path.abspath, sys.path),
         ]
 
-        with tempfile.TemporaryDirectory() as scratch, suppress(subprocess.TimeoutExpired, FileNotFoundError):
-            reply = Path(scratch, "reply.json")
+        with tempfile.TemporaryDirectory() as scratch, suppress(subprocess.TimeoutExpired):
+            root, copy = str(self._root), Path(scratch, "project", self._root.name).resolve()
+            self._copy_project(copy)
+            moved = (entry.replace(root, str(copy), 1) for entry in search_path)
+            search_path = [new if os.path.exists(new) else old for old, new in zip(search_path, moved)]
+
+            reply = Path(scratch, "reply.json").resolve()
             request = {"module": module, "changes": changes, "paths": paths, "reply": str(reply)}
             subprocess.run(
                 [sys.executable, "-B", "-c", _PROBE, json.dumps(search_path)],
-                input=json.dumps(request).encode(),
-                cwd=self._root,
+                input=json.dumps({**request, "root": root, "timeout": _PROBE_TIMEOUT_SECONDS}).encode(),
+                cwd=copy,
+                env={**os.environ, "PWD": str(copy), "TMPDIR": scratch},
                 capture_output=True,
-                timeout=_PROBE_TIMEOUT_SECONDS,
+                timeout=_PROBE_TIMEOUT_SECONDS + 10,
             )
-            return dict(json.loads(reply.read_text()))
-        return {}
+            if reply.exists():
+                return dict(json.loads(reply.read_text()))
+        return {"states": [{} for _ in paths], "stop": "does not finish"}
 
 
 def _state_at(path: Sequence[Any]) -> dict[str, str]:
@@ -325,22 +394,43 @@ def probe() -> None:
     if _DOTENV in request["changes"]:
         _hide_dotenv()
 
-    # A script that also submits its job must not do so again.
-    sys.addaudithook(lambda event, _: os._exit(0) if event == "socket.connect" else None)
-    _context.call = {"root": os.getcwd()}
+    copy, reply = os.getcwd(), Path(request["reply"])
+    lock = threading.RLock()
 
-    reply: dict[str, object]
+    def finish(**outcome: str) -> NoReturn:
+        with lock:
+            states = [_state_at(path) for path in request["paths"]]
+            states = [{key: text.replace(copy, request["root"]) for key, text in it.items()} for it in states]
+            reply.write_text(json.dumps({"states": states, **outcome}))
+            # The module may have started threads.
+            os._exit(0)
+
+    def audit(event: str, arguments: tuple[Any, ...]) -> None:
+        # A script that also submits its job must not do so again.
+        if event == "socket.connect":
+            finish(stop="connects to a server")
+        if event == "open" and not arguments[2] & (os.O_WRONLY | os.O_RDWR):
+            return
+        for file in arguments[: _FILE_EVENTS.get(event, 0)]:
+            path = None if isinstance(file, int) else Path(os.fsdecode(file)).resolve()
+            if (
+                path
+                and not path.is_relative_to(reply.parent)
+                and path.parts[1:2] not in [("dev",), ("proc",)]
+            ):
+                finish(stop=f"writes to {path}")
+
+    sys.addaudithook(audit)
+    threading.Timer(request["timeout"], finish, kwargs={"stop": "takes too long"}).start()
+    _context.call = {"root": copy}
+
     try:
         for module in dict.fromkeys([request["module"], *(path[0] for path in request["paths"] if path[0])]):
             __import__(module)
-    except (Exception, SystemExit) as error:
-        reply = {"error": _context.own_line(reversed(list(walk_tb(error.__traceback__))))}
-    else:
-        reply = {"states": [_state_at(path) for path in request["paths"]]}
-
-    Path(request["reply"]).write_text(json.dumps(reply))
-    # The module may have started threads.
-    os._exit(0)
+    except BaseException as error:
+        place = _context.own_line(reversed(list(walk_tb(error.__traceback__))))
+        finish(error=place, stop=f"fails at {place} in a copy of the project")
+    finish()
 
 
 def _hide_dotenv() -> None:
