@@ -210,7 +210,8 @@ impl<D: Disk> Journal<D> {
         }
 
         let stored_occupant = read_occupant(&disk)?;
-        let earlier = if stored_occupant == Occupant::Nobody { occupant_by_files(&disk)? } else { stored_occupant };
+        let earlier =
+            if stored_occupant == Occupant::Nobody { occupant_by_files(&disk)? } else { stored_occupant };
         let occupant = with_tenants_of(earlier, entries.iter().map(|entry| &entry.assignment));
         let mut journal = Journal {
             disk,

@@ -111,7 +111,8 @@ impl TaskSpec {
             "store it with `berth secret set NAME`, and write `${secrets.NAME}` in its place";
         const IN_COMMAND: &str = "store it with `berth secret set NAME`, add `env: { PASSWORD: \"${secrets.NAME}\" }`, \
                                   and write `$PASSWORD` in the command";
-        const IN_CONNECTION: &str = "store it with `berth connection set`, and name that connection in the location";
+        const IN_CONNECTION: &str =
+            "store it with `berth connection set`, and name that connection in the location";
         const IN_DOWNLOAD: &str = "download the file to `${run.dir}` with a `transfer`, whose `from` can have \
                                    `${secrets.NAME}` in its place";
 
@@ -184,7 +185,8 @@ fn has_query_credential(url: &str) -> bool {
         }
 
         let is_password = matches!(name.as_str(), "passwd" | "password" | "pwd");
-        let is_word = value.len() < FIELD_BYTES_MIN || value.chars().all(|character| character.is_ascii_lowercase());
+        let is_word =
+            value.len() < FIELD_BYTES_MIN || value.chars().all(|character| character.is_ascii_lowercase());
         if is_password { !value.is_empty() } else { !is_word && !value.contains(VALUE) }
     })
 }
