@@ -367,6 +367,11 @@ mod tests {
         crate::parse(text.as_bytes(), "job.yaml").map(|parsed| parsed.job).expect_err(fields).diagnostics
     }
 
+    fn errors_if_any(fields: &str) -> Vec<Diagnostic> {
+        let text = format!("apiVersion: berth/v1\nkind: Job\nname: j\n{fields}\n");
+        crate::parse(text.as_bytes(), "job.yaml").err().map_or_default(|report| report.diagnostics)
+    }
+
     #[test]
     fn reports_all_violations_at_their_variables() {
         let found = errors(
@@ -434,7 +439,7 @@ mod tests {
 
     #[test]
     fn credentials_in_locations_must_be_secrets() {
-        let task = |fields: &str| errors(&format!("tasks: [{{ name: t, {fields} }}]"));
+        let task = |fields: &str| errors_if_any(&format!("tasks: [{{ name: t, {fields} }}]"));
         let download = format!(
             "exec: {{ command: [ls] }}, files: {{ a: {{ url: 'URL', sha256: {} }} }}",
             "a".repeat(64)
@@ -467,7 +472,7 @@ mod tests {
             ("type: text, default: '07'", true),
         ] {
             let found =
-                errors(&format!("params: {{ n: {{ {param} }} }}\ntasks: [{{ name: t, fake: {{}} }}]"));
+                errors_if_any(&format!("params: {{ n: {{ {param} }} }}\ntasks: [{{ name: t, fake: {{}} }}]"));
             assert_eq!(found.is_empty(), is_valid, "{param}: {found:?}");
         }
     }

@@ -175,6 +175,7 @@ fn deleting_returns_the_share() {
     for (tenant, number) in cluster.fill(SharedResource::Secrets, new_secret) {
         cluster.accepts(Command::DeleteSecret { tenant: tenant.into(), name: format!("s{number}") });
     }
+    cluster.accepts(Command::ForgetSecretValues(cluster.state.unused_retired_values()));
     for (tenant, number) in cluster.fill(SharedResource::Memory, new_job) {
         cluster.accepts(Command::DeleteJob { tenant: tenant.into(), job: format!("j{number}") });
     }
