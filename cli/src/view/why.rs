@@ -102,8 +102,10 @@ fn details(step: &WaitingStep) -> String {
         format!("{}: {}{others}", excluded.text, excluded.nodes.join(", "))
     });
     let holders = step.holders.iter().map(|holder| {
-        let who = if holder.tenant.is_empty() { "other tenants" } else { &holder.tenant };
-        format!("{who}: {} in {}", units::amounts(&holder.used), pluralize(holder.tasks, "task"))
+        if holder.tenant.is_empty() {
+            return "other tenants".to_owned();
+        }
+        format!("{}: {} in {}", holder.tenant, units::amounts(&holder.used), pluralize(holder.tasks, "task"))
     });
 
     let position = match (step.tasks_ahead, step.tenants_ahead) {

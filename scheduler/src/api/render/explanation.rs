@@ -200,13 +200,13 @@ fn shares(state: &State, scope: &Scope, tenants: [TenantHandle; 2]) -> Vec<Strin
 }
 
 /// Lists the tenants that are using resources, with their usage. Tenants that are not visible to the caller
-/// are merged into one entry.
+/// are merged into one entry without amounts.
 fn holders(state: &State, scope: &Scope, all: BTreeMap<TenantHandle, (u64, Resources)>) -> Vec<v1::Holder> {
     let mut by_name: BTreeMap<String, (u64, Resources)> = BTreeMap::new();
     for (tenant, (tasks, used)) in all {
-        let sum = by_name.entry(visible_name(state, scope, tenant).unwrap_or_default()).or_default();
-        sum.0 += tasks;
-        sum.1.add(&used);
+        let name = visible_name(state, scope, tenant);
+        let amounts = if name.is_some() { (tasks, used) } else { Default::default() };
+        by_name.insert(name.unwrap_or_default(), amounts);
     }
 
     let mut holders: Vec<_> = by_name

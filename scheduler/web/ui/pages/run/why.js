@@ -37,7 +37,7 @@ function Step({ step, why }) {
     "Ahead in the queue": `${plural(step.tasks_ahead, "task")} of the same tenant, ${plural(step.tenants_ahead, "other tenant")}`,
     Shares: lines(step.shares),
     "Excluded nodes": lines(step.excluded.map(exclusion)),
-    "Allocated to": lines(step.holders.map(({ tenant, used }) => `${tenant || "other tenants"}: ${amounts(used)}`)),
+    "Allocated to": lines(step.holders.map(({ tenant, used }) => (tenant ? `${tenant}: ${amounts(used)}` : "others"))),
     "Quota usage": lines(why.quota.map(quota)),
     Pools: step.pools && lines([step.pools]),
     Suggestions: lines(step.advice),
