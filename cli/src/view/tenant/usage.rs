@@ -1,6 +1,6 @@
 //! The usage report, as a table and as CSV.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{TenantUsage, TenantUsageReply};
 use berth_client::time;
@@ -23,9 +23,19 @@ pub(crate) fn table(usage: &TenantUsageReply) -> String {
     header.extend(["OWED", "LONGEST", "PREEMPTED"].map(String::from));
     let mut table = Table::new(header.iter().map(String::as_str)).right(2..header.len());
 
+    // The rows of a tenant that has moved name its parent.
+    let mut parents: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for row in &usage.rows {
+        parents.entry(&row.tenant_id).or_default().insert(&row.parent);
+    }
+
     let duration = |ms| if ms == 0 { "-".to_owned() } else { units::duration(ms) };
     for row in &usage.rows {
-        let name = if row.deleted { format!("{} (deleted)", row.tenant) } else { row.tenant.clone() };
+        let mut name = if row.deleted { format!("{} (deleted)", row.tenant) } else { row.tenant.clone() };
+        if parents[row.tenant_id.as_str()].len() > 1 && !row.parent.is_empty() {
+            name += &format!(" (in {})", row.parent);
+        }
+
         let mut cells = vec![name, row.day.clone()];
         cells.extend(resources.iter().map(|resource| hours(std::slice::from_ref(row), resource)));
         cells.push(duration(time::duration_ms(row.owed)));

@@ -272,7 +272,7 @@ async fn check_limits(session: &Session, client: &Client, limits: &[(String, u64
     Ok(())
 }
 
-/// Returns warnings for cases where the change does less than a user might expect.
+/// Returns warnings for cases where the change does less or more than a user might expect.
 fn warnings(before: &TenantInTree, after: &TenantInTree) -> Vec<String> {
     let name = &after.spec.name;
     let guarantee = &after.policy.guarantee;
@@ -290,7 +290,7 @@ fn warnings(before: &TenantInTree, after: &TenantInTree) -> Vec<String> {
 
     if !before.parent.is_empty() && before.parent != after.parent {
         warnings.push(format!(
-            "tokens that admins of {} created for {name} remain valid; see `berth token list`",
+            "the move revokes the tokens that users of {} have created in {name} and below; create new ones there",
             before.parent
         ));
     }
