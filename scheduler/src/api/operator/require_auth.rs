@@ -12,7 +12,7 @@ use berth_proto::v1::ErrorCode;
 use berth_raft::driver::ProposeError;
 use berth_state::State;
 use berth_tls::{Credentials, Exposure, Keyring};
-use berth_types::command::{Command, Origin, ReencryptedValue};
+use berth_types::command::{Command, IdentityChange, Origin, ReencryptedValue};
 use berth_types::id::RequestId;
 use berth_types::model::{NodeState, Role};
 use tokio::task::spawn_blocking;
@@ -52,6 +52,16 @@ pub(super) async fn require(
             stored.map_err(|error| error_status(ErrorCode::Internal, error.to_string()))?;
         }
         revoke_join_tokens(admitted).await?;
+
+        // Only `--force` gets here with such nodes. The old CA would otherwise stay until they return.
+        for node in lost_nodes(state) {
+            admitted
+                .write(
+                    None,
+                    Command::ChangeIdentity { node: node.to_owned(), change: IdentityChange::Revoke },
+                )
+                .await?;
+        }
     }
     let (index, _) = admitted.write(key, Command::RequireAuth).await?;
     if was_open {
@@ -79,8 +89,8 @@ pub(super) fn alarm(server: &Subsystems, state: &State) -> Option<String> {
         "this server has no TLS certificates, so its peer port is unauthenticated; start it once with a token from \
          `berth operator join-token server`"
     } else if has_exposed_keys(server) {
-        "the keys from before authentication was required are still being replaced; if this lasts, see the leader's log, \
-         or rotate them with `berth operator keys`"
+        "the keys from before authentication was required are still being replaced; if this lasts, start or revoke \
+         the nodes that `berth operator keys status` lists with a previous CA"
     } else {
         return None;
     };
@@ -97,8 +107,8 @@ fn has_exposed_keys(server: &Subsystems) -> bool {
 
 /// Checks that no agent would be locked out.
 fn check_agents(server: &Subsystems, state: &State, replaces_ca: bool) -> Result<(), Status> {
-    let nodes = || state.tables().nodes().iter().map(|(_, node)| node);
-    let ready = nodes().filter(|node| node.state == NodeState::Ready);
+    let nodes = state.tables().nodes().iter().map(|(_, node)| node);
+    let ready = nodes.filter(|node| node.state == NodeState::Ready);
     let unauthenticated: Vec<&str> =
         ready.map(|node| node.name.as_str()).filter(|name| !server.known_agents.contains(name)).collect();
     if !unauthenticated.is_empty() {
@@ -110,10 +120,7 @@ fn check_agents(server: &Subsystems, state: &State, replaces_ca: bool) -> Result
         return Err(error_status(ErrorCode::Membership, message));
     }
 
-    let has_certificate =
-        |name: &&str| state.identity(name).is_some_and(|identity| identity.certificate.is_some());
-    let lost = nodes().filter(|node| matches!(node.state, NodeState::Lost { .. }));
-    let absent: Vec<&str> = lost.map(|node| node.name.as_str()).filter(has_certificate).collect();
+    let absent = lost_nodes(state);
     if replaces_ca && !absent.is_empty() {
         let message = format!(
             "these nodes are lost, and would be locked out when the CA is replaced: {}. Start their agents, remove \
@@ -123,6 +130,16 @@ fn check_agents(server: &Subsystems, state: &State, replaces_ca: bool) -> Result
         return Err(error_status(ErrorCode::Membership, message));
     }
     Ok(())
+}
+
+/// Returns the lost nodes that have a valid certificate.
+fn lost_nodes(state: &State) -> Vec<&str> {
+    let has_certificate = |name: &&str| {
+        state.identity(name).is_some_and(|identity| identity.certificate.is_some() && !identity.revoked)
+    };
+    let nodes = state.tables().nodes().iter().map(|(_, node)| node);
+    let lost = nodes.filter(|node| matches!(node.state, NodeState::Lost { .. }));
+    lost.map(|node| node.name.as_str()).filter(has_certificate).collect()
 }
 
 /// Checks that every server has TLS certificates. A server without them would keep accepting unauthenticated
@@ -269,10 +286,8 @@ impl ExposedKeys {
         replica.publish(log, &keyring).await?;
         if exposure.has_trusted_authority(&keyring) {
             let state = &log.latest().state;
-            let is_ready = |name: &&str| {
-                state.node_named(name).is_some_and(|node| state.node(node).state == NodeState::Ready)
-            };
-            let waiting = nodes_without(state, keyring.fingerprint()).find(is_ready).map(str::to_owned);
+            let is_valid = |name: &&str| state.identity(name).is_some_and(|identity| !identity.revoked);
+            let waiting = nodes_without(state, keyring.fingerprint()).find(is_valid).map(str::to_owned);
             if let Some(node) = waiting {
                 return Err(Error::NodeNotRenewed(node));
             }
