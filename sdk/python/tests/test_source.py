@@ -212,6 +212,13 @@ def test_refuses_a_setting_although_the_import_is_cut_short(
         load("berth.task('a')(lambda host: H)(H)", top)
 
 
+@pytest.mark.parametrize(("result", "is_refused"), [("5", False), ("S.H", True)])
+def test_a_static_method_uses_only_what_it_names(load: Load, result: str, is_refused: bool) -> None:
+    top = f"class S:\n {HOST}\n @staticmethod\n def n(): return {result}"
+    with pytest.raises(berth.GraphError, match=r"`S\.H` .*\$HOST") if is_refused else nullcontext():
+        load("if S.H != 'dev': berth.task('a')(lambda: S.n())()", top)
+
+
 def test_accepts_a_constant_after_a_connection(load: Load) -> None:
     load("if H != 'dev': berth.task('a')(lambda: TABLE)()", f"{CONNECT}\n{HOST}\nTABLE = 'orders'")
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import functools
 import hashlib
+import inspect
 import linecache
 import logging
 import os
@@ -436,9 +437,13 @@ def follow(path: Iterable[Any]) -> list[object]:
     values: list[object] = []
     members: Mapping[Any, object] = sys.modules
     for step in path:
-        if step not in members:
+        if step in members:
+            value: Any = members[step]
+        elif values and type(method := inspect.getattr_static(values[-1], str(step), None)) is staticmethod:
+            # Unlike other methods, it does not receive its owner.
+            value = method.__func__
+        else:
             break
-        value: Any = members[step]
         if type(value).__name__ == "lazy_import":
             value = value.resolve()
         values.append(value)
