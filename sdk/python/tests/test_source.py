@@ -169,6 +169,29 @@ def test_tells_secrets_from_settings(
         load(f"load(getenv({name!r}))")
 
 
+@pytest.mark.parametrize(
+    ("value", "user", "password"),
+    [
+        ("etl:Xk29fjQ1mzPq7abcdef", "V.split(':')[0]", "V.split(':')[1]"),
+        ("loader:hunter-two", "V.split(':')[0]", "V.split(':')[1]"),
+        ("loader,Xk29fjQ1mzPq7abcdef,eu-west", "V.split(',')[::2]", "V.split(',')[1]"),
+        ("warehouse:warehouse", "V.split(':')[0]", "V"),
+        ('{"user": "loader", "password": "hunter-two"}', "loads(V)['user']", "loads(V)['password']"),
+        ('{"user": "warehouse", "password": "warehouse"}', "loads(V)['user']", "V"),
+        ('{"db": [{"id": "loader", "pw": "hunter-two"}]}', "loads(V)['db'][0]['id']", "loads(V)['db']"),
+    ],
+)
+def test_tells_the_password_in_credentials_from_the_user(
+    load: Load, monkeypatch: pytest.MonkeyPatch, value: str, user: str, password: str
+) -> None:
+    monkeypatch.setenv("DB_CREDENTIALS", value)
+    top = "from json import loads; V = getenv('DB_CREDENTIALS', '')"
+    with pytest.raises(berth.GraphError, match=r"frozen\.py:12: .*value of \$DB_CREDENTIALS"):
+        load(f"load({password})", top)
+    del sys.modules["frozen"]
+    load(f"load({user})  # The user.", top)
+
+
 @pytest.mark.parametrize("top", ["", "COPY = dict(os.environ)"])
 def test_accepts_a_word_that_is_also_an_unread_password(
     load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, top: str

@@ -38,7 +38,7 @@ from .globals import Reach, follow, state
 from .source import ignored, syntax_tree
 
 _SECRET_NAME = re.compile(
-    r"((^|_)(PASS|PWD|PAT|CREDENTIALS?)|PASSW(OR)?D|PASSPHRASE|SECRET|TOKEN|WEBHOOK(_URL)?"
+    r"((^|_)(PASS|PWD?|PAT|CREDENTIALS?)|PASSW(OR)?D|PASSPHRASE|SECRET|TOKEN|WEBHOOK(_URL)?"
     r"|(API|ACCESS|ACCOUNT|AUTH|ENCRYPTION|LICENSE|MASTER|PRIVATE|SECRET|SIGNING)_?KEY)"
     r"(_(PROD|PRODUCTION|STAGING|DEV|TEST|B64|BASE64|\d+))?$"
 )
@@ -97,18 +97,39 @@ def check_secrets(constants: Mapping[str, object], source: str, observer: Observ
 
 def _secrets() -> Iterator[tuple[str, str]]:
     for name, value in sorted(os.environ.items()):
-        found = [match[1] or match[2] for match in _PASSWORD_IN_VALUE.finditer(value)]
-        is_word = value.lower() in ("true", "false", "none", "null") or (value.isdigit() and len(value) < 6)
-        is_generated = _GENERATED.search(value) and not _FILE_NAME.search(value)
-        is_secret = _SECRET_NAME.search(name.upper()) or (
-            is_generated and _AMBIGUOUS_NAME.search(name.upper())
-        )
-        if found:
-            # A short password is often also the name of its user or its database.
-            found = [value, *(password for password in found if len(password) > _DISTINCTIVE_LENGTH)]
-        elif is_secret and not (is_word or _HARMLESS_NAME.search(name.upper()) or os.path.exists(value)):
-            found = [value.strip()]
-        yield from ((name, secret) for secret in found if len(secret) >= _SECRET_LENGTH_MIN)
+        yield from ((name, it) for it in _secrets_in(name, value) if len(it) >= _SECRET_LENGTH_MIN)
+
+
+def _secrets_in(name: str, value: str) -> list[str]:
+    """Returns the value of a variable or a JSON field if it is a secret, and the passwords in it."""
+    found = [match[1] or match[2] for match in _PASSWORD_IN_VALUE.finditer(value)]
+    is_word = value.lower() in ("true", "false", "none", "null") or (value.isdigit() and len(value) < 6)
+    is_generated = _GENERATED.search(value) and not _FILE_NAME.search(value)
+    is_secret = _SECRET_NAME.search(name.upper()) or (is_generated and _AMBIGUOUS_NAME.search(name.upper()))
+    fields = _json_fields(value)
+    if found:
+        # A short password is often also the name of its user or its database.
+        found = [value, *(password for password in found if len(password) > _DISTINCTIVE_LENGTH)]
+    elif is_secret and not (is_word or _HARMLESS_NAME.search(name.upper()) or os.path.exists(value)):
+        found = [value.strip()]
+        if not fields:
+            # In a list such as `user:password`, the user comes first.
+            user, *others = re.split(r"[:;,|\s]", found[0])
+            passwords = [found[0].partition(":")[2], *filter(_GENERATED.match, others)]
+            found += [password for password in passwords if password != user]
+
+    # The prefix tells a field `pwd` from the shell's $PWD.
+    inner = [(text, _secrets_in(f"_{key}", text)) for key, text in fields]
+    public = {text for text, secrets in inner if not secrets}
+    return found + [secret for _, secrets in inner for secret in secrets if secret not in public]
+
+
+def _json_fields(value: str) -> list[tuple[str, str]]:
+    """Returns the fields that hold text, at any depth, if a value is JSON."""
+    fields: list[tuple[str, object]] = []
+    with suppress(ValueError, RecursionError):
+        json.loads(value, object_pairs_hook=fields.extend)
+    return [(key, text) for key, text in fields if isinstance(text, str)]
 
 
 def _patterns(secret: str) -> list[str]:
