@@ -242,6 +242,47 @@ def test_a_static_method_uses_only_what_it_names(load: Load, result: str, is_ref
         load("if S.H != 'dev': berth.task('a')(lambda: S.n())()", top)
 
 
+FACTORY = "import dataclasses as d, functools\n@d.dataclass\nclass C: at: str = d.field(default_factory={})"
+CHAIN = "import collections; C = collections.ChainMap(os.environ, {'HOST': 'dev', 'N': '1'})"
+PARTIAL = "import functools; host = functools.partial(os.getenv, 'HOST', 'dev')"
+
+
+@pytest.mark.parametrize(
+    ("value", "top"),
+    [
+        ("C().at", FACTORY.format("lambda: os.getenv('HOST', 'dev')")),
+        ("C().at", "def host(): return os.environ.get('HOST')\n" + FACTORY.format("host")),
+        ("C().at", FACTORY.format("functools.partial(os.getenv, 'HOST')")),
+        ("host()", "V = 'HOST'\ndef host(): return os.getenv(V, 'dev')"),
+        ("host()", "V = 'host'\ndef host(): return os.getenv(V.upper(), 'dev')"),
+        ("os.getenv(V)", "V = 'HOST'"),
+        ("C['HOST']", CHAIN),
+        ("host()", PARTIAL),
+        ("Model().warehouse", SETTINGS_MODEL),
+        ("[Model().warehouse, os.getenv('ABSENT')]", SETTINGS_MODEL),
+    ],
+)
+def test_refuses_a_variable_that_both_sides_read(load: Load, value: str, top: str) -> None:
+    with pytest.raises(berth.GraphError, match=r"frozen\.py:\d+: a task would .*\$(HOST|APP_WAREHOUSE); set"):
+        load(f"own({value})", f"{top}\n@berth.task\ndef own(value): return {value}")
+
+
+@pytest.mark.parametrize(
+    ("of_job", "of_task", "top"),
+    [
+        ("C()", "value.at", FACTORY.format("lambda: os.getenv('HOST', 'dev')")),
+        ("C['HOST']", "C['N']", CHAIN),
+        ("host()", "n()", f"{PARTIAL}; n = functools.partial(os.getenv, 'N')"),
+        ("env('HOST')", "env('N')", "def env(name): return os.getenv(name)"),
+        ("host()", "host()", "V = 'HOST'\ndef host(): return os.getenv(V, 'value-of-host')"),
+        ("len(env())", "env()", "def env(): return {**os.environ}"),
+        ("Model().warehouse", "Model().retries", SETTINGS_MODEL),
+    ],
+)
+def test_accepts_a_variable_that_only_the_job_uses(load: Load, of_job: str, of_task: str, top: str) -> None:
+    load(f"own({of_job})", f"{top}\n@berth.task\ndef own(value): return {of_task}")
+
+
 def test_accepts_a_constant_after_a_connection(load: Load) -> None:
     load("if H != 'dev': berth.task('a')(lambda: TABLE)()", f"{CONNECT}\n{HOST}\nTABLE = 'orders'")
 

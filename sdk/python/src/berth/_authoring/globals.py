@@ -353,19 +353,20 @@ class Reach:
         """The identities of the values along those paths."""
         self.functions: dict[FunctionType, list[ast.AST]] = {}
         """The project's functions, with the statements of their bodies."""
+        self.objects: dict[int, Any] = {}
+        """All that the paths lead to, and what that holds, by identity."""
 
-        seen: dict[int, object] = {}
         pending = list(functions)
         while pending:
             value: Any = pending.pop()
             kind = type(value)
             if (
-                id(value) in seen
+                id(value) in self.objects
                 or kind in (*_SCALARS, int)
                 or (issubclass(kind, TaskFunction) and not enters_tasks)
             ):
                 continue
-            seen[id(value)] = value
+            self.objects[id(value)] = value
 
             pending += [*_members(value), _own_attributes(value).get("__wrapped__")]
             if kind is FunctionType and _project.is_own(value.__code__.co_filename):
@@ -376,6 +377,9 @@ class Reach:
                 pending.append(value.func)
             elif kind is property:
                 pending.append(value.fget)
+            elif type(vars(kind).get("default_factory")) is MemberDescriptorType:
+                # A field of a dataclass or a model.
+                pending.append(getattr(value, "default_factory", None))
             else:
                 bases = filter(_is_own_class, (value if issubclass(kind, type) else kind).__mro__)
                 pending += [member for base in bases for member in vars(base).values()]

@@ -23,9 +23,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatch
+from functools import partial
 from pathlib import Path
 from traceback import walk_tb
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import Any, NoReturn
 from urllib.parse import quote, quote_plus
 
@@ -211,21 +212,42 @@ def _shared_variables(reach: Reach, names: Iterable[str], observer: Observer) ->
     at_top = [
         node for tree in trees if tree for node in tree.body if isinstance(node, (ast.Assign, ast.AnnAssign))
     ]
-    running = set(map(place_of, (function.__code__ for function in reach.functions)))
+    functions = [place_of(it.__code__) for it in reach.objects.values() if type(it) is FunctionType]
+    running = {*functions, *reach.objects}
+    classes = {id(it) for it in reach.objects.values() if issubclass(type(it), type)}
     is_read_directly = _uses_environment(node for body in reach.functions.values() for node in body)
+    texts = _texts(reach)
 
     found: dict[_Path, tuple[str, int]] = {}
     for name in sorted(set(names) - {_DOTENV}):
-        is_read_by_helper = not running.isdisjoint(observer.variables.get(name, ()))
+        readers = observer.variables.get(name, set())
         is_read_by_job = name in observer.variables or any(
             _uses_environment([node]) and _find_name(name, [node], False) for node in at_top
         )
-        for function, body in reach.functions.items() if is_read_by_job else ():
-            if (is_read_directly or is_read_by_helper) and (
-                line := _find_name(name, body, not is_read_directly)
-            ):
-                found.setdefault((None, name), (function.__code__.co_filename, line))
+        if not is_read_by_job or (running.isdisjoint(readers) and not is_read_directly):
+            continue
+
+        may_be_field = not (is_read_directly and classes.isdisjoint(readers))
+        places = [
+            (function.__code__.co_filename, line)
+            for function, body in reach.functions.items()
+            if (line := _find_name(name, body, may_be_field))
+        ]
+        places += [texts[repr(name)]] if readers and repr(name) in texts else []
+        # A function that has also read $PATH has copied the whole environment.
+        places += [
+            it for it in functions if (name, it) in observer.getters and ("PATH", it) not in observer.getters
+        ]
+        if places:
+            found[None, name] = places[0]
     return found
+
+
+def _texts(reach: Reach) -> dict[str, tuple[str, int]]:
+    """Returns the `repr` of what tasks find in global variables and partial functions, each with a line."""
+    values = [(follow(path)[-1], place) for path, place in reach.paths.items()]
+    values += [(it, values[0][1]) for it in reach.objects.values() if values and type(it) is partial]
+    return {text: place for value, place in reversed(values) for text in state(value).values()}
 
 
 def _uses_environment(nodes: Iterable[ast.AST]) -> bool:
