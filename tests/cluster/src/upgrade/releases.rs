@@ -54,15 +54,27 @@ fn continues_after_the_upgrade_is_finalized() {
         host.start().await?;
         check_last_attempts(host).await?;
 
+        let mut tokens = token_names(host)?;
+        ensure!(tokens.remove("made-by-old-parent"), "the token from before a move is missing");
+
         host.berth("operator upgrade finalize")?;
         host.kill()?;
         host.start().await?;
         ensure!(!host.run("operator doctor -o json")?.1.contains("upgrade_not_finalized"));
-        views::compare(host, |view| view.is_overview() || view.command.starts_with("job history"))?;
+        ensure!(token_names(host)? == tokens, "only the token of a former parent is revoked");
+        views::compare(host, |view| {
+            (view.is_overview() && view.command != "token list") || view.command.starts_with("job history")
+        })?;
 
         check_stored_jobs_run(host).await?;
         check_friday(host, &ran).await
     });
+}
+
+fn token_names(host: &Host) -> Result<BTreeSet<String>> {
+    let list: Value = serde_json::from_str(&host.berth("token list -o json")?)?;
+    let tokens = list["tokens"].as_array().into_iter().flatten();
+    Ok(tokens.filter_map(|token| token["name"].as_str()).map(str::to_owned).collect())
 }
 
 #[test]
