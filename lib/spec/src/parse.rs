@@ -441,7 +441,7 @@ mod tests {
     fn credentials_in_locations_must_be_secrets() {
         let task = |fields: &str| errors_if_any(&format!("tasks: [{{ name: t, {fields} }}]"));
         let download = format!(
-            "exec: {{ command: [ls] }}, files: {{ a: {{ url: 'URL', sha256: {} }} }}",
+            "exec: {{ command: [ls] }}, files: {{ a: {{ url: 'URL', checksum: 'sha256:{}' }} }}",
             "a".repeat(64)
         );
         for (fields, takes_secrets) in [

@@ -91,6 +91,12 @@ impl Findings {
                     let end = rest.iter().position(|token| matches!(token, Text(";" | ",") | Group('{', _)));
                     &rest[end.map_or(rest.len(), |end| end + 1)..]
                 }
+                // A file that is shared with another program cannot refer to this crate's modules.
+                [Text("#"), Group('[', attribute), Text("mod"), Text(_), Text(";"), rest @ ..]
+                    if attribute.first() == Some(&Text("path")) =>
+                {
+                    rest
+                }
                 [Text("mod"), Text(name), body @ (Text(";") | Group('{', _)), rest @ ..] => {
                     let child = [module, &[String::from(*name)]].concat();
                     self.top_level.insert(child[0].clone());
@@ -199,6 +205,7 @@ mod tests {
             "#[cfg(test)] mod tests { use crate::high; }",
             "#[cfg(test)] pub(crate) mod tests;",
             "/// See [`crate::high`].",
+            "#[path = \"../shared.rs\"] mod shared;",
         ] {
             assert_eq!(check(ROOT, source), [""; 0], "{source}");
         }

@@ -356,7 +356,7 @@ mod tests {
         after.policy.guarantee.insert(CPU.into(), 1000);
         let found = warnings(&TenantInTree { parent: "top".into(), ..acme() }, &after);
         assert!(
-            found[0].contains("has no memory guarantee") && found[1].contains("admins of top"),
+            found[0].contains("has no memory guarantee") && found[1].contains("users of top"),
             "{found:?}"
         );
         assert!(warnings(&after, &after).is_empty());
