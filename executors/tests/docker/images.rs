@@ -252,18 +252,19 @@ fn erasure_removes_an_image_whose_pull_could_not_be_recorded() {
     let (_registry, address) = Registry::start(fixture.path());
     let name = push(&fixture, &address);
 
-    let policy = Policy { registries: vec![grant(&address, &["good"])], ..Policy::default() };
+    let policy = policy(grant(&address, &["good"]), true);
     let secrets = Secrets::new("/nowhere".into(), Some(Arc::new(Logins)));
     let mut agent = Agent::new(Config { policy, secrets, ..fixture.config() });
     let mut launch = launch(&fixture, "good", &name);
     launch.params.container.pull_secret = Some("right".to_owned());
 
-    // A directory in the place of the tag's record makes writing that fail.
-    let obstacle = fixture.path().join("images").join(name.replace('/', "+"));
-    fs::create_dir_all(obstacle.join("occupied")).unwrap();
-    assert_ne!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
+    assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
+
+    // A crash just after the pull leaves no record, but the note that it had begun.
     fs::remove_dir_all(fixture.path().join("images")).unwrap();
     fs::create_dir(fixture.path().join("images")).unwrap();
+    let begun = fixture.path().join("images.begun").join(launch.params.labels.tenant_key().to_string());
+    fs::write(begun.join(name.replace('/', "+")), "").unwrap();
 
     let names = [name];
     assert!(has_any(&fixture, &names));
