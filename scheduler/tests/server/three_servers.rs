@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::{Health, Registry};
 use berth_daemon::tasks::Tasks;
-use berth_proto::v1::ErrorCode;
 use berth_proto::v1::jobs_client::JobsClient;
+use berth_proto::v1::{ErrorCode, ErrorDetail};
 use berth_raft::config::Settings;
 use berth_raft::driver::Role;
 use berth_raft::storage::log::{LogStore, WriteBatch};
@@ -61,9 +61,24 @@ async fn steps_down_on_shutdown() -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_without_quorum_reports_unknown_outcome_in_time() {
+    // On a busy host, the leader may notice the loss of its followers first. It then rightly refuses the write.
+    for _ in 0..5 {
+        let error = write_without_quorum().await;
+        if error.error() != ErrorCode::NotLeader {
+            assert_eq!(
+                (error.error(), error.code.as_str()),
+                (ErrorCode::OutcomeUnknown, "E904"),
+                "{error:?}"
+            );
+            return;
+        }
+    }
+    panic!("the leader always stepped down before the write");
+}
+
+/// Stops the followers of a new cluster, and returns how the leader then fails a write.
+async fn write_without_quorum() -> ErrorDetail {
     let dir = tempfile::tempdir().unwrap();
-    // With a long election timeout, the leader usually does not notice the loss of its followers during the
-    // test.
     let mut configs = three_configs(dirs(&dir));
     for config in &mut configs {
         config.raft = Settings { election_ticks: 100, ..Settings::default() };
@@ -71,7 +86,17 @@ async fn leader_without_quorum_reports_unknown_outcome_in_time() {
     let mut servers = start_all(&configs).await;
     let at = leader(&servers).await;
     let Running { tasks, server } = servers.remove(at);
+    let tenant = |name: &str| {
+        Command::apply_tenant(TenantSpec {
+            name: name.into(),
+            weight: 1,
+            limit: [].into(),
+            notify: Vec::new(),
+        })
+    };
 
+    // The first write of a cluster waits for every member's feature level, which outlasts the quorum check.
+    write(&server, Some(RequestId(1)), tenant("first")).await.unwrap();
     for follower in &servers {
         follower.tasks.begin_shutdown();
     }
@@ -79,20 +104,13 @@ async fn leader_without_quorum_reports_unknown_outcome_in_time() {
         tokio::time::timeout(DEADLINE, follower.server.join()).await.unwrap().unwrap();
     }
 
-    let tenant = Command::apply_tenant(TenantSpec {
-        name: "t".into(),
-        weight: 1,
-        limit: [].into(),
-        notify: Vec::new(),
-    });
-
     let started = Instant::now();
-    let error = write(&server, Some(RequestId(1)), tenant).await.unwrap_err();
-    assert_eq!((error.error(), error.code.as_str()), (ErrorCode::OutcomeUnknown, "E904"), "{error:?}");
+    let error = write(&server, Some(RequestId(2)), tenant("second")).await.unwrap_err();
     assert!(started.elapsed() < CLIENT_TIMEOUT, "after {:?}", started.elapsed());
 
     tasks.begin_shutdown();
     tokio::time::timeout(DEADLINE, server.join()).await.unwrap().unwrap();
+    error
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

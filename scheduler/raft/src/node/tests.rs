@@ -466,7 +466,9 @@ async fn assert_rollback_detected(was_leader: bool, files: &[&str]) {
     // Let the member acknowledge writes that the copies lack, and then put the copies back.
     running[victim] = Some(again().await.unwrap());
     for number in 0..20 {
-        propose(&running, &format!("{number}")).await;
+        // A member that caught up in one step, just before it stops, may never report that write.
+        let index = propose(&running, &format!("{number}")).await;
+        running[victim].as_ref().unwrap().handle.wait_applied(index).await.unwrap();
     }
     while was_leader && !running[victim].as_ref().unwrap().is_leader() {
         // The transfer is rejected until the member has caught up.
