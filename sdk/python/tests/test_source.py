@@ -263,7 +263,9 @@ PARTIAL = "import functools; host = functools.partial(os.getenv, 'HOST', 'dev')"
     ],
 )
 def test_refuses_a_variable_that_both_sides_read(load: Load, value: str, top: str) -> None:
-    with pytest.raises(berth.GraphError, match=r"frozen\.py:\d+: a task would .*\$(HOST|APP_WAREHOUSE); set"):
+    with pytest.raises(
+        berth.GraphError, match=r"frozen\.py:\d+: a task would .*\$(HOST|APP_WAREHOUSE); read a"
+    ):
         load(f"own({value})", f"{top}\n@berth.task\ndef own(value): return {value}")
 
 

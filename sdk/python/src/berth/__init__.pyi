@@ -3,9 +3,16 @@ from ._authoring.blocks import chain as chain
 from ._authoring.blocks import else_ as else_
 from ._authoring.blocks import finally_ as finally_
 from ._authoring.blocks import if_ as if_
+from ._authoring.blocks import notify as notify
 from ._authoring.blocks import on_failure as on_failure
+from ._authoring.placeholders import LOGICAL_DATE as LOGICAL_DATE
 from ._authoring.placeholders import RUN_DATE as RUN_DATE
 from ._authoring.placeholders import variable as variable
+from ._authoring.previous import previous_date as previous_date
+from ._authoring.previous import previous_logical_date as previous_logical_date
+from ._authoring.previous import previous_output as previous_output
+from ._authoring.previous import previous_result as previous_result
+from ._batches import Batch as Batch
 from ._client import AsyncClient as AsyncClient
 from ._dbt.group import dbt as dbt
 from ._decorators import GroupFunction as GroupFunction
@@ -14,6 +21,7 @@ from ._decorators import branch as branch
 from ._decorators import group as group
 from ._decorators import job as job
 from ._decorators import task as task
+from ._errors import BatchFailed as BatchFailed
 from ._errors import ConfigError as ConfigError
 from ._errors import Conflict as Conflict
 from ._errors import Denied as Denied
@@ -30,6 +38,11 @@ from ._errors import Unavailable as Unavailable
 from ._errors import UpdateFailed as UpdateFailed
 from ._errors import Violation as Violation
 from ._logs import LogLine as LogLine
+from ._settings import ChannelInfo as ChannelInfo
+from ._settings import ConnectionInfo as ConnectionInfo
+from ._settings import Notification as Notification
+from ._settings import SecretInfo as SecretInfo
+from ._settings import VariableInfo as VariableInfo
 from ._spec import Job as Job
 from ._spec import Spec as Spec
 from ._sync import Client as Client
@@ -41,19 +54,23 @@ from ._task import output as output
 from ._task import params as params
 from ._task import progress as progress
 from ._task import secret as secret
+from ._task import var as var
 from ._values.tagged import register_type as register_type
 from ._views import Applied as Applied
 from ._views import Calendar as Calendar
+from ._views import Emitted as Emitted
 from ._views import Erasure as Erasure
 from ._views import ErasurePreview as ErasurePreview
+from ._views import Event as Event
 from ._views import JobInfo as JobInfo
 from ._views import Node as Node
 from ._views import Run as Run
-from ._views import SecretInfo as SecretInfo
 from ._views import Service as Service
 from ._views import Task as Task
 from ._views import Tenant as Tenant
 from ._views import TokenInfo as TokenInfo
 from ._views import Usage as Usage
+from ._views import WaitingStep as WaitingStep
+from ._views import Why as Why
 
 __version__: str

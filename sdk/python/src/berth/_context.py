@@ -21,6 +21,8 @@ defined_jobs: list[Job] | None = None
 """Collects the jobs while the CLI imports the user's module, and is otherwise `None`."""
 call: dict[str, Any] | None = None
 """On a node, the function call that this process carries out. Its `root` is the project's directory."""
+variables: dict[str, str] | None = None
+"""The values of `berth.var` in the task functions that a test calls, and otherwise `None`."""
 
 # Only tasks and their child processes import the copy of this package in an upload. However a child was
 # started, it must not record the jobs of the modules that it imports.
@@ -39,6 +41,11 @@ def running_module() -> dict[str, Any]:
     while frame and frame.f_code.co_name != "<module>":
         frame = frame.f_back
     return frame.f_globals if frame else {}
+
+
+def is_in_task_function() -> bool:
+    """Tests whether this code runs on a node, other than to import a module or to record a job."""
+    return bool(call) and not recorder() and running_module().get("__name__", "__main__") == "__main__"
 
 
 def call_sites(fields: Iterable[str]) -> dict[str, tuple[str, int]]:

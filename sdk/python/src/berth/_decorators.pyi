@@ -11,6 +11,7 @@ class FunctionFields(SharedFields, total=False):
     requirements: Sequence[str]
     preload: Sequence[str]
     secrets: Sequence[str]
+    variables: Sequence[str]
     serializer: Literal["pickle"]
 
 class FunctionJobFields(JobFields, total=False):
@@ -27,6 +28,7 @@ class _Decorated(Generic[P, R]):
     def map(self, values: Iterable[Any], /, **kwargs: Any) -> list[R]: ...
 
 class TaskFunction(_Decorated[P, R]):
+    def per_node(self, *args: P.args, **kwargs: P.kwargs) -> list[R]: ...
     def options(self, name: str | None = None, **fields: Unpack[FunctionFields]) -> Self: ...
 
 class BranchFunction(TaskFunction[P, R]): ...

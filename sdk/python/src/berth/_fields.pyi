@@ -57,6 +57,7 @@ class SharedFields(GroupFields, total=False):
     stop_signal: str
     stop_scope: str
     network: str
+    api: str
     on_disconnect: str | Table
     constraints: str | Sequence[str]
     volumes: str | Sequence[str | Table]
@@ -82,5 +83,6 @@ class TaskFields(SharedFields, total=False):
     sql: Table
     duckdb: Table
     approval: Table
+    notify: Table
     job: Table
     tasks: Sequence[Table]

@@ -73,6 +73,41 @@ def secret_variable(name: str) -> str:
     return f"SECRET_{_env_name(name)}"
 
 
+def var(name: str) -> str:
+    """Returns a variable of the tenant, with the value that it had when the run was created.
+
+    While a job is defined, this is a placeholder, like a parameter. In a task function, it is the text, and
+    so is a global variable that the module has set with it. If the task computes `name`, list the possible
+    names in its `variables`.
+
+        BUCKET = berth.var("bucket")
+
+        @berth.task
+        def export() -> str:
+            return f"s3://{BUCKET}/orders"
+    """
+    # A variable of the author's own environment must not end up in the spec, so only a node reads those.
+    if _context.call and not _context.recorder() and var_variable(name) in os.environ:
+        return os.environ[var_variable(name)]
+    if _context.is_in_task_function():
+        raise LookupError(describe_missing_var(name))
+
+    if _context.variables and name in _context.variables and not _context.recorder():
+        return _context.variables[name]
+
+    from ._authoring.variables import TenantVariable
+
+    return TenantVariable(name)  # type: ignore[return-value]
+
+
+def var_variable(name: str) -> str:
+    return f"VAR_{_env_name(name)}"
+
+
+def describe_missing_var(name: str) -> str:
+    return f"cannot read the variable `{name}`; pass it as an argument, or set variables=[{name!r}]"
+
+
 def _env_name(name: str) -> str:
     return re.sub("[^A-Z0-9]", "_", name.upper())
 
@@ -109,7 +144,10 @@ def progress(
 
 
 def output(**values: object) -> None:
-    """Writes outputs for downstream tasks. A list yields several values. Outside a task, prints them."""
+    """Writes outputs for downstream tasks. A list yields several values. Outside a task, prints them.
+
+    In a job with `outputs`, the key `version` identifies the data. If it is unchanged, nothing becomes stale.
+    """
     lines = []
     for key, value in values.items():
         if not re.fullmatch(r"[A-Za-z0-9_-]+", key):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +20,30 @@ if TYPE_CHECKING:
 def add_task(name: str, **fields: Unpack[TaskFields]) -> Any:
     """Adds a task that is not a function. The return value works with `>>`, and `["KEY"]` is an output."""
     return _graph("add_task").add_step(name, fields)
+
+
+def notify(
+    channel: str,
+    text: object,
+    *,
+    to: str | Sequence[str] = (),
+    subject: str | None = None,
+    name: str = "notify",
+    **fields: Unpack[TaskFields],
+) -> Any:
+    """Adds a task that sends a message through a channel, and runs on no node.
+
+    Results appear in `text` as in an f-string, and may have several lines. `to` replaces the recipients of an
+    email channel.
+
+        berth.notify("mail", f"Loaded {load():,} rows", to=["ann@example.org", berth.var("oncall")])
+    """
+    message = {"channel": channel, "text": text}
+    if not isinstance(to, (list, tuple)) or to:
+        message["to"] = to
+    if subject is not None:
+        message["subject"] = subject
+    return _graph("notify").add_step(name, {**fields, "notify": message})
 
 
 def chain(*calls: object) -> None:

@@ -31,6 +31,7 @@ from .. import _project
 from .._decorators import TaskFunction, _Decorated
 from .._values import DICT_TYPES
 from .ambient import around_imports, place_of
+from .placeholders import Placeholder
 from .source import definitions, instructions, walk_code
 
 CACHED_FUNCTION = type(functools.cache(print))
@@ -38,7 +39,15 @@ _PARTS_PER_CALL_MAX = 5000
 """Global variables with more parts than this are compared only once, instead of at each call of a task."""
 _STATE_PARTS_MAX = 20_000
 _SCALARS = (str, bytes, float, bool, type(None))
-_OPAQUE = (ModuleType, _Decorated, logging.Logger, logging.LoggerAdapter, logging.Handler, type(os.environ))
+_OPAQUE = (
+    ModuleType,
+    _Decorated,
+    Placeholder,
+    logging.Logger,
+    logging.LoggerAdapter,
+    logging.Handler,
+    type(os.environ),
+)
 """What says nothing about a task's result, or is compared on its own."""
 _USAGE = re.compile("cache|cookies")
 """The attributes of libraries' objects that change with their use."""

@@ -321,14 +321,17 @@ class _Comparison:
         if name == _DOTENV:
             cause, remedy = (
                 f"`{_DOTENV}` is not uploaded",
-                "set its variables with `env=` or `secrets=` on the task",
+                "read its settings with `berth.var`, set them with `env=` or `secrets=` on the task",
             )
         elif changes[name] is not None:
             cause, remedy = f"`env` gives ${name} another value there", "set the same value in both places"
         else:
-            value = '"${secrets.NAME}"' if name in dict(_secrets()) else f'os.environ["{name}"]'
+            is_secret = name in dict(_secrets())
+            value = '"${secrets.NAME}"' if is_secret else f'os.environ["{name}"]'
             cause = f"nodes do not have this machine's ${name}"
             remedy = f'set `defaults={{"env": {{"{name}": {value}}}}}` on the job'
+            if not is_secret:
+                remedy = f'read a variable of the tenant with `berth.var("{name}")`, {remedy}'
         raise GraphError(f"{problem}, because {cause}; {remedy}, or pass the value as an argument")
 
     def _find_problem(self, reply: Mapping[str, Any], stable: Sequence[set[tuple[str, str]]]) -> str | None:
