@@ -36,3 +36,9 @@ def cluster() -> Iterator[Cluster]:
 def client(cluster: Cluster) -> Iterator[berth.Client]:
     with berth.Client(cluster.servers, token=cluster.token, timeout=60) as client:
         yield client
+
+
+@pytest.fixture
+def operator(cluster: Cluster) -> Iterator[berth.Client]:
+    with berth.Client(cluster.socket, timeout=60) as client:
+        yield client

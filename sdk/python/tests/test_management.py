@@ -4,7 +4,6 @@
 """
 
 import warnings
-from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta
 from typing import Any
 
@@ -13,12 +12,6 @@ from cluster import Cluster, fake, shell, wait_until
 
 import berth
 from berth.v1 import jobs_pb2, runs_pb2, stubs, tenants_pb2
-
-
-@pytest.fixture
-def operator(cluster: Cluster) -> Iterator[berth.Client]:
-    with berth.Client(cluster.socket, timeout=60) as client:
-        yield client
 
 
 def test_tenant_update_keeps_what_it_does_not_mention(operator: berth.Client) -> None:

@@ -17,13 +17,21 @@ INTRODUCTION = """# Python API reference
 Generated from the docstrings of the `berth` package. `fields` are those of the [job spec](spec.md).
 For examples, see the guides to [jobs](../guides/python.md) and the [client](../guides/python-client.md)."""
 SECTIONS = {
-    "Jobs": ["_decorators", "_authoring/blocks", "_authoring/placeholders", "_dbt/group", "_spec"],
+    "Jobs": [
+        "_decorators",
+        "_authoring/blocks",
+        "_authoring/placeholders",
+        "_authoring/previous",
+        "_dbt/group",
+        "_spec",
+    ],
     "Inside a task": ["_task", "_values/tagged"],
-    "Clients": ["_sync", "_client", "_views", "_logs"],
+    "Clients": ["_sync", "_client", "_views", "_settings", "_batches", "_logs"],
     "Errors": ["_errors"],
     "berth.airflow": ["airflow"],
     "berth.testing": ["testing"],
 }
+CLIENT_BASES = ["_requests", "_settings", "_batches"]
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
@@ -55,10 +63,11 @@ def signature(name: str, node: ast.stmt) -> str:
 
 
 def describe_class(node: ast.ClassDef, module: dict[str, ast.stmt]) -> Iterator[str]:
+    inherited: list[str] = []
     for base in map(ast.unparse, node.bases):
         parent = module.get(base)
-        if base.startswith("_") and isinstance(parent, ast.ClassDef):
-            yield from describe_class(parent, module)
+        if base not in dir(berth) and isinstance(parent, ast.ClassDef):
+            inherited += describe_class(parent, module)
         else:
             yield f"Extends `{base}`."
     for name, member, text in definitions(node.body):
@@ -66,10 +75,16 @@ def describe_class(node: ast.ClassDef, module: dict[str, ast.stmt]) -> Iterator[
         is_internal = isinstance(member, Function) and not text and name != "__init__"
         if not label.startswith("_") and not is_internal:
             yield f"- `{signature(label, member)}`\n{textwrap.indent(text, '  ')}".rstrip()
+    yield from inherited
+
+
+def read_module(path: str) -> list[tuple[str, ast.stmt, str]]:
+    return list(definitions(ast.parse((PACKAGE / f"{path}.py").read_text()).body))
 
 
 def describe_module(path: str) -> Iterator[str]:
-    found = list(definitions(ast.parse((PACKAGE / f"{path}.py").read_text()).body))
+    found = read_module(path)
+    known = [definition for base in CLIENT_BASES for definition in read_module(base)] + found
     for name, node, text in found:
         if name.startswith("_") or (path.startswith("_") and name not in dir(berth)):
             continue
@@ -79,7 +94,7 @@ def describe_module(path: str) -> Iterator[str]:
         if text:
             yield text
         if isinstance(node, ast.ClassDef):
-            yield from describe_class(node, {key: value for key, value, _ in found})
+            yield from describe_class(node, {key: value for key, value, _ in known})
 
 
 def test_reference_is_up_to_date() -> None:

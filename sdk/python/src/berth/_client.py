@@ -1,30 +1,27 @@
 """The async client. The synchronous client wraps it.
 
 Each method builds a protobuf request and hands it to `Pool`, which retries and fails over between servers.
-Writes go through `_write`, which adds an idempotency key so that a retry cannot apply them twice. They are
-enclosed in `_writing`, which keeps two errors apart: `Unavailable` means that the write had no effect, and
-`OutcomeUnknown` that it may have been applied.
+`_requests` describes how writes are sent. `_settings` and `_batches` have the methods for their subjects.
 """
 
 import asyncio
-import copy
 import hashlib
 import os
 import re
 import sys
 import warnings
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
-from contextlib import aclosing, contextmanager
+from contextlib import aclosing
 from datetime import date, datetime, timedelta
 from secrets import token_hex
 from typing import Any, Self
 
-from . import _blobs, _config, _context, _pins, _results, _runs, _upload
+from . import _blobs, _config, _pins, _results, _runs, _upload
+from ._batches import BatchMethods
 from ._errors import (
     ConfigError,
     Conflict,
     Error,
-    GraphError,
     Invalid,
     OutcomeUnknown,
     RunFailed,
@@ -36,39 +33,45 @@ from ._logs import LogLine, LogReader
 from ._method import Reply, Request, StreamingMethod, UnaryMethod
 from ._pool import Pool
 from ._rejections import describe, errors_among
+from ._requests import POLL_INTERVAL_S, writing
+from ._settings import SettingsMethods
 from ._spec import Job, Spec, as_text, spec_dir
 from ._views import (
     Applied,
     Calendar,
+    Emitted,
     Erasure,
     ErasurePreview,
+    Event,
     JobInfo,
     Node,
     Run,
-    SecretInfo,
     Service,
     Task,
     Tenant,
     TokenInfo,
     Usage,
+    Why,
 )
 from ._wire import (
     Amounts,
     as_list,
     encode_amounts,
+    encode_date,
+    encode_params,
     enum_name,
     reject_empty,
     require_timedelta,
-    secret_text,
     spell,
 )
 from .v1 import (
     calendars_pb2,
+    events_pb2,
     jobs_pb2,
     nodes_pb2,
     notify_pb2,
+    placement_pb2,
     runs_pb2,
-    secrets_pb2,
     semaphores_pb2,
     services_pb2,
     stubs,
@@ -79,10 +82,8 @@ from .v1.errors_pb2 import SEVERITY_ERROR
 from .v1.job_spec_pb2 import JobSpec
 from .v1.types_pb2 import SKIP_REASON_ALREADY_SUCCEEDED, Role
 
-_POLL_INTERVAL_S = 0.3
 
-
-class AsyncClient:
+class AsyncClient(SettingsMethods, BatchMethods):
     """An async connection to a cluster, bound to one event loop. Fails over between servers.
 
     Without arguments, it finds the cluster in the same way as the CLI. An empty argument is an error.
@@ -139,7 +140,7 @@ class AsyncClient:
 
         For a service, this starts an update. Pass the result to `wait_for_service`.
         """
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             request = await self._prepare_submit(spec)
             reply = await self._write(stubs.Jobs.Submit, request, idempotency_key)
         _warn_about_dates(reply, request.job)
@@ -166,7 +167,7 @@ class AsyncClient:
         self, name: str, *, until: datetime | None = None, note: str = "", idempotency_key: str | None = None
     ) -> None:
         """Pauses a job's schedule. Active runs continue. A naive `until` is in local time."""
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             pause = jobs_pb2.Pause(note=note)
             if until:
                 pause.until.FromDatetime(until.astimezone())
@@ -177,14 +178,14 @@ class AsyncClient:
 
     async def resume_job(self, name: str, *, idempotency_key: str | None = None) -> None:
         """Resumes a paused or stopped job."""
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = jobs_pb2.PauseJobRequest(tenant=tenant, job=name, resume=True)
             await self._write(stubs.Jobs.Pause, request, idempotency_key)
 
     async def stop_job(self, name: str, *, idempotency_key: str | None = None) -> None:
         """Disables a job's schedule and cancels its active runs."""
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = jobs_pb2.StopJobRequest(tenant=tenant, job=name)
             await self._write(stubs.Jobs.Stop, request, idempotency_key)
@@ -210,14 +211,14 @@ class AsyncClient:
 
     async def delete_job(self, name: str, *, idempotency_key: str | None = None) -> None:
         """Deletes a job that has no active runs."""
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = jobs_pb2.DeleteJobRequest(tenant=tenant, job=name)
             await self._write(stubs.Jobs.Delete, request, idempotency_key)
 
     async def rollback_job(self, name: str, version: int, *, idempotency_key: str | None = None) -> Applied:
         """Applies the spec of an earlier version as a new version."""
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = jobs_pb2.RollbackJobRequest(tenant=tenant, job=name, version=version)
             reply = await self._write(stubs.Jobs.Rollback, request, idempotency_key)
@@ -237,7 +238,7 @@ class AsyncClient:
         Without `weekdays`, a calendar keeps its working days, and a new one has `mon` to `fri`.
         """
         days = [enum_name(calendars_pb2.Weekday, day) for day in as_list(weekdays or ())]
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = calendars_pb2.SetCalendarRequest(
                 tenant=tenant, name=name, weekdays=days, holidays=map(as_text, holidays)
@@ -256,7 +257,7 @@ class AsyncClient:
 
     async def delete_calendar(self, name: str, *, idempotency_key: str | None = None) -> None:
         """Deletes a business calendar that no job uses."""
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = calendars_pb2.DeleteCalendarRequest(tenant=tenant, name=name)
             await self._write(stubs.Calendars.Delete, request, idempotency_key)
@@ -282,7 +283,7 @@ class AsyncClient:
         The run waits while the job is at its limit of concurrent runs, and, with `as_of` or `join: window`,
         until its upstream jobs have succeeded. With `force`, it waits only for its data inputs.
         """
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             return await self._start(job, params, as_of, force, idempotency_key)
 
     async def wait(self, run: Run | str, *, timeout: float | None = None, check: bool = True) -> Run:
@@ -318,7 +319,7 @@ class AsyncClient:
         Once the run has started, raises only `RunFailed` or `OutcomeUnknown`.
         """
         key = idempotency_key or token_hex(16)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             run = await self._start(job, params, None, force, key)
 
         try:
@@ -377,6 +378,12 @@ class AsyncClient:
         reject_empty(task=task)
         return await _results.tasks(self._pool, _id(run), task)
 
+    async def why(self, run: Run | str, task: str | None = None) -> Why:
+        """Explains why the tasks of a run are waiting, optionally only those named `task`."""
+        reject_empty(task=task)
+        request = placement_pb2.WhyRequest(run=_id(run), task=task)
+        return Why.from_view(await self._pool.call(stubs.Placement.Why, request))
+
     async def outputs(self, run: Run | str, task: str) -> dict[str, list[str]]:
         """Returns a task's outputs by key. For an array, the values are in index order."""
         outputs: dict[str, list[str]] = {}
@@ -422,7 +429,7 @@ class AsyncClient:
         `force` implies that, and kills the running tasks without waiting for their `stop_grace`.
         """
         request = runs_pb2.CancelRunRequest(run=_id(run), skip_finally=skip_finally, force=force)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             await self._write(stubs.Runs.Cancel, request, idempotency_key)
 
     async def retry(
@@ -435,7 +442,7 @@ class AsyncClient:
         """
         request = runs_pb2.RetryRunRequest(run=_id(run), current=current)
         getattr(request, "from").extend(tasks)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             reply = await self._write(stubs.Runs.Retry, request, idempotency_key)
 
         for warning in reply.warnings:
@@ -462,7 +469,7 @@ class AsyncClient:
         request = runs_pb2.MarkTaskRequest(
             run=_id(run), task=task, succeeded=succeeded, note=note, outputs=lines
         )
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             await self._write(stubs.Runs.MarkTask, request, idempotency_key)
 
     async def approve(
@@ -476,7 +483,7 @@ class AsyncClient:
     ) -> None:
         """Approves a task that is waiting for approval. An array also needs `index`."""
         request = runs_pb2.ApprovalRequest(run=_id(run), task=task, index=index, comment=comment)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             await self._write(stubs.Runs.Approve, request, idempotency_key)
 
     async def reject(
@@ -490,12 +497,41 @@ class AsyncClient:
     ) -> None:
         """Rejects a task that is waiting for approval, which fails it. An array also needs `index`."""
         request = runs_pb2.ApprovalRequest(run=_id(run), task=task, index=index, comment=comment)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             await self._write(stubs.Runs.Reject, request, idempotency_key)
+
+    async def emit(
+        self,
+        name: str,
+        data: str = "",
+        *,
+        id: str | None = None,
+        tenant: str | None = None,
+        idempotency_key: str | None = None,
+    ) -> Emitted:
+        """Delivers an event to the tenant's jobs that subscribe to `name`. It is durable once this returns.
+
+        `data` is one line of at most 4,096 bytes, and defaults to the ID. A job ignores an `id` that it has
+        already received.
+        """
+        reject_empty(id=id, tenant=tenant)
+        with writing(idempotency_key):
+            tenant = tenant or await self._default_tenant()
+            request = events_pb2.EmitRequest(tenant=tenant, name=name, id=id, data=data)
+            reply = await self._write(stubs.Events.Emit, request, idempotency_key)
+        return Emitted(reply.id, list(reply.jobs), list(reply.duplicates))
+
+    async def events(self, job: str) -> AsyncGenerator[Event, None]:
+        """Yields the most recent events of a job, newest first."""
+        tenant, name = await self._split_name(job)
+        request = events_pb2.ListEventsRequest(tenant=tenant, job=name)
+        async for page in self._pool.pages(stubs.Events.List, request):
+            for view in page.events:
+                yield Event.from_view(view)
 
     async def set_semaphore(self, name: str, permits: int, *, description: str | None = None) -> None:
         """Creates a semaphore (`NAME` or `TENANT/NAME`), or changes its number of permits."""
-        with _writing():
+        with writing():
             tenant, name = await self._split_name(name)
             request = semaphores_pb2.SetSemaphoreRequest(
                 tenant=tenant, name=name, permits=permits, description=description
@@ -512,7 +548,7 @@ class AsyncClient:
 
     async def delete_semaphore(self, name: str) -> None:
         """Deletes a semaphore that no job uses."""
-        with _writing():
+        with writing():
             tenant, name = await self._split_name(name)
             request = semaphores_pb2.DeleteSemaphoreRequest(tenant=tenant, name=name)
             await self._write(stubs.Semaphores.Delete, request, None)
@@ -540,7 +576,7 @@ class AsyncClient:
         async with asyncio.timeout(timeout):
             service = await self._get_service(pool, name, version)
             while service.view.outcome == services_pb2.SERVICE_OUTCOME_PENDING:
-                await asyncio.sleep(_POLL_INTERVAL_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
                 service = await self._get_service(pool, name, version)
 
         if service.view.outcome == services_pb2.SERVICE_OUTCOME_SUPERSEDED:
@@ -551,21 +587,21 @@ class AsyncClient:
 
     async def scale_service(self, name: str, replicas: int) -> None:
         """Sets the number of instances, until a spec with different `replicas` is applied."""
-        with _writing():
+        with writing():
             tenant, name = await self._split_name(name)
             request = services_pb2.ScaleServiceRequest(tenant=tenant, name=name, replicas=replicas)
             await self._write(stubs.Services.Scale, request, None)
 
     async def restart_service(self, name: str, index: int | None = None) -> None:
         """Replaces one instance or all of them, within the disruption budget."""
-        with _writing():
+        with writing():
             tenant, name = await self._split_name(name)
             request = services_pb2.RestartServiceRequest(tenant=tenant, name=name, instance=index)
             await self._write(stubs.Services.Restart, request, None)
 
     async def promote_service(self, name: str) -> Applied:
         """Continues an update beyond its canaries or after a pause, and returns it."""
-        with _writing():
+        with writing():
             service = await self.service(name)
             version = service.view.update.version
             request = services_pb2.PromoteServiceRequest(
@@ -576,7 +612,7 @@ class AsyncClient:
 
     async def rollback_service(self, name: str, version: int | None = None) -> Applied:
         """Starts an update to an earlier version, by default the last stable one, and returns it."""
-        with _writing():
+        with writing():
             service = await self.service(name)
             request = services_pb2.RollbackServiceRequest(
                 tenant=service.tenant, name=service.name, version=version
@@ -586,14 +622,14 @@ class AsyncClient:
 
     async def stop_service(self, name: str) -> None:
         """Stops all instances, until the service is applied again."""
-        with _writing():
+        with writing():
             service = await self.service(name)
             request = jobs_pb2.StopJobRequest(tenant=service.tenant, job=service.name)
             await self._write(stubs.Jobs.Stop, request, None)
 
     async def delete_service(self, name: str, *, timeout: float | None = None) -> None:
         """Stops a service, waits for its instances to exit, and deletes it. Its volumes are kept."""
-        with _writing():
+        with writing():
             await self.stop_service(name)
             service = await self.wait_for_service(name, timeout=timeout)
             request = jobs_pb2.DeleteJobRequest(tenant=service.tenant, job=service.name)
@@ -646,7 +682,7 @@ class AsyncClient:
             # An explicit mask changes exactly the listed paths, and resets those that have no value.
             request.update_mask.paths.extend([*_present_paths(spec), *as_list(clear)])
 
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             await self._write(stubs.Tenants.Apply, request, idempotency_key)
 
     async def tenant(self, name: str | None = None) -> Tenant:
@@ -666,7 +702,7 @@ class AsyncClient:
     async def delete_tenant(self, name: str, *, idempotency_key: str | None = None) -> None:
         """Deletes a tenant that has no children, jobs, volumes, secrets or tokens, and erases its history."""
         request = tenants_pb2.DeleteTenantRequest(name=name)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             await self._write(stubs.Tenants.Delete, request, idempotency_key)
 
     async def preview_erasure(self, name: str, *, subtree: bool = False) -> ErasurePreview:
@@ -687,7 +723,7 @@ class AsyncClient:
         """
         reject_empty(id=id)
         request = tenants_pb2.EraseTenantRequest(name=name, subtree=subtree, id=id)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             reply = await self._write(stubs.Tenants.Erase, request, idempotency_key)
         if reply.warning:
             warnings.warn_explicit(reply.warning, UserWarning, name, 0)
@@ -712,7 +748,7 @@ class AsyncClient:
         async with asyncio.timeout(timeout):
             erasure = await _get_erasure(pool, name)
             while not erasure.complete:
-                await asyncio.sleep(_POLL_INTERVAL_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
                 erasure = await _get_erasure(pool, name)
         return erasure
 
@@ -722,7 +758,7 @@ class AsyncClient:
         Warns that the new tenant gets whatever node policies, host paths and external stores grant by name.
         """
         request = tenants_pb2.ReleaseTenantNameRequest(name=name)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             reply = await self._write(stubs.Tenants.ReleaseName, request, idempotency_key)
         warnings.warn_explicit(reply.warning, UserWarning, name, 0)
 
@@ -766,7 +802,7 @@ class AsyncClient:
             request.lifetime.FromTimedelta(require_timedelta("lifetime", lifetime))
 
         try:
-            with _writing():
+            with writing():
                 reply = await self._write(stubs.Tokens.Create, request, None)
         except OutcomeUnknown as error:
             raise OutcomeUnknown(f"the token `{name}` may exist; revoke it and create it again") from error
@@ -786,37 +822,9 @@ class AsyncClient:
         """Revokes a token and, without `keep_created`, those created with it, whose names it returns."""
         tenant, name = self._split_token_name(name)
         request = tokens_pb2.RevokeTokenRequest(tenant=tenant, name=name, keep_created=keep_created)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             reply = await self._write(stubs.Tokens.Revoke, request, idempotency_key)
         return list(reply.also_revoked)
-
-    async def set_secret(
-        self, name: str, value: str, *, tenant: str | None = None, idempotency_key: str | None = None
-    ) -> None:
-        """Creates or replaces a secret. A slash is part of the name, as in `db/password`."""
-        reject_empty(tenant=tenant)
-        with _writing(idempotency_key):
-            tenant = tenant or await self._default_tenant()
-            request = secrets_pb2.SetSecretRequest(tenant=tenant, name=name, value=secret_text(value))
-            await self._write(stubs.Secrets.Set, request, idempotency_key)
-
-    async def secrets(self, tenant: str | None = None) -> AsyncGenerator[SecretInfo, None]:
-        """Yields the tenant's secrets, without their values."""
-        reject_empty(tenant=tenant)
-        request = secrets_pb2.ListSecretsRequest(tenant=tenant or await self._default_tenant())
-        async for page in self._pool.pages(stubs.Secrets.List, request):
-            for view in page.secrets:
-                yield SecretInfo.from_view(view)
-
-    async def delete_secret(
-        self, name: str, *, tenant: str | None = None, force: bool = False, idempotency_key: str | None = None
-    ) -> None:
-        """Deletes a secret. If jobs use it, that requires `force`."""
-        reject_empty(tenant=tenant)
-        with _writing(idempotency_key):
-            tenant = tenant or await self._default_tenant()
-            request = secrets_pb2.DeleteSecretRequest(tenant=tenant, name=name, force=force)
-            await self._write(stubs.Secrets.Delete, request, idempotency_key)
 
     async def node(self, name: str) -> Node:
         """Returns a node."""
@@ -846,19 +854,19 @@ class AsyncClient:
         if stop_after is not None:
             request.stop_after.FromTimedelta(require_timedelta("stop_after", stop_after))
 
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             await self._write(stubs.Nodes.Drain, request, idempotency_key)
 
     async def undrain_node(self, name: str, *, idempotency_key: str | None = None) -> None:
         """Lets a node accept tasks again."""
         request = nodes_pb2.UndrainNodeRequest(name=name)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             await self._write(stubs.Nodes.Undrain, request, idempotency_key)
 
     async def remove_node(self, name: str, *, dead: bool = False, idempotency_key: str | None = None) -> None:
         """Removes an empty node that is lost or drained. `dead` declares that its host runs nothing."""
         request = nodes_pb2.RemoveNodeRequest(name=name, dead=dead)
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             await self._write(stubs.Nodes.Remove, request, idempotency_key)
 
     async def call(
@@ -882,7 +890,7 @@ class AsyncClient:
 
         if own_key:
             try:
-                with _writing():
+                with writing():
                     return await self._pool.call(method, request, own_key.hex())
             except (OutcomeUnknown, Unavailable) as error:
                 # The argument `idempotency_key` is hashed, so no value of it reproduces this key.
@@ -890,7 +898,7 @@ class AsyncClient:
                 cause = error if isinstance(error, Unavailable) else None
                 raise OutcomeUnknown(message) from cause
 
-        with _writing(idempotency_key):
+        with writing(idempotency_key):
             return await self._write(method, request, idempotency_key)
 
     def stream(
@@ -916,37 +924,19 @@ class AsyncClient:
         force: bool,
         idempotency_key: str | None,
     ) -> str:
-        formatted = {name: as_text(value) for name, value in (params or {}).items() if value is not None}
+        formatted = encode_params(params)
         request = await self._prepare_submit(job)
         request.start = True
         request.force = force
         request.params.update(formatted)
         if as_of:
-            request.as_of = as_of if isinstance(as_of, str) else as_of.isoformat()
+            request.as_of = encode_date(as_of)
 
         reply = await self._write(stubs.Jobs.Submit, request, idempotency_key)
         _warn_about_dates(reply, request.job)
         if reply.triggers_inactive:
             print(f"warning: the triggers of `{request.job}` are inactive until `apply`", file=sys.stderr)
         return reply.run
-
-    async def _write(
-        self, method: UnaryMethod[Request, Reply], request: Request, idempotency_key: str | None
-    ) -> Reply:
-        key = idempotency_key or token_hex(16)
-        # Users choose keys such as "nightly", so scope them to avoid collisions between tenants or runs.
-        run = getattr(request, "run", "")
-        scope = f"{method.name}/{run}" if run else getattr(request, "tenant", "")
-
-        keyed: Any = copy.deepcopy(request)
-        keyed.idempotency_key = hashlib.sha256(f"{scope}/{key}".encode()).digest()[:16]
-        return await self._pool.call(method, keyed, key)
-
-    async def _default_tenant(self) -> str:
-        if not self._tenant:
-            caller = await self._pool.call(stubs.Tokens.WhoAmI, tokens_pb2.WhoAmIRequest())
-            self._tenant = caller.tenant or "default"
-        return self._tenant
 
     def _split_token_name(self, name: str) -> tuple[str, str]:
         tenant, slash, short_name = name.rpartition("/")
@@ -958,15 +948,6 @@ class AsyncClient:
         if all_tenants:
             raise Invalid("a job belongs to one tenant; pass either `job` or `all_tenants`")
         return await self._split_name(job)
-
-    async def _split_name(self, job: str) -> tuple[str, str]:
-        if job.endswith((".yaml", ".yml", ".json")):
-            raise Invalid(f"strings are job names; to load a file, use berth.Spec.read({job!r})")
-
-        tenant, slash, name = job.rpartition("/")
-        if not name or (slash and not tenant):
-            raise Invalid(f"invalid name {job!r}: expected NAME or TENANT/NAME")
-        return tenant or await self._default_tenant(), name
 
     async def _prepare_submit(self, job: Spec | Job | str) -> jobs_pb2.SubmitRequest:
         if isinstance(job, str):
@@ -1035,30 +1016,6 @@ class AsyncClient:
 def _warn_about_dates(reply: jobs_pb2.SubmitReply, job: str) -> None:
     for note in reply.date_notes:
         warnings.warn_explicit(note, UserWarning, job, 0)
-
-
-@contextmanager
-def _writing(key: str | None = None) -> Iterator[None]:
-    """Encloses a write and the lookups before it.
-
-    Rejects a write at the top level of a module that the CLI or a task is importing. If the caller has chosen
-    the idempotency `key`, also turns `Unavailable` into `OutcomeUnknown`.
-    """
-    # Checked before any request, because a connection error in a task would hide the remedy.
-    if _context.defined_jobs is not None:
-        raise GraphError(
-            "tasks and the CLI import this module, and each import would repeat this request; "
-            "move it under `if __name__ == '__main__':`"
-        )
-
-    try:
-        yield
-    except Unavailable as error:
-        if not key:
-            raise
-        # An earlier call may have sent the same key, so only a leader can say that it had no effect.
-        message = f"the request may have been applied earlier; retry with idempotency_key={key!r}\n{error}"
-        raise OutcomeUnknown(message, key) from error
 
 
 async def _get_erasure(pool: Pool, name: str) -> Erasure:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from ._batches import Batch
     from ._views import Run, Service
 
 
@@ -106,6 +107,18 @@ class RunFailed(Error):
 
     def __reduce__(self) -> tuple[object, ...]:
         return RunFailed, (self.run,)
+
+
+class BatchFailed(Error):
+    """The awaited backfill or repair has failed, or was cancelled."""
+
+    def __init__(self, batch: Batch) -> None:
+        summary = f"{batch.kind} {batch.id} of {batch.tenant}/{batch.job}: {batch.status}"
+        super().__init__(f"{summary}\n{batch.note}".rstrip())
+        self.batch = batch
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return BatchFailed, (self.batch,)
 
 
 class UpdateFailed(Error):

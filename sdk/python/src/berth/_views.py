@@ -6,14 +6,15 @@ from decimal import Decimal
 from typing import Literal, Self
 
 from ._wire import decode_amounts, spell
+from .v1 import placement_pb2 as placement
 from .v1 import runs_pb2 as runs
+from .v1.events_pb2 import TriggerEventView
 from .v1.jobs_pb2 import JobView
 from .v1.nodes_pb2 import NodeState, NodeView
-from .v1.secrets_pb2 import SecretView
 from .v1.services_pb2 import ServiceInstanceView, ServiceStatus, ServiceView
 from .v1.tenants_pb2 import ERASURE_STATE_COMPLETE, ErasureView, TenantContents, TenantUsage, TenantView
 from .v1.tokens_pb2 import TokenView
-from .v1.types_pb2 import EndReason, Role, SkipReason
+from .v1.types_pb2 import EndReason, Role, SkipReason, WaitReason
 
 Status = Literal["waiting", "running", "succeeded", "failed", "cancelled", "skipped"]
 
@@ -73,6 +74,11 @@ class Run:
             view=view,
         )
 
+    @property
+    def variables(self) -> dict[str, str]:
+        """The tenant's variables that the run uses, as they were when it was created. Empty in lists."""
+        return dict(self.view.variables)
+
 
 @dataclass(frozen=True)
 class Task:
@@ -100,6 +106,60 @@ class Task:
             outputs={key: list(output.values) for key, output in view.outputs.items()},
             view=view,
         )
+
+
+@dataclass(frozen=True)
+class WaitingStep:
+    """The waiting tasks of one name. `view` is the full API message, including the excluded nodes."""
+
+    task: str
+    kind: str
+    """The kind of cause, such as `approval`."""
+    text: str
+    advice: list[str]
+    """What would let the next task start."""
+    view: placement.WaitingStep = field(repr=False, compare=False)
+
+    @classmethod
+    def from_view(cls, view: placement.WaitingStep) -> Self:
+        return cls(view.task, spell(WaitReason.Kind, view.kind), view.text, list(view.advice), view)
+
+
+@dataclass(frozen=True)
+class Why:
+    """Why a run is waiting. `view` is the full API message, including quotas and preemptions."""
+
+    steps: list[WaitingStep]
+    """The first 20. Those that wait for a node come first."""
+    view: placement.WhyReply = field(repr=False, compare=False)
+
+    @classmethod
+    def from_view(cls, view: placement.WhyReply) -> Self:
+        return cls(list(map(WaitingStep.from_view, view.steps)), view)
+
+
+@dataclass(frozen=True)
+class Emitted:
+    """A delivered event. `jobs` have accepted it, and `duplicates` had already received it."""
+
+    id: str
+    jobs: list[str]
+    duplicates: list[str]
+
+
+@dataclass(frozen=True)
+class Event:
+    """An event that a job has received. That of a new file has no `name`, and a queued one no `run`."""
+
+    name: str | None
+    id: str
+    data: str
+    time: datetime
+    run: str | None
+
+    @classmethod
+    def from_view(cls, view: TriggerEventView) -> Self:
+        return cls(view.name or None, view.id, view.data, view.time.ToDatetime(UTC), view.run or None)
 
 
 @dataclass(frozen=True)
@@ -271,27 +331,6 @@ class TokenInfo:
             created=view.created_at.ToDatetime(UTC),
             expires=view.expires_at.ToDatetime(UTC) if view.HasField("expires_at") else None,
             last_used=view.last_used_at.ToDatetime(UTC) if view.HasField("last_used_at") else None,
-            view=view,
-        )
-
-
-@dataclass(frozen=True)
-class SecretInfo:
-    """A secret, without its value. `view` is the full API message."""
-
-    tenant: str
-    name: str
-    version: int
-    changed: datetime
-    view: SecretView = field(repr=False, compare=False)
-
-    @classmethod
-    def from_view(cls, view: SecretView) -> Self:
-        return cls(
-            tenant=view.tenant,
-            name=view.name,
-            version=view.version,
-            changed=view.changed_at.ToDatetime(UTC),
             view=view,
         )
 

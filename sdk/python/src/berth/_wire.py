@@ -3,11 +3,12 @@
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import timedelta
+from datetime import date, timedelta
 from fractions import Fraction
 from typing import Any
 
 from ._errors import Invalid
+from ._spec import as_text
 
 Amounts = Mapping[str, float | str]
 
@@ -62,6 +63,15 @@ def secret_text(value: object) -> str:
         if isinstance(encoded, bytes):
             return encoded.decode()
     raise Invalid("a secret must be UTF-8 text; encode binary data first, for example as base64")
+
+
+def encode_params(params: Mapping[str, object] | None) -> dict[str, str]:
+    """Omits the parameters that are `None`, so that they have their defaults."""
+    return {name: as_text(value) for name, value in (params or {}).items() if value is not None}
+
+
+def encode_date(value: date | str) -> str:
+    return value if isinstance(value, str) else value.isoformat()
 
 
 def encode_amounts(amounts: Amounts | None) -> dict[str, int]:

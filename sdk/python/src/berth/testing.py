@@ -21,6 +21,8 @@ import pytest
 
 import berth
 
+from . import _context
+
 _TIMEOUT_S = 60
 _LOG_LINES = 50
 
@@ -88,11 +90,25 @@ def berth_client(berth_server: str) -> Iterator[berth.Client]:
 
 
 @pytest.fixture
-def berth_run(berth_client: berth.Client) -> Callable[..., Results]:
-    """Runs a job with keyword arguments as its parameters. Adds the failed tasks' logs to `RunFailed`."""
+def berth_vars(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
+    """The test's tenant variables. `berth.var` returns them in a direct call, and `berth_run` sets them."""
+    variables: dict[str, str] = {}
+    monkeypatch.setattr(_context, "variables", variables)
+    return variables
+
+
+@pytest.fixture
+def berth_run(berth_client: berth.Client, berth_vars: dict[str, str]) -> Callable[..., Results]:
+    """Runs a job with keyword arguments as its parameters. Adds the failed tasks' logs to `RunFailed`.
+
+    A run continues from the job's previous success, even if an earlier test has started that.
+    """
 
     def run(job: berth.Job | berth.Spec, /, **params: object) -> Results:
         __tracebackhide__ = True
+        for name, value in berth_vars.items():
+            berth_client.set_variable(name, value)
+
         finished = berth_client.wait(berth_client.start(job, params, force=True), check=False)
         if finished.status in ("succeeded", "skipped"):
             return Results(berth_client, finished)
