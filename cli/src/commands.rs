@@ -83,6 +83,7 @@ async fn dispatch(cli: Cli, session: &Session) -> Result<Exit, Failure> {
         Command::Tenant(tenant) => Box::pin(tenant.run(session)).await,
         Command::Channel(channel) => Box::pin(channel.run(session)).await,
         Command::Semaphore(semaphore) => Box::pin(semaphore.run(session)).await,
+        Command::Variable(variable) => Box::pin(variable.run(session)).await,
         Command::Secret(secret) => Box::pin(secret.run(session)).await,
         Command::Token(token) => Box::pin(token.run(session)).await,
         Command::Login(login) => Box::pin(login.run(session)).await,

@@ -11,3 +11,4 @@ pub(crate) mod poller;
 pub(crate) mod schedule;
 pub(crate) mod semaphore;
 pub(crate) mod service;
+pub(crate) mod variable;

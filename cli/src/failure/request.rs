@@ -1,6 +1,7 @@
 //! Maps SDK errors to exit codes and help texts.
 
 use berth_client::{Error, IdempotencyKey, ObjectKind, ServerFailure, Violation};
+use berth_proto::bearer::TASK_PREFIX;
 use berth_spec::Code;
 
 use super::Failure;
@@ -73,9 +74,23 @@ impl Failure {
     }
 }
 
+/// Returns the advice for unreachable servers, if this program runs as a task.
+fn help_inside_task() -> Option<&'static str> {
+    std::env::var_os("BERTH_ATTEMPT")?;
+    let has_api = std::env::var("BERTH_TOKEN").is_ok_and(|token| token.starts_with(TASK_PREFIX));
+    Some(if has_api {
+        "a task with `api` reaches the servers only at the addresses that it gets in BERTH_SERVER; do not override \
+         them. If the servers are down, it is safe to retry"
+    } else {
+        "nodes keep tasks from connecting to Berth's servers; give this task `api: viewer` or `api: submitter`, and \
+         remove its own --server and token"
+    })
+}
+
 fn classify(error: &Error) -> (Exit, Option<&'static str>) {
     match error {
         Error::Endpoint { .. } => (Exit::Usage, Some("pass --server host:port or set BERTH_SERVER")),
+        Error::Unreachable { .. } if let Some(help) = help_inside_task() => (Exit::Unavailable, Some(help)),
         Error::Unreachable { .. } if cfg!(feature = "daemons") => (
             Exit::Unavailable,
             Some("start a server with `berth dev`, or specify one with --server host:port"),
@@ -130,6 +145,7 @@ fn not_found_help(what: ObjectKind) -> Option<&'static str> {
         ObjectKind::Calendar => Some("list calendars with `berth calendar list`"),
         ObjectKind::Token => Some("list tokens with `berth token list`"),
         ObjectKind::Volume => Some("list volumes with `berth volume list`"),
+        ObjectKind::Variable => Some("list variables and their owners with `berth variable list`"),
         ObjectKind::Semaphore => Some("list semaphores with `berth semaphore list`"),
         ObjectKind::File => Some("list files with `berth run files ls RUN`"),
         // The message for an unknown batch includes the remedy.

@@ -109,6 +109,7 @@ fn contents(contents: Option<&TenantContents>) -> String {
         (contents.finished_runs, "finished run"),
         (contents.volumes, "volume"),
         (contents.secrets, "secret"),
+        (contents.variables, "variable"),
         (contents.tokens, "token"),
     ];
 

@@ -1,4 +1,5 @@
-//! The `Tenants` service. Its submodules serve the queues, tokens, secrets, calendars, semaphores and audit events of tenants.
+//! The `Tenants` service. Its submodules serve the queues, tokens, secrets, variables, calendars, semaphores and audit
+//! events of tenants.
 
 mod audit;
 mod calendars;
@@ -9,6 +10,7 @@ mod semaphores;
 mod sso;
 mod tokens;
 mod usage;
+mod variables;
 
 use berth_proto::convert::tenant;
 use berth_proto::v1::tenants_server::Tenants;
@@ -17,7 +19,7 @@ use berth_types::command::Command;
 use berth_types::model::FileLocation;
 use tonic::{Request, Response, Status};
 
-use super::{Api, find_tenant, malformed, pagination, parse_idempotency_key, render};
+use super::{Api, failed, find_tenant, malformed, pagination, parse_idempotency_key, render};
 use crate::auth::Resource;
 use crate::raft_log::admission;
 
@@ -31,6 +33,20 @@ impl Tenants for Api {
         let admin = admitted.delegated_admin()?;
         let tenants = tenant::all_from_proto(request.tenants, request.update_mask).map_err(malformed)?;
         let names: Vec<String> = tenants.iter().map(|(tenant, _)| tenant.spec.name.clone()).collect();
+
+        // The state machine refuses the tenants outside the caller's scope, whose channels an error must not describe.
+        let is_visible = |name: &str| admitted.caller_scope().includes(name);
+        for (tenant, mask) in tenants.iter().filter(|(tenant, _)| !tenant.spec.notify.is_empty()) {
+            let view = admitted.read(false).await?;
+            let exists = view.state.tenant_named(&tenant.spec.name).is_some();
+            if mask.covers("notify")
+                && is_visible(if exists { &tenant.spec.name } else { &tenant.parent })
+                && let Some(error) = admission::channels::check_tenant(&mut admitted.preflight(&view.state), tenant)
+            {
+                return Err(failed(&error));
+            }
+        }
+
         let (index, _) = admitted
             .write(
                 parse_idempotency_key(&request.idempotency_key)?,
@@ -38,7 +54,9 @@ impl Tenants for Api {
             )
             .await?;
 
-        let warnings = admission::stuck_runs::tenant_warnings(&admitted.server.log.latest().state, &names);
+        let view = admitted.server.log.latest();
+        let mut warnings = admission::stuck_runs::tenant_warnings(&view.state, &names);
+        warnings.extend(admission::channels::tenant_warnings(&view.state, &names));
         Ok(Response::new(v1::ApplyTenantsReply { index, warnings }))
     }
 

@@ -5,6 +5,7 @@
 //! warning with the path of its field. The `check_*` functions run before a submission enters the Raft log.
 //! They return the error that rejects it, or `None` if it may proceed.
 
+pub(crate) mod channels;
 pub(crate) mod data;
 mod references;
 mod upstream;
@@ -12,7 +13,9 @@ mod schedule;
 pub(crate) mod services;
 pub(crate) mod stuck_runs;
 mod templates;
+mod variables;
 
+use berth_types::job_spec::Values;
 use berth_planner::explain::{self, Obstacle, UnschedulableTask};
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
@@ -70,6 +73,7 @@ pub(crate) fn violations(
     violations.extend(data::repeated_files(state, tenant, spec));
     violations.extend(forbidden(state, spec));
     violations.extend(missing_secret(state, &spec.tenant, spec));
+    violations.extend(variables::find_error(state, &spec.tenant, spec, &Values::new()));
     violations.extend(references::missing_semaphore(state, spec));
     violations.extend(references::warnings(state, tenant, spec, batch));
     violations.extend(services::warnings(state, tenant, spec));
@@ -81,8 +85,8 @@ pub(crate) fn violations(
     (violations, changes)
 }
 
-/// Rejects a request to start an existing job if one of its secrets is missing, or its run would wait forever.
-pub(crate) fn check_start(state: &State, tenant: &str, job: &str) -> Option<ErrorDetail> {
+/// Rejects a request to start an existing job if a secret or a variable is missing, or its run would wait forever.
+pub(crate) fn check_start(state: &State, tenant: &str, job: &str, params: &Values) -> Option<ErrorDetail> {
     let owner = state.tenant_named(tenant)?;
     let job = state.job_named(owner, job)?;
     let spec = state.spec(state.job(job).spec);
@@ -94,7 +98,7 @@ pub(crate) fn check_start(state: &State, tenant: &str, job: &str) -> Option<Erro
         return Some(detail(ErrorCode::NeverFits, assignment::Error::Unexpanded(unexpanded).to_string()));
     }
 
-    let violation = missing_secret(state, tenant, spec)?;
+    let violation = missing_secret(state, tenant, spec).or_else(|| variables::find_error(state, tenant, spec, params))?;
     Some(missing_object_error(violation))
 }
 
@@ -104,17 +108,25 @@ fn missing_object_error(violation: FieldViolation) -> ErrorDetail {
     ErrorDetail { code, violations: vec![violation], ..detail(ErrorCode::Invalid, message) }
 }
 
-/// Finds the first secret that the spec references but its tenant does not have.
+/// Finds the first secret that the spec references but its tenant does not have, or may not use in that way.
 fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldViolation> {
     let tenant = state.tenant_named(owner)?;
     let (index, name) = state.missing_secret(tenant, spec)?;
+    let is_inherited = state.secret_for(tenant, &name).is_some();
+    let refusal = || {
+        let poller = spec.poller().map(|poller| poller.tasks).unwrap_or_default();
+        state.secret_of_task(tenant, spec.tasks.iter().chain(&poller).nth(index)?, &name).err()
+    };
+    let refusal = is_inherited.then(refusal).flatten();
+
     let (kind, name, field) = match name.strip_prefix(CONNECTION_PREFIX) {
         Some(connection) => ("connection", connection, connection_field(spec, index)),
         None => ("secret", name.as_str(), "env"),
     };
 
-    let message = format!("tenant `{owner}` has no {kind} `{name}`");
-    let help = format!("run `berth {kind} set {name}` to add it");
+    let message = refusal.unwrap_or_else(|| format!("tenant `{owner}` has no {kind} `{name}`"));
+    let what = if is_inherited { "give the tenant one of its own" } else { "add it" };
+    let help = format!("run `berth {kind} set {name}` to {what}");
     let path = if index < spec.tasks.len() { format!("tasks[{index}].{field}") } else { "events".to_owned() };
     Some(violation(path, Code::NotVisible, message, &help, Severity::Error))
 }
@@ -152,7 +164,8 @@ pub(crate) fn check_spec(state: &State, spec: &JobSpec) -> Option<ErrorDetail> {
     }
 
     let missing =
-        missing_secret(state, &spec.tenant, spec).or_else(|| references::missing_semaphore(state, spec));
+        missing_secret(state, &spec.tenant, spec).or_else(|| references::missing_semaphore(state, spec))
+        .or_else(|| variables::find_error(state, &spec.tenant, spec, &Values::new()));
     if let Some(violation) = missing {
         return Some(missing_object_error(violation));
     }
@@ -249,13 +262,6 @@ fn queued(
         }
     }
     queued
-}
-
-/// Builds the warning for an unusable channel at this index of `notify`.
-pub(crate) fn unknown_channel(index: usize, reason: String) -> FieldViolation {
-    let message = format!("notifications will not be delivered: {reason}");
-    let help = "add the channel with `berth channel set`, then check it with `berth notify test`";
-    violation(format!("notify[{index}].channel"), Code::NotVisible, message, help, Severity::Warning)
 }
 
 fn violation(path: String, code: Code, message: String, help: &str, severity: Severity) -> FieldViolation {

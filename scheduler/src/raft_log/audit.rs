@@ -110,7 +110,8 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
 
         Command::Backfill(backfill) => {
             let count = [format!("{} runs", backfill.logical_dates.len())];
-            as_work_event(audit_event(&backfill.tenant, "backfill", &backfill.job, count))
+            let params = backfill.params.keys().map(|name| format!("with parameter {name}"));
+            as_work_event(audit_event(&backfill.tenant, "backfill", &backfill.job, count.into_iter().chain(params)))
         }
         Command::Repair(repair) => {
             let stale = repair.only_stale.then(|| "only stale windows".to_owned());
@@ -208,7 +209,16 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             cluster_event("skip log entry", &index.to_string())
         }
         Command::RequireAuth => cluster_event("require auth", ""),
-        Command::SetSecret { tenant, name, .. } => as_work_event(audit_event(tenant, "set secret", name, [])),
+        Command::SetVariable { tenant, name, value, shared } => {
+            return variable_event(state, "set variable", tenant, name, Some((value, *shared)));
+        }
+        Command::DeleteVariable { tenant, name } => return variable_event(state, "delete variable", tenant, name, None),
+        Command::SetSecret { tenant, name, shared, source, .. } => {
+            let current = state.tenant_named(tenant).and_then(|owner| state.tables().secrets().get(&(owner, name.clone())));
+            let sharing = changed("shared", current.is_some_and(|secret| secret.shared), *shared);
+            let source = source.iter().map(|source| format!("from {source}"));
+            as_work_event(audit_event(tenant, "set secret", name, sharing.chain(source)))
+        }
         Command::DeleteSecret { tenant, name } => {
             as_work_event(audit_event(tenant, "delete secret", name, []))
         }
@@ -253,10 +263,34 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::ForgetSecretValues(_)
         | Command::Emit(_)
         | Command::RecordTokenUse(_)
+        | Command::IssueTaskToken { .. }
         | Command::StartBackups
         | Command::RecordBackup(_)
         | Command::RecordDeliveries(_) => return None,
     })
+}
+
+/// Describes a variable's old and new value. `new` has the value and whether it is shared. Setting what the variable
+/// already has is not audited, because deployment scripts do that each time.
+fn variable_event(
+    state: &State,
+    action: &str,
+    tenant: &str,
+    name: &str,
+    new: Option<(&String, bool)>,
+) -> Option<AuditEvent> {
+    let current = state.tenant_named(tenant).and_then(|owner| state.tables().variables().get(&(owner, name.to_owned())));
+    let old = current.map(|variable| (&variable.value, variable.shared));
+    if old == new {
+        return None;
+    }
+
+    // Each value has a line of its own, so that a long one does not push the other out.
+    let line = |sign: char, (value, shared): (&String, bool)| {
+        format!("{sign} {}: \"{value}\"", if shared { "shared value" } else { "value" })
+    };
+    let lines = old.map(|old| line('-', old)).into_iter().chain(new.map(|new| line('+', new)));
+    Some(as_work_event(audit_event(tenant, action, name, lines)))
 }
 
 /// Returns the name of an action on a service, and a line with its argument if it has one.

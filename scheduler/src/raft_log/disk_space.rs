@@ -82,6 +82,8 @@ impl DiskSpace {
             | Command::DecideApproval(_)
             | Command::SetSemaphore { .. }
             | Command::DeleteSemaphore { .. }
+            | Command::SetVariable { .. }
+            | Command::DeleteVariable { .. }
             | Command::Reserve(_)
             | Command::DeleteTenant { .. }
             | Command::ReleaseTenantName { .. }
@@ -118,6 +120,7 @@ impl DiskSpace {
             | Command::CreateToken(_)
             | Command::RevokeToken { .. }
             | Command::RecordTokenUse(_)
+            | Command::IssueTaskToken { .. }
             | Command::StartBackups
             | Command::RecordBackup(_)
             | Command::RequireAuth

@@ -34,6 +34,7 @@ use berth_proto::v1::secrets_server::SecretsServer;
 use berth_proto::v1::semaphores_server::SemaphoresServer;
 use berth_proto::v1::services_server::ServicesServer;
 use berth_proto::v1::tasks_server::TasksServer;
+use berth_proto::v1::variables_server::VariablesServer;
 use berth_proto::v1::tenants_server::TenantsServer;
 use berth_proto::v1::tokens_server::TokensServer;
 use berth_proto::v1::upgrades_server::UpgradesServer;
@@ -121,6 +122,7 @@ pub(super) fn routes(
         .add_service(AuditServer::from_arc(Arc::clone(&api)))
         .add_service(CalendarsServer::from_arc(Arc::clone(&api)))
         .add_service(SecretsServer::from_arc(Arc::clone(&api)))
+        .add_service(VariablesServer::from_arc(Arc::clone(&api)))
         .add_service(SemaphoresServer::from_arc(Arc::clone(&api)))
         .add_service(ServicesServer::from_arc(Arc::clone(&api)))
         .add_service(NotificationsServer::from_arc(Arc::clone(&api)))

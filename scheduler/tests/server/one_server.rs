@@ -13,6 +13,7 @@ mod bounds;
 mod conventions;
 mod fuzz;
 mod rejections;
+mod variables;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,9 +135,13 @@ pub(crate) struct FakeAgent {
 
 impl FakeAgent {
     pub(crate) async fn connect(channel: &Channel, name: &str) -> FakeAgent {
+        FakeAgent::connect_with(channel, name, test_node(name).facts).await
+    }
+
+    pub(crate) async fn connect_with(channel: &Channel, name: &str, facts: NodeFacts) -> FakeAgent {
         let (sender, receiver) = mpsc::channel(16);
         let capacity = [("cpu".to_owned(), 1000), ("memory".to_owned(), 1 << 30)].into();
-        let facts = NodeFacts { capacity, run_dirs: "/tmp/runs".into(), ..test_node(name).facts };
+        let facts = NodeFacts { capacity, run_dirs: "/tmp/runs".into(), ..facts };
 
         // The journal and the incarnation are arbitrary IDs of 16 bytes.
         let hello = agent::Hello {
@@ -180,7 +185,7 @@ impl FakeAgent {
 
     /// Reports that an attempt has succeeded, using 3 MiB and 40 ms of CPU. `sequence` numbers the node's
     /// reports from 1.
-    async fn report_success(&self, sequence: u64, order: &agent::Assignment, epoch: u64) {
+    pub(crate) async fn report_success(&self, sequence: u64, order: &agent::Assignment, epoch: u64) {
         let ended = agent::Ended {
             failure_source: agent::FailureSource::Task.into(),
             reason: Some(v1::EndReason {

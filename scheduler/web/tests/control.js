@@ -11,12 +11,23 @@ async function submitDialog(page, label, fields = {}) {
   await clickButton(dialog, label);
 }
 
-describe("semaphores, approvals and child runs", () => {
+describe("variables, semaphores, approvals and child runs", () => {
   let cluster;
   const suite = setUp(async (created) => {
     cluster = created;
     await cluster.addServer();
     await cluster.addAgent("n1");
+  });
+
+  it("manages a variable", async () => {
+    const page = await suite.visit("variables");
+    await submitDialog(page, "Add variable", { name: "bucket", value: "lake-test" });
+    await waitForText(page, "lake-test");
+    await submitDialog(page, "Update", { value: "lake-live" });
+    await waitForText(page, "lake-live");
+    assert.equal((await cluster.berth("variable show bucket")).value, "lake-live");
+    await submitDialog(page, "Delete");
+    await waitForText(page, "No variables");
   });
 
   it("manages a semaphore and links to its holders", async () => {

@@ -21,6 +21,7 @@ import { Service } from "./pages/service.js";
 import { Services } from "./pages/services.js";
 import { Tenants } from "./pages/tenants.js";
 import { Tokens } from "./pages/tokens.js";
+import { Variables } from "./pages/variables.js";
 
 const isAdmin = (caller) => hasRole(caller, "admin");
 
@@ -46,6 +47,7 @@ const GROUPS = {
       page: Connections,
       icon: "M6 2v3M10 2v3M4 5h8v2a4 4 0 0 1-8 0zM8 11v3",
     },
+    { name: "variables", title: "Variables", key: "e", page: Variables, icon: "M5 2H3v12h2M11 2h2v12h-2M6 6l4 4M10 6l-4 4" },
     { name: "secrets", title: "Secrets", key: "x", page: Secrets, icon: "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2" },
     { name: "semaphores", title: "Semaphores", key: "p", page: Semaphores, icon: "M5 1h6v14H5zM8 4v1M8 8v1M8 11v1" },
   ],

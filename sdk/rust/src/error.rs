@@ -126,6 +126,7 @@ pub enum ObjectKind {
     Semaphore,
     Token,
     Secret,
+    Variable,
     /// A task's file.
     File,
     /// The server did not specify the kind.

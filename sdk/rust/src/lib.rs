@@ -42,6 +42,7 @@
 //! A program that follows the documentation keeps working with later versions, unless Berth's `CHANGELOG.md` has its
 //! upgrade step. `docs/reference/api.md` in the Berth repository has the details.
 
+mod channels;
 mod client;
 mod error;
 // Public only so that the simulation can use the same retry logic.
@@ -63,8 +64,10 @@ mod services;
 mod sso;
 mod tasks;
 mod tenants;
+mod variables;
 
-pub use access::{CreatedTokens, JoinTerms, TokenOptions, generate_token, generate_token_for};
+pub use access::{CreatedTokens, JoinTerms, SecretOptions, TokenOptions, generate_token, generate_token_for};
+pub use channels::ChannelOptions;
 pub use client::Client;
 pub use client::config::Config;
 pub use client::encoded::RetryMode;
@@ -91,6 +94,7 @@ pub use runs::{Cancel, Decision, Retry, RunFilter, TaskFilter};
 #[doc(hidden)]
 pub use sso::{SsoRedirect, SsoToken};
 pub use tasks::{AttemptRef, Exec, FileItem, FileOptions, Files, Process, ProcessInput, ProcessOutput};
+pub use variables::VariableUpdate;
 
 /// The type of the field `update_mask` in requests.
 pub use berth_api::FieldMask;

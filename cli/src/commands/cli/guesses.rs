@@ -54,7 +54,7 @@ const NOUNS: Dictionary = &[
     ("deployment, svc, statefulset", "service"),
     ("namespace, ns, quota", "tenant"),
     ("agent, worker, host", "node"),
-    ("var, variable", "secret"),
+    ("var, configmap", "variable"),
     ("user, role, acl", "token"),
     ("cluster, system, admin", "operator"),
     ("pv, pvc", "volume"),

@@ -15,7 +15,7 @@ const EXAMPLES: &str = include_str!("examples.txt");
 /// The headings of `berth --help`, and the commands under each.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Everyday commands", &["job", "run", "logs", "why", "service", "ui", "dev"]),
-    ("Write jobs", &["explain", "schema", "import", "secret", "progress"]),
+    ("Write jobs", &["explain", "schema", "import", "variable", "secret", "progress"]),
     ("Schedule and coordinate", &["schedule", "calendar", "event", "batch", "semaphore"]),
     ("Monitor and debug", &["queue", "top", "search", "exec", "notify", "channel"]),
     ("Move and track data", &["cp", "transfer", "connection", "volume", "lineage", "repair"]),

@@ -408,7 +408,7 @@ impl<'a> ServiceSnapshot<'a> {
 
         let mut warnings = Vec::new();
         for name in self.task.secrets().collect::<BTreeSet<_>>() {
-            let Some(secret) = self.state.tables().secrets().get(&(tenant, name.clone())) else {
+            let Some((_, secret)) = self.state.secret_for(tenant, &name) else {
                 warnings.push(format!("secret `{name}` was deleted, so no instance can start; set it again"));
                 continue;
             };
@@ -418,6 +418,32 @@ impl<'a> ServiceSnapshot<'a> {
                 let instances = pluralize(stale, "instance");
                 warnings.push(format!(
                     "secret `{name}` changed after {instances} had started; {restart} picks up the new value"
+                ));
+            }
+        }
+
+        warnings
+    }
+
+    /// Warns of variables that were deleted, or that changed after instances had been created.
+    fn variable_warnings(&self, restart: &str) -> Vec<String> {
+        let job = self.state.job(self.job);
+        let Some(references) = self.state.references(job.spec) else { return Vec::new() };
+
+        let mut warnings = Vec::new();
+        for name in &references.variables {
+            let Some((_, variable)) = self.state.variable_for(job.tenant, name) else {
+                warnings.push(format!("variable `{name}` was deleted, so no new instance can start; set it again"));
+                continue;
+            };
+
+            let values = self.status.instances.iter().filter_map(|instance| self.state.run_values(instance.run));
+            let fixed = values.filter_map(|values| values.variables.get(name));
+            let stale = fixed.filter(|value| **value != variable.value).count();
+            if stale > 0 {
+                let instances = pluralize(stale, "instance");
+                warnings.push(format!(
+                    "variable `{name}` changed after {instances} had started; {restart} picks up the new value"
                 ));
             }
         }
@@ -455,6 +481,7 @@ impl<'a> ServiceSnapshot<'a> {
         warnings.extend(self.vacant_lock_warning());
 
         warnings.extend(self.secret_warnings(&restart));
+        warnings.extend(self.variable_warnings(&restart));
 
         if let ProgramSpec::Container { image, .. } = &self.task.program
             && !image.to_string().contains('@')

@@ -141,6 +141,9 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::GET, "/v1/semaphores", "Semaphores/List"),
     route(Method::PUT, "/v1/semaphores/{tenant}/{name}", "Semaphores/Set"),
     route(Method::DELETE, "/v1/semaphores/{tenant}/{name}", "Semaphores/Delete"),
+    route(Method::GET, "/v1/variables", "Variables/List"),
+    route(Method::PUT, "/v1/variables/{tenant}/{name}", "Variables/Set"),
+    route(Method::DELETE, "/v1/variables/{tenant}/{name}", "Variables/Delete"),
     // Credentials
     route(Method::GET, "/v1/secrets", "Secrets/List"),
     route(Method::PUT, "/v1/secrets/{tenant}/{name}", "Secrets/Set"),

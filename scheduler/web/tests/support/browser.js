@@ -15,7 +15,7 @@ const axe = require("axe-core");
 
 export const COLOR_SCHEMES = ["dark", "light"];
 export const SECTIONS = [
-  ...["", "jobs", "runs", "services", "batches", "lineage", "search", "semaphores"],
+  ...["", "jobs", "runs", "services", "batches", "lineage", "search", "semaphores", "variables"],
   ...["nodes", "tenants", "notifications", "connections", "secrets", "tokens", "audit", "servers"],
 ];
 

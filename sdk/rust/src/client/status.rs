@@ -133,6 +133,7 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         ErrorCode::UnknownBlob => not_found(ObjectKind::Blob, rejection),
         ErrorCode::UnknownVolume => not_found(ObjectKind::Volume, rejection),
         ErrorCode::UnknownSemaphore => not_found(ObjectKind::Semaphore, rejection),
+        ErrorCode::UnknownVariable => not_found(ObjectKind::Variable, rejection),
         ErrorCode::UnknownFile => not_found(ObjectKind::File, rejection),
         ErrorCode::UnknownToken => not_found(ObjectKind::Token, rejection),
         ErrorCode::UnknownSecret => not_found(ObjectKind::Secret, rejection),

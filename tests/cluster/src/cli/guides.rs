@@ -62,7 +62,8 @@ fn control_flow_guide() {
 
 #[test]
 fn deploy_guide() {
-    run_as_submitter("guides/deploy.md");
+    // The reader creates a tenant for each environment.
+    with_dev(None, async |reader| reader.follow("guides/deploy.md").await);
 }
 
 #[test]
