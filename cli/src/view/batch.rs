@@ -9,7 +9,8 @@ use berth_client::time;
 use berth_spec::escape;
 use berth_types::name::pluralize;
 
-use super::lineage::{hidden, range_names};
+use super::lineage::{hidden, is_whole, range_names};
+use super::run::assignments;
 use crate::output::table::Table;
 use crate::output::units;
 
@@ -48,7 +49,11 @@ pub(crate) fn show(batch: &BatchView) -> String {
     let kind = batch.kind();
     let state = batch.state();
 
-    let subject = format!("of {tenant}/{job} {range}");
+    let mut subject = format!("of {tenant}/{job} {range}").trim_end().to_owned();
+    if !batch.params.is_empty() {
+        subject.push_str(&format!(" with {}", assignments(&batch.params)));
+    }
+
     let is_planned = state == BatchState::Planned;
     let head = match (is_planned, kind) {
         (true, BatchKind::Backfill) if batch.total == 0 => {
@@ -95,7 +100,12 @@ pub(crate) fn show(batch: &BatchView) -> String {
 }
 
 fn total(batch: &BatchView) -> String {
-    pluralize(batch.total, if batch.kind() == BatchKind::Backfill { "date" } else { "window" })
+    if batch.kind() == BatchKind::Backfill {
+        return pluralize(batch.total, "date");
+    }
+
+    let has_only_tables = batch.range.is_empty() && batch.jobs.iter().flat_map(|job| &job.ranges).all(is_whole);
+    pluralize(batch.total, if has_only_tables { "table" } else { "window" })
 }
 
 fn counts(batch: &BatchView) -> String {

@@ -10,6 +10,7 @@ use berth_client::api::{DatasetView, TraceReply, WindowRange, WindowState, Windo
 use berth_client::time;
 use berth_spec::escape;
 use berth_types::name::pluralize;
+use berth_types::time::window::Size;
 
 use crate::output::table::Table;
 use crate::output::{labels, units};
@@ -20,7 +21,12 @@ const RANGES_SHOWN: usize = 3;
 pub(crate) fn datasets(datasets: &[DatasetView]) -> String {
     let mut text = String::new();
     for dataset in datasets {
-        let mut lines = vec![format!("{}/{}, one window per {}", dataset.tenant, dataset.job, dataset.size)];
+        let kind = if is_table(dataset) {
+            "a table that each run replaces".to_owned()
+        } else {
+            format!("one window per {}", dataset.size)
+        };
+        let mut lines = vec![format!("{}/{}, {kind}", dataset.tenant, dataset.job)];
         lines.extend(dataset.inputs.iter().map(|input| {
             if input.producers.is_empty() {
                 format!("  reads         {} (external)", input.uri)
@@ -34,7 +40,9 @@ pub(crate) fn datasets(datasets: &[DatasetView]) -> String {
             ("materialized", dataset.materialized, &dataset.materialized_ranges),
             ("stale       ", dataset.stale, &dataset.stale_ranges),
         ] {
-            if count > 0 {
+            if count > 0 && is_table(dataset) {
+                lines.push(format!("  {label}  yes"));
+            } else if count > 0 {
                 lines.push(format!("  {label}  {}: {}", pluralize(count, "window"), range_names(ranges)));
             }
         }
@@ -51,8 +59,9 @@ pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
     let is_same = |one: &WindowView, next: &WindowView| {
         let is_adjacent = one.range.as_ref().map(|range| range.end_time)
             == next.range.as_ref().map(|range| range.start_time);
+        let has_times = one.range.as_ref().is_some_and(|range| !is_whole(range));
         let is_same_job = one.depth == next.depth && one.tenant == next.tenant && one.job == next.job;
-        !expand && is_adjacent && is_same_job && one.state == next.state
+        !expand && has_times && is_adjacent && is_same_job && one.state == next.state
     };
 
     for group in lineage.windows.chunk_by(is_same) {
@@ -163,7 +172,7 @@ pub(super) fn hidden(count: u32) -> String {
 /// Formats the most recent ranges of time windows as a list.
 pub(super) fn range_names(ranges: &[WindowRange]) -> String {
     let (older, newest) = ranges.split_at(ranges.len().saturating_sub(RANGES_SHOWN));
-    let mut names: Vec<&str> = newest.iter().map(|range| range.window.as_str()).collect();
+    let mut names: Vec<&str> = newest.iter().map(range_name).collect();
     if !older.is_empty() {
         names.insert(0, "...");
     }
@@ -171,7 +180,21 @@ pub(super) fn range_names(ranges: &[WindowRange]) -> String {
 }
 
 fn name(window: &WindowView) -> &str {
-    window.range.as_ref().map_or("", |range| &range.window)
+    window.range.as_ref().map_or("", range_name)
+}
+
+fn range_name(range: &WindowRange) -> &str {
+    if is_whole(range) { "(table)" } else { &range.window }
+}
+
+/// Returns true if a dataset has no time windows.
+pub(crate) fn is_table(dataset: &DatasetView) -> bool {
+    dataset.size == Size::Whole.as_str()
+}
+
+/// Returns true if a range stands for all of a table.
+pub(super) fn is_whole(range: &WindowRange) -> bool {
+    range.start_time.is_none()
 }
 
 /// Lists URIs, one per line. Unless `expand` is set, four or more are shown as a range.

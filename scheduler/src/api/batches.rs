@@ -21,7 +21,7 @@ use berth_types::model::{Batch, PARALLEL_DEFAULT, TenantScope};
 use tonic::{Request, Response, Status};
 
 use super::authorize::{Authorized, fill_tenant};
-use super::jobs::find_job;
+use super::jobs::{find_job, normalize_params};
 use super::lineage::rejection_status;
 use super::render::{self, can_see_dataset};
 use super::{
@@ -36,7 +36,7 @@ type BatchResult = Result<Response<v1::BatchReply>, Status>;
 #[tonic::async_trait]
 impl Batches for Api {
     async fn backfill(&self, request: Request<v1::BackfillRequest>) -> BatchResult {
-        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
+        let (admitted, mut request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = key_or_random(&request.idempotency_key)?;
         let mode: BackfillMode = parse_enum(request.mode, "mode")?;
         let view = admitted.read(false).await?;
@@ -49,6 +49,7 @@ impl Batches for Api {
             return batch_reply(&admitted, &view, id);
         }
 
+        normalize_params(view.state.spec(view.state.job(job).spec), &mut request.params);
         let selection = backfill::select(&view.state, job, &request, admitted.server.log.time().time)?;
         let exclusions = selection.exclusions();
         let command = BackfillRequest {
@@ -58,6 +59,7 @@ impl Batches for Api {
             logical_dates: selection.dates,
             max_parallel: request.max_parallel.max(1),
             no_downstream: request.no_downstream,
+            params: request.params,
         };
 
         let mut response = if request.dry_run || command.logical_dates.is_empty() {

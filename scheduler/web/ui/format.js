@@ -120,3 +120,9 @@ const TONES = {
 
 /** Returns the CSS class that sets a state's color and symbol. */
 export const tone = (state) => Object.keys(TONES).find((name) => TONES[name].includes(state)) ?? "bad";
+
+/** Formats an object as `a=1, b=2`. */
+export const assignments = (values) =>
+  Object.entries(values)
+    .map((pair) => pair.join("="))
+    .join(", ");

@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::session::Session;
 use crate::session::contexts::{DEFAULT_TENANT, default_tenant};
+use crate::view::lineage::is_table;
 
 #[derive(Debug, Args)]
 #[command(
@@ -32,7 +33,7 @@ pub(crate) struct Repair {
     #[arg(required = true, value_name = "JOB|URI", add = ArgValueCandidates::new(completion::jobs))]
     job: Option<String>,
     /// Time windows to rebuild, in UTC: 2026-03-01T05, 2026-03-01, 2026-03 or FIRST..LAST (inclusive);
-    /// windows that were never built are included
+    /// windows that were never built are included. A table needs none
     #[arg(long)]
     window: Option<String>,
     /// Rebuild only the job's own time windows that are stale
@@ -54,9 +55,10 @@ enum RepairCommand {
     Accept {
         #[command(flatten)]
         job: JobArg,
-        /// Time windows to accept, in UTC: 2026-03-01T05, 2026-03-01, 2026-03 or FIRST..LAST (inclusive)
+        /// Time windows to accept, in UTC: 2026-03-01T05, 2026-03-01, 2026-03 or FIRST..LAST (inclusive). A table
+        /// needs none
         #[arg(long)]
-        window: String,
+        window: Option<String>,
     },
 }
 
@@ -65,8 +67,13 @@ impl Repair {
         let client = session.client()?;
         if let Some(RepairCommand::Accept { job, window }) = &self.command {
             let (tenant, job) = job.parts();
-            client.accept_windows(tenant, job, window).await?;
-            let text = format!("{tenant}/{job} {window}: marked as materialized\n");
+            if window.is_none() && has_windows(&client, tenant, job).await? {
+                return Err(Failure::usage("accepting a job with time windows requires --window"));
+            }
+
+            let selected = window.as_deref().unwrap_or_default();
+            client.accept_windows(tenant, job, selected).await?;
+            let text = format!("{}: marked as materialized\n", format!("{tenant}/{job} {selected}").trim_end());
             let json = || json!({ "tenant": tenant, "job": job, "accepted": window });
             return session.output.data(|| text, json);
         }
@@ -93,11 +100,12 @@ impl Repair {
                 return Err(Failure::usage(message));
             }
             (tenant, job, window)
-        } else if self.window.is_some() || self.stale {
-            let (tenant, job) = split_qualified(subject, &self.tenant);
-            (tenant.to_owned(), job.to_owned(), self.window.clone().unwrap_or_default())
         } else {
-            return Err(Failure::usage("repairing a job requires --window or --stale"));
+            let (tenant, job) = split_qualified(subject, &self.tenant);
+            if self.window.is_none() && !self.stale && has_windows(client, tenant, job).await? {
+                return Err(Failure::usage("repairing a job with time windows requires --window or --stale"));
+            }
+            (tenant.to_owned(), job.to_owned(), self.window.clone().unwrap_or_default())
         };
 
         let repair = berth_client::Repair {
@@ -112,6 +120,12 @@ impl Repair {
         }
         Ok(client.repair(repair, self.start.key).await?)
     }
+}
+
+/// Returns false for a table, and for a job without a dataset, which the servers reject.
+async fn has_windows(client: &Client, tenant: &str, job: &str) -> Result<bool, Failure> {
+    let datasets = client.datasets(tenant).await?;
+    Ok(datasets.iter().any(|dataset| dataset.tenant == tenant && dataset.job == job && !is_table(dataset)))
 }
 
 /// Returns the tenant, job and range of time windows that a lineage query matched. Returns `None` if the

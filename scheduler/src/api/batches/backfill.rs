@@ -1,5 +1,7 @@
 //! Turns a request for a backfill into its logical dates, which `berth_planner::backfill` selects.
 
+use berth_types::job_spec::params_error;
+use berth_types::model::ParamsKey;
 use berth_calendar::ScheduleCache;
 use berth_planner::backfill::{self, Mode, Request, Selection};
 use berth_proto::v1::{BackfillMode, BackfillRequest, ErrorCode};
@@ -25,6 +27,16 @@ pub(super) fn select(
     request: &BackfillRequest,
     now: Timestamp,
 ) -> Result<Selection, Status> {
+    let refuse = |cause: String| error_status(ErrorCode::Invalid, format!("cannot backfill the job: {cause}"));
+
+    // A dry run does not reach the state machine, which makes the same check.
+    let spec = state.spec(state.job(job).spec);
+    if !request.params.is_empty()
+        && let Some(error) = params_error(&spec.params, &request.params)
+    {
+        return Err(refuse(error));
+    }
+
     let parse = |field: &str, text: &str| {
         RequestedDate::parse(text).ok_or_else(|| invalid(field, RequestedDate::EXPECTED))
     };
@@ -37,10 +49,11 @@ pub(super) fn select(
             BackfillMode::All => Mode::All,
         },
         no_downstream: request.no_downstream,
+        key: ParamsKey::of(spec, Some(&request.params)),
     };
 
     let mut selection = backfill::select(state, &mut ScheduleCache::default(), job, range, now)
-        .map_err(|error| error_status(ErrorCode::Invalid, format!("cannot backfill the job: {error}")))?;
+        .map_err(|error| refuse(error.to_string()))?;
     if request.newest_first {
         selection.dates.reverse();
     }

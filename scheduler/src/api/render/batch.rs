@@ -29,6 +29,7 @@ pub(in crate::api) fn planned_backfill(request: &BackfillRequest) -> v1::BatchVi
         state: v1::BatchState::Planned.into(),
         max_parallel: request.max_parallel,
         dates: dates.iter().copied().map(backfill_date).collect(),
+        params: request.params.clone(),
         ..count_dates(&dates)
     }
 }
@@ -58,6 +59,7 @@ pub(in crate::api) fn batch(state: &State, scope: &Scope, id: u64, batch: &Batch
         BatchWork::Backfill(backfill) => v1::BatchView {
             note: health::backfill_note(state, id).unwrap_or_default(),
             dates: backfill.dates.iter().copied().map(backfill_date).collect(),
+            params: backfill.params.clone(),
             ..summary
         },
         BatchWork::Repair(_) => with_jobs(state, scope, summary, &Vec::from_iter(state.rebuilds(id))),
@@ -119,7 +121,8 @@ fn count_windows(
     numbers: &Range<u32>,
     rebuilds: impl Iterator<Item = (Window, RebuildState)>,
 ) -> v1::BatchView {
-    let mut view = v1::BatchView { range: state.grid(dataset).name(numbers), ..Default::default() };
+    let range = if state.is_table(dataset) { String::new() } else { state.grid(dataset).name(numbers) };
+    let mut view = v1::BatchView { range, ..Default::default() };
     for (_, rebuild) in rebuilds {
         view.total += u32::from(rebuild != RebuildState::LeftStale);
         view.succeeded += u32::from(rebuild == RebuildState::Done);

@@ -35,7 +35,8 @@ pub(in crate::api) fn dataset(state: &State, handle: DatasetHandle) -> v1::Datas
     let stale = ranges(state.stale_in(handle, ALL_WINDOWS).map(|window| window.number));
 
     let count = |ranges: &[Range<u32>]| ranges.iter().map(|range| range.end - range.start).sum();
-    let zone = if dataset.timezone.is_empty() { String::new() } else { format!(" in {}", dataset.timezone) };
+    let has_zone = !dataset.timezone.is_empty() && !state.is_table(handle);
+    let zone = if has_zone { format!(" in {}", dataset.timezone) } else { String::new() };
     let input = |read: &DatasetInput| v1::InputView {
         uri: format::to_template(&read.uri),
         producers: read.producers.iter().map(|producer| state.dataset_name(*producer)).collect(),
@@ -66,6 +67,10 @@ pub(super) fn window_ranges(
 
 fn window_range(state: &State, dataset: DatasetHandle, numbers: &Range<u32>) -> v1::WindowRange {
     let grid = state.grid(dataset);
+    if state.is_table(dataset) {
+        return v1::WindowRange { start_time: None, end_time: None, window: grid.name(numbers) };
+    }
+
     let interval = grid.range_of(numbers);
     v1::WindowRange {
         start_time: Some(time::timestamp(interval.start.0)),

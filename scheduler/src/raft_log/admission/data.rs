@@ -210,7 +210,7 @@ fn schedule_mismatch(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     const SAMPLES: usize = 40;
 
     let mut budget = SearchBudget::default();
-    let when = &spec.schedule.as_ref()?.when;
+    let when = &spec.schedule.as_ref().filter(|_| spec.has_windows())?.when;
     let tenant = state.tenant_named(&spec.tenant)?;
     let plan = budget.compile(when, state.schedule_owner(tenant, &spec.name, when))?;
     let grid = state.grid(dataset_of(state, spec)?);

@@ -3,7 +3,7 @@ import { Action } from "../components/action.js";
 import { Card, Elapsed, Heading, Loaded, Properties, State } from "../components/basics.js";
 import { HiddenWindows } from "../components/lineage.js";
 import { Table } from "../components/table.js";
-import { capitalize, duration, plural, timestamp } from "../format.js";
+import { assignments, capitalize, duration, plural, timestamp } from "../format.js";
 import { useLive } from "../live/hooks.js";
 import { jobLink, traceLink } from "../router.js";
 import { html } from "../ui.js";
@@ -39,6 +39,7 @@ const properties = (batch) => ({
   "Started by": html`<bdi>${batch.by}</bdi>`,
   Duration: html`<${Elapsed} from=${batch.created_ms} until=${batch.ended_ms} />`,
   Progress: html`<${Progress} of=${batch}>${summary(batch)}<//>`,
+  Parameters: assignments(batch.params),
   "Concurrent runs": batch.max_parallel,
   "Time remaining": batch.estimated_ms > 0 && `about ${duration(batch.estimated_ms)}, given enough capacity`,
 });

@@ -12,6 +12,8 @@ import {
   extent,
   fitRange,
   fromQuery,
+  hasTimes,
+  isTable,
   length,
   rangeLabel,
   shiftRange,
@@ -86,7 +88,7 @@ function Datasets({ datasets, query }) {
   const windows = trace.data?.windows ?? [];
   const range = fromQuery(query) ?? fitRange(datasets, windows, now());
   return html`
-    <${SearchBox} q=${q} dataset=${datasets.find((dataset) => dataset.materialized > 0)} />
+    <${SearchBox} q=${q} dataset=${datasets.find((dataset) => dataset.materialized > 0 && !isTable(dataset))} />
     <${OpenRepairs} tenant=${query.tenant} />
     ${
       datasets.length > 0 &&
@@ -119,7 +121,7 @@ function SearchBox({ q, dataset }) {
 
 /** Zoom and pan controls. Zooming centers on the traced windows, or keeps the end fixed if there are none. */
 function RangeControls({ range, windows, isFitted }) {
-  const subject = windows.filter(({ depth }) => depth === 0).map((window) => window.range);
+  const subject = windows.filter(({ depth, range }) => depth === 0 && hasTimes(range)).map((window) => window.range);
   const middle = subject.length > 0 && extent(subject).from_ms + length(extent(subject)) / 2;
   const zoomLink = (ms) => withQuery(toQuery(centeredRange(middle || range.until_ms - ms / 2, ms)));
   const panLink = (direction) => withQuery(toQuery(shiftRange(range, (direction * length(range)) / 2)));

@@ -1,5 +1,7 @@
 //! Batches: backfills, which run a job for past logical dates, and repairs, which rebuild data.
 
+use std::collections::BTreeMap;
+
 use berth_api::v1::batches_client::BatchesClient;
 use berth_api::v1::{self, BatchKind, BatchReply, BatchView};
 
@@ -26,6 +28,8 @@ pub struct Backfill {
     pub max_parallel: u32,
     /// Prevents the runs from triggering downstream jobs.
     pub no_downstream: bool,
+    /// Parameter values for all of the runs.
+    pub params: BTreeMap<String, String>,
     /// Only returns the dates that the backfill would run.
     pub dry_run: bool,
 }
@@ -36,7 +40,7 @@ pub struct Repair {
     pub tenant: String,
     pub job: String,
     /// The time windows to rebuild: `2026-03-01T05`, `2026-03-01`, `2026-03` or a range `FIRST..LAST`. May be
-    /// empty if `only_stale` is set.
+    /// empty for a table, or if `only_stale` is set.
     pub window: String,
     /// Rebuilds only the stale windows of this job.
     pub only_stale: bool,
@@ -76,6 +80,7 @@ impl Client {
             max_parallel: backfill.max_parallel,
             dry_run: backfill.dry_run,
             no_downstream: backfill.no_downstream,
+            params: backfill.params,
             idempotency_key: key.wire(),
         };
         let reply = self.write(key, call!(BatchesClient::backfill, request)).await?;

@@ -4,6 +4,7 @@ use berth_client::{Backfill as Request, BackfillMode};
 use clap::ValueEnum;
 
 use super::JobArg;
+use super::run::parse_param;
 use crate::args::timestamp::LogicalDateArg;
 use crate::commands::jobs::batch::StartArgs;
 use crate::failure::Failure;
@@ -29,6 +30,9 @@ pub(crate) struct Backfill {
     /// Maximum number of concurrent runs
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     max_parallel: u32,
+    /// Set a job parameter for all runs (repeatable); a date is done only if it has succeeded with these values
+    #[arg(short = 'p', long = "param", value_name = "NAME=VALUE", value_parser = parse_param)]
+    params: Vec<(String, String)>,
     /// Do not trigger downstream jobs
     #[arg(long)]
     no_downstream: bool,
@@ -62,6 +66,7 @@ pub(crate) async fn run(session: &Session, args: Backfill) -> Result<Exit, Failu
         newest_first: args.newest_first,
         max_parallel: args.max_parallel,
         no_downstream: args.no_downstream,
+        params: args.params.into_iter().collect(),
         dry_run: args.start.dry_run,
     };
     let batch = client.backfill(request, args.start.key).await?;

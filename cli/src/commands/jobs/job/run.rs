@@ -202,7 +202,7 @@ fn report_submission(session: &Session, submitted: &Submitted, warnings: &mut Ve
 }
 
 /// Parses `NAME=VALUE`.
-fn parse_param(text: &str) -> Result<(String, String), &'static str> {
+pub(super) fn parse_param(text: &str) -> Result<(String, String), &'static str> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as day=2026-01-31")?;
     Ok((name.to_owned(), value.to_owned()))
 }

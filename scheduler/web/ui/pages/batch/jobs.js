@@ -6,6 +6,7 @@ import { JobName } from "../../components/runs.js";
 import { duration, number, plural } from "../../format.js";
 import { batchLink, traceLink } from "../../router.js";
 import { html } from "../../ui.js";
+import { hasTimes } from "../lineage/axis.js";
 
 const OPEN_SHOWN = 3;
 
@@ -15,7 +16,7 @@ const estimate = (ms) => (ms ? duration(ms) : "–");
 function latestRange({ tenant, job, ranges }) {
   const newest = ranges.at(-1)?.window;
   return html`<span title=${ranges.map(({ window }) => window).join(", ")}>
-    ${ranges.length > 1 && "…, "}<a href=${traceLink(`${tenant}/${job} ${newest}`)}>${newest}</a>
+    ${ranges.length > 1 && "…, "}<a href=${traceLink(`${tenant}/${job} ${newest}`)}>${ranges.every(hasTimes) ? newest : "(table)"}</a>
   </span>`;
 }
 

@@ -9,6 +9,7 @@ import { duration, plural } from "../../format.js";
 import { useFetch } from "../../live/hooks.js";
 import { batchLink, navigate } from "../../router.js";
 import { html, useState } from "../../ui.js";
+import { hasTimes } from "../lineage/axis.js";
 import { COSTS, JOB, Notes, WINDOWS, counts } from "./jobs.js";
 
 const COLUMNS = [JOB, WINDOWS, { name: "Count", width: "8rem", cell: (job) => counts(job, "pending") }, ...COSTS];
@@ -38,7 +39,7 @@ function DryRun({ parts, window }) {
 
 const Plan = ({ plan: { total, estimated_ms, jobs, hidden } }) => html`
   <p class="note busy" role="status">
-    <b>This rebuilds ${plural(total, "window")}, each once and in dependency order.</b>
+    <b>This rebuilds ${plural(total, jobs.some(({ ranges }) => ranges.some(hasTimes)) ? "window" : "table")}, each once and in dependency order.</b>
     ${estimated_ms > 0 && ` Based on past runs, it takes about ${duration(estimated_ms)}, given enough capacity.`}
   </p>
   <div class="card"><${Table} label="Dry run" columns=${COLUMNS} items=${jobs} /><${HiddenWindows} count=${hidden} /></div>

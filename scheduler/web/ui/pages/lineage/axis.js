@@ -29,6 +29,11 @@ const iso = (ms) => new Date(ms).toISOString();
 const sizeOf = (dataset) => SIZES.find(({ unit }) => dataset.size.startsWith(unit)) ?? SIZES[0];
 const formatDate = (ms, parts) => new Date(ms).toLocaleDateString("en", { timeZone: "UTC", ...parts });
 
+/** A table has no time windows. Its one range has no times, and is drawn across whatever time is visible. */
+export const isTable = (dataset) => dataset.size === "none";
+export const hasTimes = (range) => Number.isFinite(range.from_ms);
+export const drawnRange = (bounds, visible) => (hasTimes(bounds) ? bounds : { ...visible, window: "table" });
+
 export const length = (range) => range.until_ms - range.from_ms;
 export const fraction = (range, ms) => (ms - range.from_ms) / length(range);
 export const overlaps = (a, b) => a.from_ms < b.until_ms && b.from_ms < a.until_ms;
@@ -54,17 +59,20 @@ function padRange(range, part) {
 
 /** Returns the range around a trace, or around the latest windows. */
 export function fitRange(datasets, windows, now) {
-  if (windows.length) return padRange(extent(windows.map((window) => window.range)), 0.25);
-  const ranges = datasets.flatMap((dataset) => dataset.materialized_ranges);
+  const traced = windows.map((window) => window.range).filter(hasTimes);
+  if (traced.length) return padRange(extent(traced), 0.25);
+  const windowed = datasets.filter((dataset) => !isTable(dataset));
+  const ranges = windowed.flatMap((dataset) => dataset.materialized_ranges);
   const { from_ms, until_ms } = ranges.length
     ? extent(ranges)
     : shiftRange({ from_ms: -DAY, until_ms: 0 }, now - (now % HOUR));
-  const longest = FITTED_MAX * Math.min(...datasets.map((dataset) => sizeOf(dataset).ms));
+  const longest = FITTED_MAX * Math.min(...windowed.map((dataset) => sizeOf(dataset).ms));
   return padRange({ from_ms: Math.max(from_ms, until_ms - longest), until_ms }, 0.03);
 }
 
 /** Names a job's window at time `ms`. If that is shorter than `ms_min`, names the enclosing hour, day or month. */
 export function windowAt(dataset, ms, minMs = 0) {
+  if (isTable(dataset)) return "";
   const windowSize = sizeOf(dataset);
   const { prefixLength } = SIZES.find((size) => size.ms >= Math.max(windowSize.ms, minMs)) ?? SIZES.at(-1);
   const timeZone = dataset.size.split(" in ")[1];
@@ -72,8 +80,9 @@ export function windowAt(dataset, ms, minMs = 0) {
   return (timeZone ? new Date(ms).toLocaleDateString("sv", { timeZone }) : iso(ms)).slice(0, prefixLength);
 }
 
-/** Returns the name of the range from the first to the last of `windows`. */
-export const rangeName = (windows) => [...new Set([windows[0].range.window, windows.at(-1).range.window])].join("..");
+/** Returns the name of the range from the first to the last of `windows`. Empty for a table, which needs none. */
+export const rangeName = (windows) =>
+  hasTimes(windows[0].range) ? [...new Set([windows[0].range.window, windows.at(-1).range.window])].join("..") : "";
 
 /** Returns round times within a range, as `{ ms, label }`. */
 export function ticks(range) {

@@ -5,7 +5,7 @@ import { JobName } from "../../components/runs.js";
 import { number } from "../../format.js";
 import { withQuery } from "../../router.js";
 import { html, useMemo } from "../../ui.js";
-import { fraction, overlaps, ticks } from "./axis.js";
+import { drawnRange, fraction, isTable, overlaps, ticks } from "./axis.js";
 import { bands, groupBy, groupWindows, jobOf } from "./merge.js";
 import { BAR_PX, LANE_PX, Track } from "./track.js";
 
@@ -86,19 +86,22 @@ function Label({ lane }) {
       ${
         stale &&
         html`<a class="state wait" title="Trace the latest stale windows"
-          href=${withQuery({ q: `${jobOf(lane)} ${stale.window}`, from: "", until: "" })}>${number(lane.stale)} stale</a>`
+          href=${withQuery({ q: `${jobOf(lane)} ${stale.window}`, from: "", until: "" })}>${!isTable(lane) && `${number(lane.stale)} `}stale</a>`
       }
     </span>
-    <small title=${uris.join("\n")}>every ${lane.size}${sources && `, from ${sources}`}</small>
+    <small title=${uris.join("\n")}>${isTable(lane) ? "table" : `every ${lane.size}`}${sources && `, from ${sources}`}</small>
   </div>`;
 }
 
 export function Lanes({ datasets, trace, range }) {
   const windows = trace?.windows ?? [];
-  const merged = useMemo(
-    () => ({ bands: trace ? bands(trace) : [], groups: groupBy(groupWindows(windows), ([first]) => jobOf(first)) }),
-    [trace],
-  );
+  const merged = useMemo(() => {
+    const drawn = windows.map((window) => ({ ...window, range: drawnRange(window.range, range) }));
+    return {
+      bands: trace ? bands({ ...trace, windows: drawn }) : [],
+      groups: groupBy(groupWindows(drawn), ([first]) => jobOf(first)),
+    };
+  }, [trace, range.from_ms, range.until_ms]);
   const lanes = lanesOf(datasets, windows);
   const rows = new Map(lanes.map((lane, row) => [jobOf(lane), row]));
   const tick = ({ ms, label }) =>

@@ -1,6 +1,6 @@
 // Merges the windows and edges of a trace, which can number in the thousands, into a few groups and bands.
 
-import { extent } from "./axis.js";
+import { extent, hasTimes } from "./axis.js";
 
 /** Above this many edges between two jobs, adjacent edges are merged into one band. */
 const SEPARATE_EDGES_MAX = 48;
@@ -25,7 +25,8 @@ export function groupWindows(windows) {
   const kind = (window) => `${jobOf(window)} ${window.depth} ${window.state}`;
   for (const window of windows) {
     const last = found.at(-1)?.at(-1);
-    if (last && kind(last) === kind(window) && last.range.until_ms === window.range.from_ms) found.at(-1).push(window);
+    const follows = last && hasTimes(last.range) && last.range.until_ms === window.range.from_ms;
+    if (follows && kind(last) === kind(window)) found.at(-1).push(window);
     else found.push([window]);
   }
   return found;

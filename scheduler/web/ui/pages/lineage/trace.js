@@ -29,9 +29,10 @@ function run([first, ...rest]) {
     }`;
 }
 
+const rangeText = (windows) => rangeName(windows) || "(table)";
 const link = (windows) =>
-  html`<a href=${withQuery({ q: `${jobOf(windows[0])} ${rangeName(windows)}` })}
-    title="Trace ${rangeName(windows)}">${rangeName(windows)}</a>`;
+  html`<a href=${withQuery({ q: `${jobOf(windows[0])} ${rangeName(windows)}`.trim() })}
+    title="Trace ${rangeText(windows)}">${rangeText(windows)}</a>`;
 const materializedAt = (windows) =>
   html`<${Time} ms=${Math.max(...windows.map((window) => window.materialized_ms))} />`;
 
@@ -41,7 +42,7 @@ const columns = (rows) => [
   { name: "Job", width: "16%", cell: ([{ tenant, job }]) => html`<${JobName} tenant=${tenant} job=${job} />` },
   {
     name: "Window",
-    width: `calc(${Math.max(...rows.map((row) => rangeName(row).length))}ch * 1.15 + 24px)`,
+    width: `calc(${Math.max(...rows.map((row) => rangeText(row).length))}ch * 1.15 + 24px)`,
     cell: link,
   },
   { name: "State", width: "7rem", cell: ([{ state }]) => html`<${State} of=${state} kind=${windowTone(state)} />` },
@@ -86,7 +87,7 @@ export function Trace({ trace: { windows, hidden, truncated, suggestions }, rows
       (all) => html`<${StartRepair} key="${jobOf(all[0])} ${rangeName(all)}" tenant=${all[0].tenant} job=${all[0].job}
         window=${rangeName(all)} label=${selected.length > 1 ? `Repair ${all[0].job}` : "Repair"} />`,
     )}`;
-  const title = selected.map((all) => `${jobOf(all[0])} ${rangeName(all)}`).join(", ") || "Trace";
+  const title = selected.map((all) => `${jobOf(all[0])} ${rangeName(all)}`.trim()).join(", ") || "Trace";
   return html`<${Card} title=${title} tools=${tools}>
     ${truncated && html`<p class="note wait">The result is truncated. Choose a shorter time range.</p>`}
     ${suggestions.map((text) => html`<p class="note busy"><b>Suggestion: </b><${Message} text=${capitalize(text)} />.</p>`)}

@@ -4,7 +4,7 @@ import { percent } from "../../components/basics.js";
 import { number, plural } from "../../format.js";
 import { navigate, withQuery } from "../../router.js";
 import { html } from "../../ui.js";
-import { extent, fraction, length, overlaps, rangeName, toQuery, windowAt } from "./axis.js";
+import { drawnRange, extent, fraction, isTable, length, overlaps, rangeName, toQuery, windowAt } from "./axis.js";
 import { jobOf, windowTone } from "./merge.js";
 
 export const [LANE_PX, BAR_PX] = [64, 20];
@@ -37,6 +37,7 @@ function Group({ windows, range }) {
 export function Track({ lane, groups, range }) {
   const bars = (ranges, kind) =>
     ranges
+      .map((bounds) => drawnRange(bounds, range))
       .filter((bounds) => overlaps(bounds, range))
       .map((bounds) => html`<span class=${kind} style=${position(bounds, range)} title="${bounds.window}: ${kind}" />`);
   const marks = html`${bars(lane.materialized_ranges, "materialized")}${bars(lane.stale_ranges, "stale")}
@@ -46,7 +47,7 @@ export function Track({ lane, groups, range }) {
   // Keep the visible range, unless the window is outside it.
   const trace = (ms, name, options) => {
     const rangeQuery = overlaps({ from_ms: ms, until_ms: ms + 1 }, range) ? toQuery(range) : { from: "", until: "" };
-    navigate(withQuery({ q: `${jobOf(lane)} ${name}`, ...rangeQuery }), options);
+    navigate(withQuery({ q: `${jobOf(lane)} ${name}`.trim(), ...rangeQuery }), options);
   };
   const onClick = ({ detail, clientX, currentTarget }) => {
     if (!detail) {
@@ -63,12 +64,13 @@ export function Track({ lane, groups, range }) {
   };
   const onKeyDown = (event) => {
     const selected = groups.flat().filter((window) => window.depth === 0);
-    if (!selected.length || event.altKey || event.metaKey) return;
+    if (!selected.length || isTable(lane) || event.altKey || event.metaKey) return;
     const ms = { ArrowLeft: selected[0].range.from_ms - 1, ArrowRight: selected.at(-1).range.until_ms }[event.key];
     if (ms === undefined) return;
     event.preventDefault();
     trace(ms, windowAt(lane, ms), { replace: true });
   };
-  const label = `Trace ${jobOf(lane)}: ${plural(lane.materialized, "window")} materialized, ${number(lane.stale)} stale`;
+  const counts = `${plural(lane.materialized, isTable(lane) ? "table" : "window")} materialized, ${number(lane.stale)} stale`;
+  const label = `Trace ${jobOf(lane)}: ${counts}`;
   return html`<button class="windows" aria-label=${label} onClick=${onClick} onKeyDown=${onKeyDown}>${marks}</button>`;
 }
