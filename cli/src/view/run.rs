@@ -7,6 +7,9 @@
 //! unfinished tasks as `ready` (waiting for a node), `live` (on a node) or in `backoff` (waiting for a
 //! retry).
 
+use std::collections::BTreeMap;
+
+use berth_client::api::{PreviousSuccess, RetryAdvice};
 use berth_client::api::{
     IndexMark, RunCause, RunRetries, RunState, RunView, StepState, StepView, WaitReason, wait_reason,
 };
@@ -16,6 +19,11 @@ use berth_types::name::pluralize;
 use crate::output::table::{Table, key_values};
 use crate::output::{labels, units};
 use crate::view::task::{FailedTask, failure};
+
+/// Maximum number of characters shown of a variable or an output. JSON has the whole value.
+const VALUE_CHARS_SHOWN: usize = 80;
+/// Maximum number of a step's nodes in a run's summary. `--tasks` lists all.
+const NODES_SHOWN: usize = 10;
 
 pub(crate) fn list(runs: &[RunView], now_ms: u64) -> String {
     let mut table = Table::new(["RUN", "JOB", "STATE", "TASKS", "LOGICAL DATE", "CREATED", "TOOK", "WHY"])
@@ -66,7 +74,9 @@ fn summary(run: &RunView, now_ms: u64) -> String {
         units::timestamp(time::timestamp_ms(run.logical_date))
     };
 
-    let params: Vec<String> = run.params.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let given = run.params.iter().map(|(name, value)| format!("{name}={value}"));
+    let derived = run.default_params.iter().map(|(name, value)| format!("{name}={} (default)", abbreviate(value)));
+    let params = Vec::from_iter(given.chain(derived));
     let stale = if run.stale { "a result that it has read has since been replaced or withdrawn" } else { "" };
     let created_ms = time::timestamp_ms(run.created_at);
 
@@ -86,6 +96,8 @@ fn summary(run: &RunView, now_ms: u64) -> String {
         ("logical date", logical_date),
         ("time zone", run.timezone.clone()),
         ("params", params.join(", ")),
+        ("variables", assignments(&run.variables)),
+        ("previous", run.previous.as_ref().map(previous).unwrap_or_default()),
         ("stale", stale.to_owned()),
         ("created", format!("{} ({})", units::timestamp(created_ms), units::relative(now_ms, created_ms))),
         ("took", elapsed(run, now_ms) + &since_retry),
@@ -93,7 +105,62 @@ fn summary(run: &RunView, now_ms: u64) -> String {
         (changed, run.retries.as_ref().map(|retries| retried(retries, now_ms)).unwrap_or_default()),
     ];
 
-    key_values(fields.into_iter().chain(super::image::fields(&run.images)))
+    let nodes = run.steps.iter().map(|step| ("nodes", nodes(step)));
+    key_values(fields.into_iter().chain(nodes).chain(super::image::fields(&run.images)))
+}
+
+/// Shortens a value that would not fit on a line.
+pub(crate) fn abbreviate(value: &str) -> String {
+    match value.char_indices().nth(VALUE_CHARS_SHOWN) {
+        Some((end, _)) => format!("{}...", &value[..end]),
+        None => value.to_owned(),
+    }
+}
+
+/// Formats values as `a=1, b=2`.
+pub(super) fn assignments(values: &BTreeMap<String, String>) -> String {
+    Vec::from_iter(values.iter().map(|(name, value)| format!("{name}={}", abbreviate(value)))).join(", ")
+}
+
+fn previous(success: &PreviousSuccess) -> String {
+    if !success.fixed {
+        return "looked up when the run starts".to_owned();
+    }
+    if success.run.is_empty() {
+        return "none: defaults apply".to_owned();
+    }
+
+    let date = units::timestamp(time::timestamp_ms(success.logical_date));
+    let with = if success.outputs.is_empty() { "" } else { ", with " };
+    format!("run {} for {date}{with}{}", labels::short_id(&success.run), assignments(&success.outputs))
+}
+
+/// Names the node of each index of a step with `count: per_node`. Empty for any other step.
+fn nodes(step: &StepView) -> String {
+    let shown = step.nodes.iter().take(NODES_SHOWN).enumerate();
+    let shown = Vec::from_iter(shown.map(|(index, node)| format!("{}[{index}] on {node}", step.name))).join(", ");
+    match step.nodes.len().saturating_sub(NODES_SHOWN) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
+
+/// Returns the command that retries a run, or the reason why there is none.
+pub(crate) fn retry_advice(run: &RunView, advice: &RetryAdvice) -> String {
+    if !advice.refusal.is_empty() {
+        return berth_spec::escape(&advice.refusal);
+    }
+
+    let mut text = "to retry the failed tasks".to_owned();
+    if !advice.from.is_empty() {
+        text.push_str(&format!(", and repeat all of {}", advice.from.join(", ")));
+    }
+    text.push_str(&format!(": berth run retry {}", labels::short_id(&run.id)));
+    text.extend(advice.from.iter().map(|task| format!(" --from {task}")));
+    if advice.can_use_current {
+        text.push_str(&format!("   (add --current to use version {} of the job)", run.newer_version));
+    }
+    berth_spec::escape(&text)
 }
 
 pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String {

@@ -110,6 +110,7 @@ fn kind_of(program: &task_spec::Program) -> &'static str {
         Program::Job(_) => "job",
         Program::Python(_) => "python",
         Program::Delay(_) => "delay",
+        Program::Notify(_) => "notify",
         Program::WaitForRun(_) => "wait_for_run",
         Program::GroupEntry(_) | Program::GroupExit(_) => "group",
     }
@@ -129,7 +130,7 @@ fn summarize_task(spec: &JobSpec, task: &TaskSpec) -> spec_summary::Task {
         size: match &task.count {
             Some(Count::Fixed(size)) => Some(*size),
             Some(Count::Each(each)) => u32::try_from(each.values.len()).ok(),
-            None | Some(Count::Single(_) | Count::LengthOf(_) | Count::CountParam(_)) => None,
+            None | Some(Count::Single(_) | Count::LengthOf(_) | Count::CountParam(_) | Count::PerNode(_)) => None,
         },
     }
 }

@@ -9,6 +9,7 @@ mod image;
 mod job;
 mod lineage;
 mod run;
+mod run_values;
 mod service;
 mod task;
 
@@ -24,6 +25,7 @@ pub(super) use explanation::{plan, why};
 pub(super) use job::{job, next_scheduled_times, outcomes};
 pub(super) use lineage::{can_see_dataset, dataset, graph};
 pub(super) use run::{found_run, known_size, run, run_with_steps, step, step_state, summary};
+pub(super) use run_values::retry_advice;
 pub(super) use service::ServiceSnapshot;
 pub(super) use task::{task, with_value};
 

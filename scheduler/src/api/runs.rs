@@ -55,7 +55,8 @@ impl Runs for Api {
         let run = match find_run_by_prefix(state, &request.run, admitted.scope())? {
             FoundRun::Detailed(handle) => {
                 let spec = request.with_spec.then(|| job_spec::to_proto(&state.spec_of_run(handle)));
-                v1::RunView { spec, ..render::run_with_steps(state, handle) }
+                let retry_advice = render::retry_advice(state, state.run(handle));
+                v1::RunView { spec, retry_advice, ..render::run_with_steps(state, handle) }
             }
             found @ FoundRun::Summary(_) => render::found_run(state, found),
         };

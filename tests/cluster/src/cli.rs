@@ -8,3 +8,4 @@ mod imports;
 mod inspect;
 mod interpreter;
 mod nodes;
+mod run_values;

@@ -114,20 +114,20 @@ impl Run {
     }
 }
 
-/// Suggests `berth run retry` if the run failed and can be retried.
-pub(crate) fn suggest_retry(session: &Session, run: &RunView) {
+/// Suggests the `berth run retry` that the servers would accept for a run that has failed, or says why there is none.
+pub(crate) async fn suggest_retry(session: &Session, client: &Client, run: &RunView) {
     let Some(reason) = &run.reason else { return };
     let has_failed_tasks = !matches!(labels::reason_kind(reason), "succeeded" | "skipped");
     if !is_finished(run) || !has_failed_tasks || run.compacted {
         return;
     }
 
-    let id = labels::short_id(&run.id);
-    let current = match run.newer_version {
-        0 => String::new(),
-        newer => format!("   (add --current to use version {newer} of the job)"),
+    // A view from a watch has no advice. Servers of an earlier release give none.
+    let advice = match &run.retry_advice {
+        Some(advice) => Some(advice.clone()),
+        None => client.run(run.id.as_str()).await.ok().and_then(|fetched| fetched.retry_advice),
     };
-    session.output.info(&format!("to retry the failed tasks: berth run retry {id}{current}"));
+    session.output.info(&view::retry_advice(run, &advice.unwrap_or_default()));
 }
 
 /// Suggests `berth why` if the run has queued tasks.
@@ -211,7 +211,7 @@ async fn show(
 
     isolation::warn_if_reduced(session, client, &view).await;
     suggest_why(session, client, &view).await;
-    suggest_retry(session, &view);
+    suggest_retry(session, client, &view).await;
     Ok(Exit::Ok)
 }
 

@@ -7,6 +7,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::id::{AttemptHandle, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::model::Step;
 
+use super::run_values::with_values;
 use super::{run, run_with_steps, step, summary, task, with_value};
 use crate::raft_log::views::RecordedEvent;
 
@@ -99,7 +100,7 @@ impl Subject {
                     run_event::Kind::RunCreated
                     | run_event::Kind::RunRetried
                     | run_event::Kind::RunUpdated => run_with_steps(state, handle),
-                    _ => run(state, handle),
+                    _ => with_values(state, handle, run(state, handle)),
                 };
                 Some((state.run(handle).id, run_event::Now::RunView(view)))
             }

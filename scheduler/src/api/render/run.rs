@@ -19,6 +19,7 @@ use berth_types::reason::{EndReason, SkipReason};
 
 use super::control;
 use super::image::{describe_restrictions, has_failed_restricted, image};
+use super::run_values::{describe_unreached, nodes, unreached_nodes, with_values};
 use super::task::disconnection;
 use crate::api::runs::list::FoundRun;
 
@@ -49,7 +50,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         RunState::Cancelling { by, .. } => (v1::RunState::Cancelling, None, by.clone(), None),
         RunState::Ended { reason, at } => (v1::RunState::Ended, Some(reason), String::new(), Some(at.0)),
     };
-    let window = run.target.as_ref().map(|target| target.window);
+    let window = run.target.as_ref().map(|target| target.window).filter(|window| !state.is_table(window.dataset));
 
     with_status(v1::RunView {
         id: run.id.to_string(),
@@ -138,7 +139,7 @@ pub(in crate::api) fn run_with_steps(state: &State, handle: RunHandle) -> v1::Ru
         approvals: control::approvals(state, handle),
         child_runs: control::child_runs(state, handle),
         blocked_jobs: blocked_jobs(state, handle),
-        ..run(state, handle)
+        ..with_values(state, handle, run(state, handle))
     }
 }
 
@@ -243,6 +244,8 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
         index_marks: step.item_marks().iter().map(index_mark).collect(),
         note: note.unwrap_or_default().to_owned(),
         warning: warning(state, step),
+        nodes: nodes(state, step),
+        unreached_nodes: unreached_nodes(state, step),
     }
 }
 
@@ -256,6 +259,7 @@ fn index_mark(item: &ItemMark) -> v1::IndexMark {
 
 fn warning(state: &State, step: &Step) -> String {
     let warnings = [
+        describe_unreached(state, step),
         abandoned_remote_jobs(state, step),
         restrictions(state, step),
         unstored_result(state, step),
@@ -443,7 +447,7 @@ pub(in crate::api) fn known_size(step: &Step, count: &Count) -> Option<u32> {
         Count::Single => Some(1),
         Count::Fixed(size) => Some(*size),
         Count::Each(values) => u32::try_from(values.len()).ok(),
-        Count::LengthOf { .. } | Count::Param(_) => None,
+        Count::LengthOf { .. } | Count::Param(_) | Count::PerNode => None,
     }
 }
 

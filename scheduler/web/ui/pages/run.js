@@ -6,7 +6,7 @@ import { Images } from "../components/images.js";
 import { LineageLink } from "../components/lineage.js";
 import { JobName, RunDuration, RunId, TaskCounts } from "../components/runs.js";
 import { Timeline } from "../components/timeline.js";
-import { plural, runCause, shortId, timestamp } from "../format.js";
+import { assignments, plural, runCause, shortId, timestamp } from "../format.js";
 import { useFetch, useLive } from "../live/hooks.js";
 import { html } from "../ui.js";
 import { StartAgain } from "./job/start.js";
@@ -16,6 +16,7 @@ import { Task } from "./run/task.js";
 import { Why } from "./run/why.js";
 
 const FILTERS = { "": "All", running: "Running", failed: "Failed" };
+const NODES_SHOWN = 10;
 const TIME_RANGES = { "": "Last retry", whole: "Whole run" };
 
 export function Run({ parts, query }) {
@@ -41,6 +42,20 @@ export function Run({ parts, query }) {
     }`;
 }
 
+/** @param {Schemas["PreviousSuccess"]} success */
+function previousSuccess({ fixed, run, logical_date_ms, outputs }) {
+  if (!fixed) return "looked up when the run starts";
+  if (!run) return "none: defaults apply";
+  const values = assignments(outputs);
+  return html`<${RunId} id=${run} /> for ${timestamp(logical_date_ms)}${values && `, with ${values}`}`;
+}
+
+/** Names the nodes of a step with `count: per_node`. Its tasks show the rest. */
+const nodesOf = ({ name, nodes }) => [
+  ...nodes.slice(0, NODES_SHOWN).map((node, index) => `${name}[${index}] on ${node}`),
+  ...(nodes.length > NODES_SHOWN ? [`${nodes.length - NODES_SHOWN} more`] : []),
+];
+
 /** @param {Schemas["RunView"]} run */
 const properties = (run) => ({
   Created: timestamp(run.created_ms),
@@ -60,9 +75,10 @@ const properties = (run) => ({
   "Parent run": run.parent_run && html`<${RunId} id=${run.parent_run} />`,
   Retried: run.retries && `${plural(run.retries.count, "time")}, last by ${run.retries.by}`,
   Result: ["cancelled", "skipped"].includes(run.status) && run.reason.text,
-  Parameters: Object.entries(run.params)
-    .map((pair) => pair.join("="))
-    .join(", "),
+  Parameters: assignments({ ...run.params, ...run.default_params }),
+  Variables: assignments(run.variables),
+  "Previous success": run.previous && previousSuccess(run.previous),
+  Nodes: run.steps.flatMap(nodesOf).join(", "),
 });
 
 /** @param {Props<{ run: Schemas["RunView"] }>} props */
@@ -77,12 +93,15 @@ function Actions({ run }) {
     <//>`;
   }
   if (run.compacted || (["succeeded", "skipped"].includes(run.reason?.kind) && !run.tasks_tolerated)) return null;
+
+  const from = run.retry_advice?.from ?? [];
+  const label = from.length ? `Retry failed tasks and all of ${from.join(", ")}` : "Retry failed tasks";
   return html`
     ${
       run.newer_version &&
       html`<${Action} label="Retry with version ${run.newer_version}" perform=${post("retry", { current: true })} />`
     }
-    <${Action} label="Retry failed tasks" kind="primary" perform=${post("retry")} />`;
+    <${Action} label=${label} kind="primary" perform=${post("retry", { from })} />`;
 }
 
 /** Returns the task selected in the URL. Defaults to the failed task, or to the last step that has started. */

@@ -93,7 +93,7 @@ pub(crate) async fn print_result(
     };
 
     session.output.data(|| view::run::show(view, &failed, units::now_ms()), json)?;
-    suggest_retry(session, view);
+    suggest_retry(session, client, view).await;
     Ok(exit_code(view))
 }
 
