@@ -10,12 +10,14 @@
 
 mod address;
 mod channels;
+mod delivery_error;
 mod email;
 mod failure_excerpt;
 mod http_client;
 mod in_flight;
 mod message;
 mod pagerduty;
+mod preflight;
 pub(crate) mod signature;
 #[cfg(test)]
 mod test_tls;
@@ -26,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_daemon::tasks::with_causes;
+
 use berth_state::State;
 use berth_types::command::{Command, Delivery, DeliveryResult};
 use berth_types::id::{ClusterId, NotificationHandle};
@@ -36,22 +38,25 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use crate::auth::vault::{Mask, Vault};
+use crate::auth::vault::{Mask, Origin, Vault};
 use crate::leader::runner::{propose_once, run_while_leader};
 use crate::logs::hub::LogHub;
 use crate::raft_log::Log;
-use channels::{Channel, Channels, Webhook};
+use channels::{Channel, Channels, TenantChannel, Webhook};
+use delivery_error::{DeliveryError, Outlook};
 use email::{Email, Receipts};
 use failure_excerpt::FailureExcerpt;
 use http_client::HttpRequest;
 pub use in_flight::InFlight;
-use message::Message;
+use message::{Letter, Message};
 
-pub(crate) use channels::{Error as FileError, check_keys, check_tenant_channel, operator_feature};
+pub(crate) use channels::{Error as FileError, channel_settings, check_keys, check_tenant_channel, operator_feature};
+pub(crate) use email::RecipientError;
 pub(crate) use http_client::{Error as HttpError, HttpClient};
 pub(crate) use in_flight::Sequence;
+pub(crate) use preflight::{Obstacle, Preflight, Sender};
 pub use unusable_channels::ChannelsInSpecs;
-pub(crate) use unusable_channels::{alarms, spec_warnings};
+pub(crate) use unusable_channels::{alarms, channels_of};
 pub(crate) use webhook::WebhookClient;
 
 /// Outbox polling interval.
@@ -60,8 +65,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Retry delay after a rejected proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Maximum length of a recorded error.
-const ERROR_BYTES_MAX: usize = 400;
 
 /// Delivers notifications while this member is the leader.
 #[derive(Debug)]
@@ -153,22 +156,46 @@ impl Notifier {
 
     /// Makes one delivery attempt.
     async fn deliver(&self, handle: NotificationHandle, notification: Arc<Notification>) -> Delivery {
-        let sent = timeout(SEND_TIMEOUT, self.send(handle, &notification)).await;
-        let timed_out = |_| DeliveryError::new(format!("timed out after {} s", SEND_TIMEOUT.as_secs()));
-
-        let result = match sent.map_err(timed_out).flatten() {
-            Ok(result) => result,
-            Err(DeliveryError { message, wait }) => {
-                tracing::warn!(
-                    channel = notification.channel,
-                    job = notification.job,
-                    error = message,
-                    "cannot deliver a notification"
-                );
-                DeliveryResult::Failed { error: message, wait }
-            }
+        // The channel and its owner come from one view, so that an error is never shown to the wrong tenant.
+        let (stored, ancestor) = {
+            let state = &self.log.latest().state;
+            let stored = TenantChannel::find(state, &notification.tenant, &notification.channel);
+            let owner = stored.map(|stored| &state.tenant(stored.owner).name);
+            let ancestor = owner.filter(|owner| **owner != notification.tenant).cloned();
+            (stored.map(|stored| stored.decrypt(state, self.vault.as_deref())), ancestor)
         };
 
+        let send = async {
+            let channel = match stored {
+                Some(channel) => channel.map_err(DeliveryError::new)?,
+                None => self.channel_in_file(&notification).await?,
+            };
+            self.send(handle, &notification, channel).await
+        };
+        let timed_out = |_| DeliveryError::new(format!("timed out after {} s", SEND_TIMEOUT.as_secs()));
+        let Err(failure) = timeout(SEND_TIMEOUT, send).await.map_err(timed_out).flatten() else {
+            return Delivery { notification: handle, result: DeliveryResult::Delivered };
+        };
+
+        let outlook = failure.outlook;
+        tracing::warn!(
+            channel = notification.channel,
+            job = notification.job,
+            error = failure.message,
+            is_partly_delivered = outlook == Outlook::PartlyDelivered,
+            "cannot deliver a notification"
+        );
+
+        let error = failure.into_record(ancestor.as_deref());
+        let result = match outlook {
+            Outlook::Retry(wait) => DeliveryResult::Failed { error, wait },
+            Outlook::PartlyDelivered => DeliveryResult::PartlyDelivered { error },
+            // The previous release cannot decode a refusal.
+            Outlook::Refused if self.log.latest().state.is_at_level_1() => {
+                DeliveryResult::Failed { error, wait: Millis(0) }
+            }
+            Outlook::Refused => DeliveryResult::Refused { error },
+        };
         Delivery { notification: handle, result }
     }
 
@@ -176,13 +203,19 @@ impl Notifier {
         &self,
         handle: NotificationHandle,
         notification: &Notification,
-    ) -> Result<DeliveryResult, DeliveryError> {
-        let channel = self.channel(&notification.tenant, &notification.channel).await?;
+        channel: Channel,
+    ) -> Result<(), DeliveryError> {
+        // An email channel checks them as it chooses them.
+        if !matches!(channel, Channel::Email(_)) {
+            let refused = |error: RecipientError| DeliveryError::refused(error.describe(&notification.channel));
+            channel.check_recipients(&notification.to).map_err(refused)?;
+        }
 
-        let (mut found, epoch) = {
+        let (letter, mut found, epoch) = {
             // Release the view before sending, because an old view pins a lot of memory.
             let state = &self.log.latest().state;
-            (self.find_excerpt(state, &notification.event), state.tables().header.cluster_epoch)
+            let letter = self.find_letter(state, handle, &notification.event)?;
+            (letter, self.find_excerpt(state, &notification.event), state.tables().header.cluster_epoch)
         };
         if let Some((excerpt, mask)) = &mut found {
             excerpt.read_output(&self.hub, mask).await;
@@ -192,7 +225,7 @@ impl Notifier {
         // Include the epoch, because a restored cluster reuses notification numbers.
         let id = format!("{}-{epoch}-{handle}", self.cluster);
         let content =
-            Message { id, cluster: self.cluster, notification, excerpt, ui_url: self.ui_url.as_deref() };
+            Message { id, cluster: self.cluster, notification, excerpt, letter, ui_url: self.ui_url.as_deref() };
 
         match channel {
             Channel::Webhook(webhook) => self.send_webhook(&webhook, &content).await?,
@@ -201,15 +234,31 @@ impl Notifier {
                     self.post(request).await?;
                 }
             }
-            Channel::Email(mail) => return send_email(&mail, &content, &self.receipts).await,
+            Channel::Email(mail) => send_email(&mail, &content, &self.receipts).await?,
         }
-        Ok(DeliveryResult::Delivered)
+        Ok(())
+    }
+
+    /// Returns what a `notify` task has written, with the run's secrets masked, or `None` for another event.
+    fn find_letter(
+        &self,
+        state: &State,
+        handle: NotificationHandle,
+        event: &NotificationEvent,
+    ) -> Result<Option<Letter>, DeliveryError> {
+        let NotificationEvent::Message { run, task, .. } = *event else { return Ok(None) };
+        let Some(((subject, text), run)) = state.message_content(handle, task).zip(state.run_with_id(run)) else {
+            return Err(DeliveryError::refused("its task has ended".to_owned()));
+        };
+
+        let mask = Mask::of(state, Origin::Run(run), self.vault.as_deref());
+        Ok(Some(Letter { subject: mask.text(subject), text: mask.text(text) }))
     }
 
     /// Finds the task whose output a notification quotes, and the mask for the secrets in that output. Returns
     /// `None` if there is no such task or no mask, in which case the notification is sent without an excerpt.
     fn find_excerpt(&self, state: &State, event: &NotificationEvent) -> Option<(FailureExcerpt, Mask)> {
-        if matches!(event, NotificationEvent::ApprovalRequested { .. }) {
+        if matches!(event, NotificationEvent::ApprovalRequested { .. } | NotificationEvent::Message { .. }) {
             return None;
         }
 
@@ -227,23 +276,19 @@ impl Notifier {
         Some((excerpt, mask))
     }
 
-    /// Finds a channel among the tenant's own, or else in this server's channels file.
-    async fn channel(&self, tenant: &str, name: &str) -> Result<Channel, DeliveryError> {
-        let own = channels::tenant_channel(&self.log.latest().state, self.vault.as_deref(), tenant, name);
-        if let Some(channel) = own {
-            return channel.map_err(DeliveryError::new);
-        }
-
+    /// Finds a notification's channel in this server's channels file.
+    async fn channel_in_file(&self, notification: &Notification) -> Result<Channel, DeliveryError> {
         let file = self.channels.clone();
-        let name = name.to_owned();
+        let name = notification.channel.clone();
         let read = move || Channels::read(file.as_deref())?.get(&name);
         let found = tokio::task::spawn_blocking(read).await;
 
         let stopping = |_| DeliveryError::new("the server is shutting down".to_owned());
         let member = self.log.node().identity().member;
-        found
-            .map_err(stopping)?
-            .map_err(|error| DeliveryError::new(format!("server {member}: {}", with_causes(&error))))
+        found.map_err(stopping)?.map_err(|error| {
+            let cause = error.describe_to(&notification.tenant, &notification.channel);
+            DeliveryError::new(format!("server {member}: {cause}"))
+        })
     }
 
     async fn send_webhook(&self, webhook: &Webhook, content: &Message<'_>) -> Result<(), DeliveryError> {
@@ -255,48 +300,15 @@ impl Notifier {
     }
 
     async fn post(&self, request: HttpRequest<'_>) -> Result<(), DeliveryError> {
-        self.http.send(request).await.map_err(|error| {
-            let wait = match &error {
-                HttpError::Status { retry_after, .. } => *retry_after,
-                _ => Duration::ZERO,
-            };
-            let wait = Millis(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
-            DeliveryError { wait, ..DeliveryError::new(with_causes(&error)) }
-        })
+        self.http.send(request).await.map_err(|error| DeliveryError::from_http(&error))
     }
 }
 
-async fn send_email(
-    mail: &Email,
-    content: &Message<'_>,
-    receipts: &Receipts,
-) -> Result<DeliveryResult, DeliveryError> {
-    let rejected =
-        mail.send(content, receipts).await.map_err(|error| DeliveryError::new(with_causes(&error)))?;
-    if rejected.is_empty() {
-        return Ok(DeliveryResult::Delivered);
-    }
-
-    let error = DeliveryError::new(rejected.to_string()).message;
-    tracing::warn!(
-        channel = content.notification.channel,
-        error,
-        "cannot deliver an email to all recipients"
-    );
-    Ok(DeliveryResult::PartlyDelivered { error })
-}
-
-/// A failed delivery, with the retry delay that the receiver requested, if any.
-#[derive(Debug)]
-struct DeliveryError {
-    message: String,
-    wait: Millis,
-}
-
-impl DeliveryError {
-    fn new(mut message: String) -> DeliveryError {
-        message.truncate(message.floor_char_boundary(ERROR_BYTES_MAX));
-        DeliveryError { message, wait: Millis(0) }
+async fn send_email(mail: &Email, content: &Message<'_>, receipts: &Receipts) -> Result<(), DeliveryError> {
+    match mail.send(content, receipts).await {
+        Ok(rejected) if rejected.is_empty() => Ok(()),
+        Ok(rejected) => Err(DeliveryError::from_rejections(&rejected, content.notification)),
+        Err(error) => Err(DeliveryError::from_email(&error, content.notification)),
     }
 }
 

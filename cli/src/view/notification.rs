@@ -21,7 +21,7 @@ pub(crate) fn list(notifications: &[NotificationView], now_ms: u64) -> String {
         table.row([
             notification.id.to_string(),
             units::relative(now_ms, time::timestamp_ms(notification.created_at)),
-            notification.channel.clone(),
+            destination(notification),
             labels::notification_trigger(notification).to_owned(),
             or_dash(job.to_owned()),
             or_dash(labels::short_id(&notification.run).to_owned()),
@@ -31,6 +31,14 @@ pub(crate) fn list(notifications: &[NotificationView], now_ms: u64) -> String {
         ]);
     }
     table.render()
+}
+
+/// Returns the channel, and the recipients if the job names them.
+fn destination(notification: &NotificationView) -> String {
+    if notification.to.is_empty() {
+        return notification.channel.clone();
+    }
+    format!("{} to {}", notification.channel, notification.to.join(", "))
 }
 
 /// Describes a notification's delivery state, such as `delivered`, `abandoned` or `retry in 5m`.
@@ -96,6 +104,7 @@ mod tests {
             time: Some(time::timestamp(at_ms)),
             attempts: tries,
             error: error.into(),
+            ..NotificationView::default()
         };
         let test = NotificationView {
             trigger: None,

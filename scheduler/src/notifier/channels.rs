@@ -14,14 +14,18 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use berth_daemon::tasks::with_causes;
 use berth_state::State;
+use berth_types::id::TenantHandle;
 use berth_types::job_spec::CHANNEL_PREFIX;
+use berth_types::model;
 use berth_types::name::NameKind;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::uri::Scheme;
@@ -29,7 +33,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use nix::unistd::{Gid, getegid, getgroups};
 use toml::{Table, Value};
 
-use super::email::Email;
+use super::email::{Email, RecipientError};
 use super::pagerduty::PagerDuty;
 use super::signature::decode_secret;
 use super::webhook::template::Template;
@@ -53,6 +57,17 @@ pub(super) enum Channel {
     Webhook(Webhook),
     Email(Email),
     PagerDuty(PagerDuty),
+}
+
+impl Channel {
+    /// Checks the recipients that a job names, after substitution. An empty list stands for the channel's own.
+    pub(super) fn check_recipients(&self, to: &[String]) -> Result<(), RecipientError> {
+        match self {
+            Channel::Email(mail) => mail.audience.choose(to).map(drop),
+            Channel::Webhook(_) | Channel::PagerDuty(_) if to.is_empty() => Ok(()),
+            Channel::Webhook(_) | Channel::PagerDuty(_) => Err(RecipientError::NotEmail),
+        }
+    }
 }
 
 /// An HTTP endpoint that receives notifications.
@@ -100,6 +115,24 @@ pub(crate) enum Error {
     Invalid { path: PathBuf, name: String, reason: String },
 }
 
+impl Error {
+    /// Describes the error to a tenant that has no channel of this name either. It can add one, but cannot edit the file.
+    pub(super) fn describe_to(&self, tenant: &str, channel: &str) -> String {
+        match self {
+            Error::NoFile | Error::Unknown { .. } if !tenant.is_empty() => format!(
+                "tenant `{tenant}` has no channel `{channel}`; an admin of the tenant can add it with `berth channel set \
+                 {channel} --tenant {tenant} --kind KIND`"
+            ),
+            Error::NoFile
+            | Error::Unknown { .. }
+            | Error::Read(..)
+            | Error::Permissive(_)
+            | Error::Syntax { .. }
+            | Error::Invalid { .. } => with_causes(self),
+        }
+    }
+}
+
 /// The sections of the file. Each is validated on use, so that an error in one does not affect the others.
 #[derive(Debug)]
 pub(super) struct Channels<'a> {
@@ -138,26 +171,49 @@ impl Channels<'_> {
     }
 }
 
-/// Returns true if a tenant defines a channel with this name itself.
-pub(super) fn is_tenant_channel(state: &State, tenant: &str, name: &str) -> bool {
-    let key = state.tenant_named(tenant).map(|tenant| (tenant, format!("{CHANNEL_PREFIX}{name}")));
-    key.is_some_and(|key| state.tables().secrets().get(&key).is_some())
+/// A channel that a tenant has defined, still encrypted.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TenantChannel<'a> {
+    pub(super) owner: TenantHandle,
+    name: &'a str,
+    secret: &'a model::Secret,
 }
 
-/// Returns a tenant's own channel, or `None` if it has none with this name.
-pub(super) fn tenant_channel(
-    state: &State,
-    vault: Option<&Vault>,
-    tenant: &str,
-    name: &str,
-) -> Option<Result<Channel, String>> {
-    let name = format!("{CHANNEL_PREFIX}{name}");
-    let secret = state.tables().secrets().get(&(state.tenant_named(tenant)?, name.clone()))?;
+impl<'a> TenantChannel<'a> {
+    /// Finds the channel that a tenant has or inherits under this name.
+    pub(super) fn find(state: &'a State, tenant: &str, name: &'a str) -> Option<TenantChannel<'a>> {
+        let (owner, secret) = state.secret_for(state.tenant_named(tenant)?, &format!("{CHANNEL_PREFIX}{name}"))?;
+        Some(TenantChannel { owner, name, secret })
+    }
 
-    Some(match vault.and_then(|vault| vault.decrypt(tenant, &name, &secret.ciphertext)) {
-        Some(definition) => parse_definition(&definition),
-        None => Err("cannot decrypt the channel; set it again with `berth channel set`".to_owned()),
-    })
+    /// Finds the channel that a new child of `parent` would inherit under this name.
+    pub(super) fn find_below(state: &'a State, parent: &str, name: &'a str) -> Option<TenantChannel<'a>> {
+        let ancestors = state.index().quotas.path(state.tenant_named(parent)?);
+        let mut found =
+            ancestors.filter_map(|(ancestor, _)| TenantChannel::find(state, &state.tenant(ancestor).name, name));
+        found.find(|channel| channel.secret.shared)
+    }
+
+    pub(super) fn decrypt(self, state: &State, vault: Option<&Vault>) -> Result<Channel, String> {
+        let owner = &state.tenant(self.owner).name;
+        let secret_name = format!("{CHANNEL_PREFIX}{}", self.name);
+        match vault.and_then(|vault| vault.decrypt(owner, &secret_name, &self.secret.ciphertext)) {
+            Some(definition) => parse_definition(&definition),
+            None => Err("cannot decrypt the channel; set it again with `berth channel set`".to_owned()),
+        }
+    }
+}
+
+/// Returns those settings of a tenant's channel that everyone who can use it may see: `kind` and `domains`.
+pub(crate) fn channel_settings(definition: &str) -> BTreeMap<String, String> {
+    let settings = match parse_definition(definition) {
+        Ok(Channel::Email(mail)) => vec![("kind", "email".to_owned()), ("domains", mail.audience.domains().join(","))],
+        Ok(Channel::Webhook(_)) => vec![("kind", "webhook".to_owned())],
+        Ok(Channel::PagerDuty(_)) => vec![("kind", "pagerduty".to_owned())],
+        Err(_) => Vec::new(),
+    };
+    let present = settings.into_iter().filter(|(_, value)| !value.is_empty());
+    present.map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
 /// Validates the definition of a tenant's channel. Only operators may make the servers connect to non-public addresses

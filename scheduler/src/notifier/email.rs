@@ -6,9 +6,11 @@
 //! smtp = "smtps://user:password@mail.example.org"
 //! from = "Berth <berth@example.org>"
 //! to = ["ops@example.org"]
+//! domains = ["example.org"]
 //! ```
 
 mod receipts;
+mod recipients;
 #[cfg(test)]
 mod tests;
 
@@ -17,26 +19,28 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_types::model::NotificationEvent;
+use berth_types::model::{Notification, NotificationEvent};
 use http::uri::Authority;
 use lettre::Address;
 use lettre::address::Envelope;
 use lettre::message::header::{
     ContentTransferEncoding, ContentType, HeaderName, HeaderValue, MIME_VERSION_1_0,
 };
-use lettre::message::{Body, Mailbox, Mailboxes, MessageBuilder};
+use lettre::message::{Body, Mailbox, MessageBuilder};
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
 use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
 use lettre::transport::smtp::extension::{ClientId, Extension, MailBodyParameter, MailParameter};
 use percent_encoding::percent_decode_str;
-use toml::{Table, Value};
+use toml::Table;
 
 use super::address::{self, resolve};
 use super::channels::{check_keys, private, required_str};
 use super::message::Message;
 
 pub(super) use receipts::Receipts;
+use recipients::Audience;
+pub(crate) use recipients::Error as RecipientError;
 
 /// Connect timeout per address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +60,7 @@ pub(super) struct Email {
     encryption: Encryption,
     user: Option<Credentials>,
     from: Mailbox,
-    to: Vec<Mailbox>,
+    pub(super) audience: Audience,
     /// Whether the server may have a non-public address.
     private: bool,
 }
@@ -96,14 +100,29 @@ impl Rejected {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+
+    pub(super) fn is_permanent(&self) -> bool {
+        !self.0.iter().any(Rejection::is_temporary)
+    }
+
+    /// Describes the rejections without the server's words, and with the addresses only if the job has named them.
+    pub(super) fn summary(&self, is_named: bool) -> String {
+        let who = if is_named { self.addresses() } else { format!("{} of the recipients", self.0.len()) };
+        let code = self.0.first().map_or(0, |rejection| rejection.code);
+        format!("the mail server rejected {who} with code {code}")
+    }
+
+    fn addresses(&self) -> String {
+        let addresses: Vec<String> = self.0.iter().map(|rejection| rejection.address.to_string()).collect();
+        addresses.join(", ")
+    }
 }
 
 /// Lists the addresses before the first reply, because a recorded error is truncated.
 impl fmt::Display for Rejected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses: Vec<String> = self.0.iter().map(|rejection| rejection.address.to_string()).collect();
         let reply = self.0.first().map_or("", |rejection| rejection.reply.as_str());
-        write!(f, "the mail server rejected {}: {reply}", addresses.join(", "))
+        write!(f, "the mail server rejected {}: {reply}", self.addresses())
     }
 }
 
@@ -124,6 +143,8 @@ pub(super) enum Error {
     NoRecipient(Rejected),
     #[error("cannot send the email to all recipients yet: {0}")]
     Deferred(Rejected),
+    #[error(transparent)]
+    Recipients(#[from] RecipientError),
     #[error("cannot build the email: {0}")]
     Build(#[from] lettre::error::Error),
 }
@@ -137,7 +158,7 @@ impl From<lettre::transport::smtp::Error> for Error {
 impl Email {
     /// Parses a channel's section.
     pub(super) fn read(section: &Table) -> Result<Email, String> {
-        check_keys(section, "an email channel", &["kind", "smtp", "from", "to", "private"])?;
+        check_keys(section, "an email channel", &["kind", "smtp", "from", "to", "domains", "private"])?;
         let private = private(section)?;
 
         let invalid = "`smtp` must be a URL such as smtps://user:password@mail.example.org";
@@ -169,7 +190,7 @@ impl Email {
             encryption,
             user,
             from,
-            to: parse_recipients(section.get("to"))?,
+            audience: Audience::read(section)?,
             private,
         })
     }
@@ -269,6 +290,17 @@ impl Email {
         if domain.is_ascii() { ClientId::Domain(domain.to_owned()) } else { ClientId::default() }
     }
 
+    /// Returns the recipients of a notification.
+    fn recipients(&self, notification: &Notification) -> Result<Vec<Mailbox>, RecipientError> {
+        match self.audience.choose(&notification.to) {
+            // A test names nobody, and must still take the path of a real email.
+            Err(RecipientError::NoneNamed) if matches!(notification.event, NotificationEvent::Test { .. }) => {
+                Ok(vec![self.from.clone()])
+            }
+            chosen => chosen,
+        }
+    }
+
     fn build(&self, message: &Message<'_>) -> Result<(Envelope, Vec<u8>), Error> {
         // Keep the ID stable across retries, so that mail clients deduplicate the message.
         let id = format!("<{}@{}>", message.id, self.from.email.domain());
@@ -284,7 +316,7 @@ impl Email {
                 HeaderName::new_from_ascii_str("Auto-Submitted"),
                 "auto-generated".to_owned(),
             ));
-        let builder = self.to.iter().cloned().fold(builder, MessageBuilder::to);
+        let builder = self.recipients(message.notification)?.into_iter().fold(builder, MessageBuilder::to);
 
         // Quoted-printable keeps task output from being interpreted as SMTP commands.
         let text = Body::new_with_encoding(message.text(), ContentTransferEncoding::QuotedPrintable);
@@ -339,21 +371,6 @@ fn credentials(text: &str) -> Result<Credentials, String> {
 
     let decode = |part: &str| percent_decode_str(part).decode_utf8().map(String::from).map_err(|_| invalid);
     Ok(Credentials::new(decode(user)?, decode(password)?))
-}
-
-/// Parses one address or a list of addresses.
-fn parse_recipients(value: Option<&Value>) -> Result<Vec<Mailbox>, String> {
-    let one = |value: &Value| value.as_str()?.parse::<Mailboxes>().ok();
-    let boxes: Option<Vec<Mailboxes>> = match value {
-        Some(Value::Array(list)) => list.iter().map(one).collect(),
-        other => other.and_then(one).map(|boxes| vec![boxes]),
-    };
-
-    let recipients: Vec<Mailbox> = boxes.unwrap_or_default().into_iter().flatten().collect();
-    if recipients.is_empty() {
-        return Err("`to` must be an address or a list of addresses".to_owned());
-    }
-    Ok(recipients)
 }
 
 /// Returns a `Subject` header that a mail client shows as `title`.

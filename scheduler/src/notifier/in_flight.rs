@@ -1,21 +1,23 @@
 //! Tracks deliveries in flight. Each channel has its own concurrency limit, so a slow one does not delay the others.
 //!
-//! The notifications of one job and channel are sent in order: each waits until all earlier ones are delivered or abandoned.
+//! The notifications of one job to the same channel and recipients are sent in order: each waits until all earlier ones
+//! are delivered or abandoned. The messages of tasks are ordered only by the tasks' dependencies.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_state::State;
 use berth_types::id::NotificationHandle;
-use berth_types::job_spec::CHANNEL_PREFIX;
-use berth_types::model::Notification;
+use berth_types::model::{Notification, NotificationEvent};
 use berth_types::time::Timestamp;
+
+use super::channels::TenantChannel;
 
 /// Maximum number of concurrent deliveries.
 const IN_FLIGHT_MAX: usize = 256;
-/// Maximum number of concurrent deliveries per channel. A top-level tenant that has none in flight may exceed it, so
-/// that it does not wait behind the backlog of another.
+/// Maximum number of concurrent deliveries per channel. A tenant that has none in flight may exceed it, so that it
+/// does not wait behind the backlog of another that shares the channel.
 const PER_CHANNEL_MAX: usize = 8;
 /// Maximum number of concurrent deliveries per top-level tenant, which can define any number of slow channels.
 const PER_TENANT_MAX: usize = 16;
@@ -37,17 +39,17 @@ impl InFlight {
             state.tenant_named(&notification.tenant).map(|tenant| state.index().quotas.top(tenant))
         };
 
-        // A tenant's own channel is unrelated to other channels of that name.
+        // A channel that a tenant defines is unrelated to other channels of that name.
         let channel = |Notification { tenant, channel: name, .. }: &Notification| {
-            let secret = |owner| state.tables().secrets().get(&(owner, format!("{CHANNEL_PREFIX}{name}")));
-            let owner = state.tenant_named(tenant).filter(|owner| secret(*owner).is_some());
-            (owner, name.clone())
+            (TenantChannel::find(state, tenant, name).map(|channel| channel.owner), name.clone())
         };
 
         // Count the slots that are already taken.
         let mut by_tenant = BTreeMap::<_, usize>::new();
         let mut by_channel = BTreeMap::<_, usize>::new();
+        let mut senders = BTreeSet::new();
         for sent in self.notifications.values() {
+            senders.insert(sent.tenant.clone());
             *by_channel.entry(channel(sent)).or_default() += 1;
             *by_tenant.entry(top_tenant(sent)).or_default() += 1;
         }
@@ -62,7 +64,8 @@ impl InFlight {
             let Some(notification) = state.tables().notifications().get(&handle) else { continue };
             let of_channel = by_channel.entry(channel(notification)).or_default();
             let of_tenant = by_tenant.entry(top_tenant(notification)).or_default();
-            let has_slot = *of_tenant == 0 || (*of_channel < PER_CHANNEL_MAX && *of_tenant < PER_TENANT_MAX);
+            let fits_channel = *of_channel < PER_CHANNEL_MAX || !senders.contains(&notification.tenant);
+            let has_slot = fits_channel && *of_tenant < PER_TENANT_MAX;
             if !has_slot || self.notifications.contains_key(&handle) {
                 continue;
             }
@@ -75,6 +78,7 @@ impl InFlight {
 
             *of_tenant += 1;
             *of_channel += 1;
+            senders.insert(notification.tenant.clone());
             self.notifications.insert(handle, Arc::clone(notification));
             started.push((handle, Arc::clone(notification)));
         }
@@ -95,13 +99,15 @@ pub(crate) struct Sequence<'a> {
     tenant: &'a str,
     job: &'a str,
     channel: &'a str,
+    to: &'a [String],
 }
 
 impl Sequence<'_> {
-    /// Returns `None` for a notification that is not about a job.
+    /// Returns `None` for a test, and for the message of a task.
     pub(crate) fn of(notification: &Notification) -> Option<Sequence<'_>> {
-        let Notification { tenant, job, channel, .. } = notification;
-        (!job.is_empty()).then_some(Sequence { tenant, job, channel })
+        let Notification { tenant, job, channel, to, event, .. } = notification;
+        let is_ordered = !job.is_empty() && !matches!(event, NotificationEvent::Message { .. });
+        is_ordered.then_some(Sequence { tenant, job, channel, to })
     }
 }
 
@@ -122,22 +128,15 @@ fn oldest_pending(state: &State) -> BTreeMap<Sequence<'_>, NotificationHandle> {
 mod tests {
     use berth_state::Tables;
     use berth_state::testing::Fixture;
-    use berth_types::id::{TenantHandle, TenantId};
-    use berth_types::model::{NotificationEvent, NotificationState, Secret, Tenant};
+    use berth_types::id::{RunId, TaskHandle, TenantHandle, TenantId};
+    use berth_types::job_spec::CHANNEL_PREFIX;
+    use berth_types::model::{NotificationState, Secret, Tenant};
 
     use super::*;
 
     fn test_notification(channel: &str) -> Notification {
-        Notification {
-            channel: channel.to_owned(),
-            tenant: "acme".to_owned(),
-            job: String::new(),
-            event: NotificationEvent::Test { by: "ann".to_owned() },
-            created: Timestamp(1),
-            attempts: 0,
-            error: String::new(),
-            state: NotificationState::Waiting { at: Timestamp(1) },
-        }
+        let event = NotificationEvent::Test { by: "ann".to_owned() };
+        Notification::new(channel.to_owned(), "acme".to_owned(), event, Timestamp(1))
     }
 
     fn outbox(channels: impl IntoIterator<Item = &'static str>) -> State {
@@ -188,6 +187,24 @@ mod tests {
     }
 
     #[test]
+    fn failing_notification_delays_neither_other_recipients_nor_messages() {
+        let of_job = || Notification { job: "a".into(), ..test_notification("mail") };
+        let message = NotificationEvent::Message { run: RunId(1), name: "tell".into(), task: TaskHandle(1) };
+        let notifications = [
+            Notification { state: NotificationState::Waiting { at: Timestamp(9) }, ..of_job() },
+            Notification { to: vec!["ann@example.org".into()], ..of_job() },
+            Notification { event: message.clone(), ..of_job() },
+            Notification { event: message, ..of_job() },
+        ];
+
+        let mut tables = Tables::new();
+        for (number, notification) in (0..).zip(notifications) {
+            Fixture(&mut tables).notifications().insert(NotificationHandle(number), Arc::new(notification));
+        }
+        assert_eq!(InFlight::default().start_due(&State::from_tables(tables), Timestamp(1)).len(), 3);
+    }
+
+    #[test]
     fn more_channels_do_not_give_a_tenant_more_slots() {
         let state = outbox(["a", "b", "c", "d"].repeat(100));
         assert_eq!(InFlight::default().start_due(&state, Timestamp(1)).len(), PER_TENANT_MAX);
@@ -204,6 +221,8 @@ mod tests {
             changed: Timestamp(1),
             by: String::new(),
             previous: Vec::new(),
+            shared: false,
+            source: None,
         };
         Fixture(&mut tables).secrets().insert((TenantHandle(0), format!("{CHANNEL_PREFIX}ops")), secret);
         let own = Arc::new(Notification { tenant: "good".to_owned(), ..test_notification("ops") });

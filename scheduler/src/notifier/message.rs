@@ -16,8 +16,18 @@ pub(super) struct Message<'a> {
     pub(super) notification: &'a Notification,
     /// The task that failed first, or the last task of a successful run. `None` if its record was deleted.
     pub(super) excerpt: Option<FailureExcerpt>,
+    /// What a `notify` task has written. `None` for other events.
+    pub(super) letter: Option<Letter>,
     /// The web UI's base URL, if configured.
     pub(super) ui_url: Option<&'a str>,
+}
+
+/// The content of a `notify` task, with secrets masked.
+#[derive(Debug)]
+pub(super) struct Letter {
+    /// May be empty.
+    pub(super) subject: String,
+    pub(super) text: String,
 }
 
 impl Message<'_> {
@@ -37,6 +47,7 @@ impl Message<'_> {
             | NotificationEvent::CrashLoopEnded
             | NotificationEvent::UpdateFailed { .. }
             | NotificationEvent::ApprovalRequested { .. }
+            | NotificationEvent::Message { .. }
             | NotificationEvent::Succeeded { .. } => {
                 format!("{}/{}", self.notification.tenant, self.notification.job)
             }
@@ -84,6 +95,13 @@ impl Message<'_> {
                 format!("the update of {subject} to version {version} has failed and {consequence}: {reason}")
             }
             NotificationEvent::Data(event) => format!("{subject} {}", event.description),
+            NotificationEvent::Message { name, .. } => {
+                let written = self.letter.as_ref().map_or("", |letter| letter.subject.trim());
+                if written.is_empty() {
+                    return format!("{subject}: message from task {name}");
+                }
+                written.replace(char::is_control, " ")
+            }
             NotificationEvent::Test { by } => {
                 format!("{by} sent this test notification to the channel {subject}")
             }
@@ -161,8 +179,20 @@ impl Message<'_> {
         }
     }
 
-    /// Renders the message as plain text.
+    /// Renders the message as plain text that starts with the title, for a receiver that has no field for one.
+    pub(super) fn titled_text(&self) -> String {
+        match &self.letter {
+            Some(letter) => format!("{}\n\n{}", self.title(), letter.text),
+            None => self.text(),
+        }
+    }
+
+    /// Renders the message as plain text. Nothing is added to what a task has written.
     pub(super) fn text(&self) -> String {
+        if let Some(letter) = &self.letter {
+            return letter.text.clone();
+        }
+
         let mut text = format!("{}\n\n", self.title());
         let mut field = |name: &str, value: String| text.push_str(&format!("{name:<14} {value}\n"));
 
@@ -209,6 +239,7 @@ impl Message<'_> {
             | NotificationEvent::CrashLoop { .. }
             | NotificationEvent::CrashLoopEnded
             | NotificationEvent::UpdateFailed { .. }
+            | NotificationEvent::Message { .. }
             | NotificationEvent::Succeeded { .. } => {}
             NotificationEvent::ApprovalRequested { message, .. } => {
                 for line in message.lines() {

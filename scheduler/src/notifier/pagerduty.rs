@@ -3,6 +3,7 @@
 //! The deduplication key of an alert is the ID of the run that failed or was late. That run's success resolves the
 //! alert, and so does the recovery from a failure streak that it began. Notifications that report no problem become
 //! change events, which page nobody. A service has one alert for all of its crash loops, and a job has one for each cause of a stall.
+//! Each message of a task is an alert of its own.
 
 use std::fmt;
 
@@ -86,7 +87,9 @@ impl PagerDuty {
             | NotificationEvent::NeverStarted { run: Some(run), .. } => {
                 vec![self.trigger(&key(run), message)]
             }
-            NotificationEvent::NeverStarted { run: None, .. } => vec![self.trigger(&message.id, message)],
+            NotificationEvent::NeverStarted { run: None, .. } | NotificationEvent::Message { .. } => {
+                vec![self.trigger(&message.id, message)]
+            }
             NotificationEvent::Recovered { failing, .. } => vec![self.resolve(&key(&failing.first))],
             NotificationEvent::Resolved { run } => vec![self.resolve(&key(run))],
             NotificationEvent::Test { .. } => {

@@ -1,9 +1,9 @@
 //! Finds notification channels that tenants or jobs use but this server cannot send to. Any server may become
 //! the leader, so each one checks its own channels file.
 //!
-//! A *channel* is a named destination, such as a webhook. A tenant can define one itself; any other name must
-//! be in the server's file. A mistake there would otherwise show only when a notification fails, so `alarms`
-//! reports it in the server's status, and `spec_warnings` when a spec is validated.
+//! A *channel* is a named destination, such as a webhook. A tenant can define or inherit one; any other name
+//! must be in the server's file. A mistake there would otherwise show only when a notification fails, so `alarms`
+//! reports it in the server's status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,9 +12,9 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use berth_daemon::tasks::with_causes;
 use berth_state::State;
-use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::{Control, JobSpec};
 
-use super::channels::{Channels, is_tenant_channel};
+use super::channels::{Channels, TenantChannel};
 
 /// Maximum number of channels listed in alarms.
 const LISTED_MAX: usize = 5;
@@ -35,8 +35,7 @@ impl ChannelsInSpecs {
             return cached_names.clone();
         }
 
-        let notify = specs.iter().filter_map(|(_, record)| record.spec.notify.as_ref()).flatten();
-        let names: BTreeSet<&str> = notify.map(|notify| notify.channel.as_str()).collect();
+        let names: BTreeSet<&str> = specs.iter().flat_map(|(_, record)| channels_of(&record.spec)).collect();
         let names: BTreeSet<String> = names.into_iter().map(str::to_owned).collect();
         self.0.store(Arc::new((specs.hash().sum(), names.clone())));
         names
@@ -77,29 +76,13 @@ pub(crate) fn alarms(state: &State, in_specs: &ChannelsInSpecs, file: Option<&Pa
     alarms
 }
 
-/// Returns the index and error of each unusable channel in a spec. Blocks on file I/O.
-pub(crate) fn spec_warnings(state: &State, spec: &JobSpec, file: Option<&Path>) -> Vec<(usize, String)> {
-    let named = spec.notify.iter().flatten().map(|notify| &*notify.channel).enumerate();
-    let channels = Channels::read(file);
-    let check = |name| match &channels {
-        Ok(channels) => channels.get(name).err().map(|error| with_causes(&error)),
-        Err(error) => Some(with_causes(error)),
-    };
-
-    // A job with `for_each_tenant` runs in each child tenant, and uses that child's channels. The file is
-    // needed unless all of those children define the channel.
-    let tenants: Vec<&String> = match spec.for_each_tenant().zip(state.tenant_named(&spec.tenant)) {
-        Some((each, parent)) => {
-            let children = state.index().quotas.children(parent).map(|child| &state.tenant(child).name);
-            children.filter(|child| !each.except.contains(*child)).collect()
-        }
-        None => vec![&spec.tenant],
-    };
-
-    named
-        .filter(|(_, name)| !tenants.iter().all(|tenant| is_tenant_channel(state, tenant, name)))
-        .filter_map(|(index, name)| Some((index, check(name)?)))
-        .collect()
+/// Returns the channels that a spec names, in its `notify` and in its tasks.
+pub(crate) fn channels_of(spec: &JobSpec) -> impl Iterator<Item = &str> {
+    let of_tasks = spec.tasks.iter().filter_map(|task| {
+        let Control::Message(message) = task.control()? else { return None };
+        Some(message.channel.as_str())
+    });
+    spec.notify.iter().flatten().map(|rule| rule.channel.as_str()).chain(of_tasks)
 }
 
 fn alarm_message(channel: &str, user: &str, error: &str) -> String {
@@ -115,7 +98,7 @@ fn users<'a>(state: &'a State, channels: &BTreeSet<&'a str>) -> BTreeMap<&'a str
     }
 
     let needs_file = |tenant: &str, channel: &str| {
-        channels.contains(channel) && !is_tenant_channel(state, tenant, channel)
+        channels.contains(channel) && TenantChannel::find(state, tenant, channel).is_none()
     };
     for (_, tenant) in state.tables().tenants().iter() {
         for notify in tenant.notify.iter().filter(|notify| needs_file(&tenant.name, &notify.channel)) {
@@ -124,10 +107,10 @@ fn users<'a>(state: &'a State, channels: &BTreeSet<&'a str>) -> BTreeMap<&'a str
     }
 
     for ((tenant, name), job) in state.index().jobs().iter().filter(|(_, job)| !state.is_template(**job)) {
-        let notify = state.spec(state.job(*job).spec).notify.iter().flatten();
-        for notify in notify.filter(|notify| needs_file(&state.tenant(*tenant).name, &notify.channel)) {
+        let named = channels_of(state.spec(state.job(*job).spec));
+        for channel in named.filter(|channel| needs_file(&state.tenant(*tenant).name, channel)) {
             let job = || format!("job {}/{name}", state.tenant(*tenant).name);
-            users.entry(&*notify.channel).or_insert_with(job);
+            users.entry(channel).or_insert_with(job);
         }
     }
 

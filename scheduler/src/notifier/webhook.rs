@@ -46,7 +46,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
     let notification = message.notification;
     let kind = match notification.event.trigger() {
         Some(trigger) => format!("berth.job.{}", trigger.as_str()),
-        None => "berth.test".to_owned(),
+        None => format!("berth.{}", notification.event.as_str()),
     };
 
     let reason = reason_of(&notification.event);
@@ -98,6 +98,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             "windows": windows_of(&notification.event),
             "approval": approval_of(&notification.event),
             "service": service_of(&notification.event),
+            "task": sender_of(&notification.event),
             "link": message.link(),
             "commands": message.commands(),
         },
@@ -122,8 +123,14 @@ fn reason_of(event: &NotificationEvent) -> Option<String> {
         | NotificationEvent::Resolved { .. }
         | NotificationEvent::Data(_)
         | NotificationEvent::ApprovalRequested { .. }
+        | NotificationEvent::Message { .. }
         | NotificationEvent::Test { .. } => None,
     }
+}
+
+fn sender_of(event: &NotificationEvent) -> Option<&str> {
+    let NotificationEvent::Message { name, .. } = event else { return None };
+    Some(name)
 }
 
 fn approval_of(event: &NotificationEvent) -> Option<Value> {

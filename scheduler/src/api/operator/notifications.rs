@@ -11,8 +11,8 @@ use berth_proto::v1::notifications_server::Notifications;
 use berth_proto::v1::{self, ErrorCode};
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, TRANSITIONS_MAX};
-use berth_types::id::NotificationHandle;
-use berth_types::model::{Notification, NotificationState};
+use berth_types::id::{NotificationHandle, RunId};
+use berth_types::model::{Notification, NotificationEvent, NotificationState};
 use tonic::{Request, Response, Status};
 
 use crate::api::{
@@ -76,9 +76,15 @@ impl Notifications for Api {
         let view = admitted.read(false).await?;
         let mut waiting = Vec::new();
         for id in request.ids.into_iter().map(NotificationHandle) {
-            if !is_delivered(find_notification(&view, admitted.scope(), id)?) {
-                waiting.push(id);
+            let notification = find_notification(&view, admitted.scope(), id)?;
+            if is_delivered(notification) {
+                continue;
             }
+            if let Some(run) = run_of_ended_sender(&view, id, notification) {
+                let message = format!("cannot resend message {id}: its task has ended; run `berth run retry {run}`");
+                return Err(error_status(ErrorCode::Invalid, message));
+            }
+            waiting.push(id);
         }
         if request.all {
             waiting.extend(undelivered(&view, admitted.scope()));
@@ -123,7 +129,7 @@ fn undelivered(view: &View, scope: &Scope) -> Vec<NotificationHandle> {
     let mut overtaken = BTreeSet::new();
     let newest_first = view.state.tables().notifications().iter().rev();
     for (handle, notification) in newest_first {
-        if !scope.includes(&notification.tenant) {
+        if !scope.includes(&notification.tenant) || run_of_ended_sender(view, *handle, notification).is_some() {
             continue;
         }
 
@@ -139,6 +145,12 @@ fn undelivered(view: &View, scope: &Scope) -> Vec<NotificationHandle> {
 
     handles.reverse();
     handles
+}
+
+/// Returns the run of a message whose task has ended. Only a retry of that run sends it again.
+fn run_of_ended_sender(view: &View, handle: NotificationHandle, notification: &Notification) -> Option<RunId> {
+    let NotificationEvent::Message { run, task, .. } = notification.event else { return None };
+    view.state.message_content(handle, task).is_none().then_some(run)
 }
 
 /// Finds a notification that is visible to the caller.

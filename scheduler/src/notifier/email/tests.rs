@@ -125,12 +125,14 @@ async fn attempt(
         attempts: 0,
         error: String::new(),
         state: NotificationState::Waiting { at },
+        to: Vec::new(),
     };
     let message = Message {
         id: "c-1-7".into(),
         cluster: ClusterId(1),
         notification: &notification,
         excerpt: None,
+        letter: None,
         ui_url: None,
     };
 

@@ -81,7 +81,8 @@ impl Template {
         let event = &message.notification.event;
         let value = |name: &str| match name {
             "title" => Some((self.format_text)(&message.title())),
-            "text" => Some((self.format_text)(&message.text())),
+            "text" if self.body.contains("${title}") => Some((self.format_text)(&message.text())),
+            "text" => Some((self.format_text)(&message.titled_text())),
             "job" => Some(message.subject()),
             "link" => Some(message.link().unwrap_or_default()),
             "run" => Some(event.run().map(|run| run.to_string()).unwrap_or_default()),
@@ -134,30 +135,29 @@ fn without_card_functions(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use berth_types::id::{ClusterId, RunId};
-    use berth_types::model::{Notification, NotificationEvent, NotificationState};
+    use berth_types::id::{ClusterId, RunId, TaskHandle};
+    use berth_types::model::{Notification, NotificationEvent};
     use berth_types::time::Timestamp;
 
     use super::*;
+    use crate::notifier::message::Letter;
 
     /// Renders the body for a late run of the job with this name.
     fn render(template: &Template, job: &str) -> Value {
         let at = Timestamp(1_000);
-        let notification = Notification {
-            channel: "chat".into(),
-            tenant: "acme".into(),
-            job: job.into(),
-            event: NotificationEvent::Late { run: RunId(1), logical_date: at, due: at },
-            created: at,
-            attempts: 0,
-            error: String::new(),
-            state: NotificationState::Waiting { at },
-        };
+        let event = NotificationEvent::Late { run: RunId(1), logical_date: at, due: at };
+        render_event(template, job, event, None)
+    }
+
+    fn render_event(template: &Template, job: &str, event: NotificationEvent, letter: Option<Letter>) -> Value {
+        let notification =
+            Notification { job: job.into(), ..Notification::new("chat".into(), "acme".into(), event, Timestamp(1_000)) };
         let message = Message {
             id: "1".into(),
             cluster: ClusterId(1),
             notification: &notification,
             excerpt: None,
+            letter,
             ui_url: None,
         };
         serde_json::from_slice(&template.render(&message)).unwrap()
@@ -217,6 +217,22 @@ mod tests {
         types.sort_unstable();
         assert_eq!(types, ["CodeBlock", "TextRun", "TextRun"]);
         assert!(elements_with(&card, "{{DATE(").is_empty(), "{card}");
+    }
+
+    #[test]
+    fn message_of_a_task_stays_text_and_shows_its_subject_once() {
+        let send = |template: Result<Template, String>, subject: &str| {
+            let event = NotificationEvent::Message { run: RunId(1), name: "tell".into(), task: TaskHandle(1) };
+            let letter = Letter { subject: subject.into(), text: "<!channel> & *7* rows".into() };
+            render_event(&template.unwrap(), "report", event, Some(letter))
+        };
+
+        let slack = send(Template::built_in("slack"), "Sales\nof today");
+        assert_eq!(slack["text"], "```\nSales of today\n\n&lt;!channel&gt; &amp; *7* rows\n```");
+
+        let custom = send(Template::parse("[${title}, ${text}, ${on}]"), "");
+        let expected = ["acme/report: message from task tell", "<!channel> & *7* rows", "message"];
+        assert_eq!(custom, serde_json::json!(expected));
     }
 
     #[test]
