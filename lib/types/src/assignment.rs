@@ -103,6 +103,8 @@ pub struct Launch {
     pub discovery: Option<Discovery>,
     /// A container's command with its values apart, if the image's entrypoint decides how they must be escaped.
     pub unescaped_command: Vec<Vec<Segment>>,
+    /// Whether a secret of the attempt's run is a reference to another store, which the node has to resolve.
+    pub has_references: bool,
 }
 
 impl Launch {
@@ -153,12 +155,21 @@ canonical!(Launch {
     22: image_digest,
     23: freeze_limit,
     24: unescaped_command since 2,
+    25: has_references since 2,
 });
 
 canonical!(enum Segment { 1: Text(text), 2: Value(value), 3: Secret { 1: name, 2: is_raw } });
 canonical!(SegmentValue { 1: variable, 2: items, 3: shape, 4: origin, 5: was_code });
 canonical!(enum Shape { 1: Single, 2: Words, 3: Each });
 canonical!(enum Origin { 1: Free, 2: Typed, 3: Berth, 4: Raw });
+
+/// The name under which a node receives the attempt's token for the API. A stored secret's name has no colon.
+pub const API_TOKEN_SECRET: &str = "api:token";
+
+/// Returns the name under which a node receives a connection that the task's tenant has inherited.
+pub fn inherited_secret_name(name: &str) -> String {
+    format!("inherited:{name}")
+}
 
 /// Returns the name under which a node receives a secret's escaped value. A stored secret's name has no colon.
 pub fn escaped_secret_name(name: &str, escape: Escape) -> String {

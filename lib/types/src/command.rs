@@ -339,10 +339,31 @@ pub enum Command {
         store: Option<String>,
         /// Whether the secret holds a connection to a database, which the state machine cannot tell from the ciphertext.
         is_database: bool,
+        /// See [`crate::model::Secret::shared`].
+        shared: bool,
+        /// See [`crate::model::Secret::source`].
+        source: Option<String>,
     },
     DeleteSecret {
         tenant: String,
         name: String,
+    },
+    /// Creates or replaces a tenant's variable.
+    SetVariable {
+        tenant: String,
+        name: String,
+        value: String,
+        /// Whether the tenant's descendants inherit it.
+        shared: bool,
+    },
+    DeleteVariable {
+        tenant: String,
+        name: String,
+    },
+    /// Records the token of a live attempt whose task has `api`, in place of an earlier one.
+    IssueTaskToken {
+        attempt: AttemptHandle,
+        hash: TokenHash,
     },
     /// Records an audit event for an action that has no command of its own.
     RecordAudit(AuditEvent),
@@ -402,7 +423,7 @@ canonical!(enum Command {
     37: CreateToken(spec),
     38: RevokeToken { 1: tenant, 2: name, 3: keep_created },
     39: RequireAuth,
-    40: SetSecret { 1: tenant, 2: name, 3: ciphertext, 4: store, 5: is_database },
+    40: SetSecret { 1: tenant, 2: name, 3: ciphertext, 4: store, 5: is_database, 6: shared since 2, 7: source since 2 },
     41: DeleteSecret { 1: tenant, 2: name },
     42: RecordAudit(event),
     43: RecordTokenUse(tokens),
@@ -443,6 +464,9 @@ canonical!(enum Command {
     78: RecordStalls(reports),
     79: DismissDates { 1: tenant, 2: job, 3: from, 4: until, 5: stall },
     80: ForgetSecretValues(keys) since 2,
+    81: SetVariable { 1: tenant, 2: name, 3: value, 4: shared } since 2,
+    82: DeleteVariable { 1: tenant, 2: name } since 2,
+    83: IssueTaskToken { 1: attempt, 2: hash } since 2,
 });
 
 impl Command {
@@ -548,6 +572,8 @@ pub struct BackfillRequest {
     pub no_downstream: bool,
     /// Also run dates that have already succeeded.
     pub rerun: bool,
+    /// Parameter values for all of the runs.
+    pub params: Values,
 }
 
 canonical!(BackfillRequest {
@@ -556,7 +582,8 @@ canonical!(BackfillRequest {
     3: logical_dates,
     4: max_parallel,
     5: no_downstream,
-    6: rerun
+    6: rerun,
+    7: params since 2,
 });
 
 /// A request to pause a schedule.
@@ -680,6 +707,8 @@ pub enum DeliveryResult {
     Failed { error: String, wait: Millis },
     /// Only some recipients accepted the notification. It is not retried, because they would get it again.
     PartlyDelivered { error: String },
+    /// The channel does not allow what the notification asks for, so another attempt would not help.
+    Refused { error: String },
 }
 
-canonical!(enum DeliveryResult { 1: Delivered, 2: Failed { 1: error, 2: wait }, 3: PartlyDelivered { 1: error } });
+canonical!(enum DeliveryResult { 1: Delivered, 2: Failed { 1: error, 2: wait }, 3: PartlyDelivered { 1: error }, 4: Refused { 1: error } since 2 });

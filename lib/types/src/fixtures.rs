@@ -110,6 +110,7 @@ pub fn test_task(name: &str, after: &[u16]) -> TaskSpec {
         env: Vec::new(),
         retry: Retry::default(),
         runtime: RuntimeOptions {
+            api: None,
             timeout: None,
             stop_grace: Millis::from_secs(10),
             network: None,
@@ -149,9 +150,11 @@ pub fn test_launch(program: Program) -> Launch {
         discovery: None,
         image_digest: None,
         unescaped_command: Vec::new(),
+        has_references: false,
         needs_inputs: false,
         service: None,
         runtime: RuntimeOptions {
+            api: None,
             timeout: None,
             stop_grace: Millis(700),
             network: None,

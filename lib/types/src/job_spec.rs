@@ -26,6 +26,7 @@ mod params;
 mod placement;
 mod plain_text;
 mod python;
+mod references;
 mod remote;
 mod retry;
 pub mod rules;
@@ -46,14 +47,16 @@ use crate::encoding::canonical::canonical;
 use crate::job_spec::template::{Template, Variable};
 use crate::resources::{CPU, MEMORY, NamedResources};
 use crate::time::Millis;
+use crate::time::window::Size;
 
+pub use berth_transfer_spec::connection::INHERITED_EXTENSION;
 pub use berth_transfer_spec::connection::fields::IN_ENVIRONMENT as CONNECTION_FIELDS;
 pub use berth_transfer_spec::tree::Depth as OptionDepth;
 pub use builtin::{
     CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, Inspection, OPTIONS_MAX, Transfer, Wait,
 };
 pub use control::{
-    Approval, ApprovalTimeout, AwaitedRun, CALLED_BY_PATH, CONTROL_ARRAY_MAX, ChildJob, Control,
+    Approval, ApprovalTimeout, AwaitedRun, CALLED_BY_PATH, CONTROL_ARRAY_MAX, ChildJob, Control, Message,
 };
 pub use data::{
     BACK_MAX, DATA_ITEMS_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIXES, Queue, Uri,
@@ -67,7 +70,7 @@ pub use group::{
     scope_of, scopes_of,
 };
 pub use metadata::{Metadata, ParseSelectorError, Selector};
-pub use notify::{CHANNEL_PREFIX, CHANNELS_MAX, NotificationTrigger, Notify};
+pub use notify::{CHANNEL_PREFIX, CHANNELS_MAX, NotificationTrigger, Notify, RECIPIENTS_MAX};
 pub use option_tree::{OptionTree, OptionValue};
 pub use params::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, Values, params_error};
 pub use placement::{
@@ -76,6 +79,7 @@ pub use placement::{
 };
 pub use plain_text::UnexpandedVariable;
 pub use python::{PackageIndex, Python, PythonEntry};
+pub use references::{KEPT_OUTPUT_BYTES_MAX, Previous, PreviousValue, References, VARIABLE_BYTES_MAX};
 pub use remote::Remote;
 pub use retry::{CAUSES_MAX, FailureKind, Retry, delay_bounds};
 pub use run_services::{Footprint, RUN_SERVICES_MAX, RunServices, ServiceSet};
@@ -99,6 +103,8 @@ pub use tenancy::{ForEachTenant, Tenancy};
 
 /// The maximum number of tasks in a job spec.
 pub const TASKS_MAX: usize = 5_000;
+/// How a spec writes [`Count::PerNode`].
+pub const PER_NODE: &str = "per_node";
 /// The maximum size of a task array.
 pub const COUNT_MAX: u32 = 1_000_000;
 /// The maximum length of an argument or environment value, in bytes.
@@ -334,9 +340,11 @@ pub enum Count {
     Each(Vec<String>),
     /// As many tasks as this integer parameter says, or one per item of this list parameter. Possibly none.
     Param(String),
+    /// One task on each node that is ready and matches when the step opens.
+    PerNode,
 }
 
-canonical!(enum Count { 1: Single, 2: Fixed(count), 3: LengthOf { 1: task, 2: key }, 4: Each(values), 5: Param(name) });
+canonical!(enum Count { 1: Single, 2: Fixed(count), 3: LengthOf { 1: task, 2: key }, 4: Each(values), 5: Param(name), 6: PerNode since 2 });
 
 impl Count {
     /// Returns the size of an array, if the spec determines it.
@@ -344,7 +352,7 @@ impl Count {
         match self {
             Count::Fixed(size) => Some(u64::from(*size)),
             Count::Each(values) => Some(values.len() as u64),
-            Count::Single | Count::LengthOf { .. } | Count::Param(_) => None,
+            Count::Single | Count::LengthOf { .. } | Count::Param(_) | Count::PerNode => None,
         }
     }
 }
@@ -475,6 +483,11 @@ impl JobSpec {
         self.semaphores.iter().chain(self.tasks.iter().flat_map(|task| &task.placement.semaphores))
     }
 
+    /// Returns true if each run writes a time window of its own, and not a whole table or no declared data.
+    pub fn has_windows(&self) -> bool {
+        self.data.as_ref().is_some_and(|data| data.size != Size::Whole)
+    }
+
     /// Returns true if a `python` task refers to files next to the spec.
     pub fn needs_upload(&self) -> bool {
         self.tasks.iter().filter_map(TaskSpec::python).any(Python::needs_upload)
@@ -524,6 +537,16 @@ impl TaskSpec {
         if let Some(Control::Delay(delay)) = self.control() { Some(*delay) } else { None }
     }
 
+    /// Returns how many of the array's tasks may run at once.
+    pub fn max_parallel(&self) -> Option<u32> {
+        self.placement.max_parallel.or_else(|| self.message().map(|_| Message::PARALLEL_DEFAULT))
+    }
+
+    /// Returns the task's workload if it sends a message.
+    pub fn message(&self) -> Option<&Message> {
+        if let Some(Control::Message(message)) = self.control() { Some(message) } else { None }
+    }
+
     /// Returns the task's workload if it runs another job.
     pub fn child_job(&self) -> Option<&ChildJob> {
         if let Some(Control::Job(job)) = self.control() { Some(job) } else { None }
@@ -563,10 +586,9 @@ impl TaskSpec {
             .chain(self.files.iter().map(TaskFile::template))
     }
 
-    /// Returns the names of the secrets that the task uses.
-    pub fn secrets(&self) -> impl Iterator<Item = String> {
-        let named = self.templates().flat_map(Template::variables).filter_map(Variable::stored_secret);
-        let connections: Vec<&str> = match &self.program {
+    /// Returns the connections that Berth's own program opens for the task.
+    pub fn own_connections(&self) -> Vec<&str> {
+        match &self.program {
             ProgramSpec::Transfer(transfer) => transfer.connections().collect(),
             ProgramSpec::Wait(wait) => wait.connections().collect(),
             ProgramSpec::Sql(sql) => vec![&sql.connection],
@@ -576,13 +598,41 @@ impl TaskSpec {
             | ProgramSpec::Control(_)
             | ProgramSpec::Python { .. }
             | ProgramSpec::Remote(_) => Vec::new(),
+        }
+    }
+
+    /// Returns what keeps the task from using an ancestor's connection, because it would let the task's author read it.
+    pub fn shared_connection_error(&self, name: &str) -> Option<&'static str> {
+        let stored = format!("{CONNECTION_PREFIX}{name}");
+        let mut variables = self.templates().flat_map(Template::variables);
+        let is_read = variables.any(|variable| variable.stored_secret().as_ref() == Some(&stored));
+        let runs_commands = match &self.program {
+            ProgramSpec::Transfer(transfer) => transfer.commands().next().is_some(),
+            ProgramSpec::Wait(wait) => wait.conditions.iter().any(|it| it.kind == ConditionKind::Command),
+            _ => false,
         };
+        let uses = self.secrets().filter(|secret| *secret == stored).count();
+
+        if is_read || uses > 1 || !self.own_connections().contains(&name) {
+            Some("it works only in `transfer`, `sql` and `wait`, and its fields cannot be read")
+        } else if runs_commands {
+            Some("the task must not run a command; run it in a task of its own")
+        } else if !self.files.is_empty() || !self.security.is_default() {
+            Some("the task must not have `files` or `security`")
+        } else {
+            None
+        }
+    }
+
+    /// Returns the names of the secrets that the task uses.
+    pub fn secrets(&self) -> impl Iterator<Item = String> {
+        let named = self.templates().flat_map(Template::variables).filter_map(Variable::stored_secret);
         let keys: Vec<String> = match &self.program {
             ProgramSpec::Transfer(transfer) => transfer.keys().map(|(_, secret)| secret).collect(),
             _ => Vec::new(),
         };
 
-        let connections = connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"));
+        let connections = self.own_connections().into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"));
         let index_secret = self.python().and_then(Python::index_secret).cloned();
         named.chain(connections).chain(keys).chain(index_secret).chain(self.container.pull_secret.clone())
     }
@@ -612,12 +662,13 @@ impl TaskSpec {
         if is_in_program && self.sources().into_iter().any(is_secret_location) {
             Some(
                 "a location can have a secret only if it starts with `https://` or `http://`, \
-                 as in `https://USER:${secrets.NAME}@HOST/PATH` or `https://HOST/PATH?${secrets.NAME}`",
+                 as in `https://USER:${secrets.NAME}@HOST/PATH` or `https://HOST/PATH?${secrets.NAME}`; for a value \
+                 that is no secret, use `${vars.NAME}`",
             )
         } else if is_in_program {
             Some(
                 "a task's command line is visible to other processes on the node; put the secret in \
-             `env` or `files`",
+                 `env` or `files`, or use `${vars.NAME}` for a value that is no secret",
             )
         } else if self.files.iter().any(|file| is_fetched(file) && has_secret(file.template())) {
             Some("download URLs are stored on the node; put the secret in `env` or in the text of a file")

@@ -23,6 +23,7 @@ mod task;
 mod tenant;
 mod timer;
 pub mod transition;
+mod values;
 mod version;
 mod work;
 
@@ -72,7 +73,7 @@ pub use service::{
     RolloutFailure, RolloutState, Service, ServiceInstance, TaskCrashes,
 };
 pub use stall::{OpenDate, Stall, StallCause, StallKind, StalledDate};
-pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
+pub use step::{MISSING_ON_MAX, Step, StepNodes, StepState, StepTimes};
 pub use task::{
     Attempt, AttemptState, BlockedOn, DoneTask, Previous, Progress, PublishedPort, RemoteJobState, Task,
     TaskState, Usage,
@@ -82,6 +83,7 @@ pub use tenant::{
     Tenant, TenantContents, TenantDay, TenantPolicy, USAGE_RETENTION_DAYS, UsageCut,
 };
 pub use timer::Timer;
+pub use values::{KeptSuccess, RunValues, Success, TenantVariable};
 pub use version::{Author, JobSource, JobVersion};
 pub use work::{CancelCause, DownstreamRequest, Followed, OutcomeRef, PostponedWork, WorkItem};
 
@@ -95,7 +97,7 @@ mod tests {
         assert_eq!(size_of::<Option<Task>>(), 48);
         assert_eq!(size_of::<Option<Attempt>>(), 80);
         assert_eq!(size_of::<Option<DoneTask>>(), 24);
-        assert_eq!(size_of::<Materialization>(), 56);
+        assert_eq!(size_of::<Materialization>(), 72);
         assert_eq!(size_of::<(Timestamp, Timer)>(), 32);
     }
 }

@@ -54,6 +54,14 @@ pub fn is_secret_name(text: &str) -> bool {
     text.len() <= SECRET_NAME_MAX && text.split('/').all(is_valid_segment)
 }
 
+/// Completes the phrase "a variable's name must have".
+pub const VARIABLE_NAME_RULE: &str = "1 to 63 characters (a-z, A-Z, 0-9, `-` or `_`)";
+
+/// Returns whether `text` is a valid name for a tenant's variable.
+pub fn is_variable_name(text: &str) -> bool {
+    text.len() <= NAME_MAX && is_output_key(text)
+}
+
 /// The prefix of the environment variables that Berth sets.
 pub const RESERVED_ENV_PREFIX: &str = "BERTH_";
 

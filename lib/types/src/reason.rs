@@ -311,6 +311,8 @@ pub enum WaitReason {
     Overlap { what: String },
     /// The run's job or batch is paused.
     Paused { what: String },
+    /// The task has a message in the outbox.
+    Delivery { what: String },
 }
 
 impl WaitReason {
@@ -324,6 +326,7 @@ impl WaitReason {
             WaitReason::MaxParallel { .. } => "max_parallel",
             WaitReason::Semaphore { .. } => "semaphore",
             WaitReason::Approval { .. } => "approval",
+            WaitReason::Delivery { .. } => "delivery",
             WaitReason::ChildRun { .. } => "child_run",
             WaitReason::Delay { .. } => "delay",
             WaitReason::Placement { .. } => "placement",
@@ -344,6 +347,7 @@ impl fmt::Display for WaitReason {
             | WaitReason::Quota { what }
             | WaitReason::Semaphore { what }
             | WaitReason::Approval { what }
+            | WaitReason::Delivery { what }
             | WaitReason::ChildRun { what }
             | WaitReason::Placement { what }
             | WaitReason::Overlap { what }

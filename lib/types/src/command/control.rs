@@ -33,9 +33,11 @@ pub enum ControlInput {
     Delay,
     /// The templates could not be rendered.
     Failed(EndReason),
+    /// What a `notify` task sends.
+    Notification { to: Vec<String>, subject: String, text: String },
 }
 
-canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 4: Date(date), 5: Delay, 6: Times(times) });
+canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 4: Date(date), 5: Delay, 6: Times(times), 7: Notification { 1: to, 2: subject, 3: text } since 2 });
 
 /// A user's decision on a task that is waiting for approval.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -177,6 +177,8 @@ pub enum Rejection {
     UnknownSemaphore(String),
     #[error("secret `{0}` not found")]
     UnknownSecret(String),
+    #[error("variable `{0}` not found")]
+    UnknownVariable(String),
     #[error(
         "cannot use sessions or keys: the cluster was restored; retry once it has been resumed and the sessions \
          from before the restore have expired"
@@ -226,4 +228,5 @@ canonical!(enum Rejection {
     37: UnknownCalendar { 1: tenant, 2: name },
     38: LocksSuspended,
     39: NotCurrentProcess,
+    40: UnknownVariable(name) since 2,
 });

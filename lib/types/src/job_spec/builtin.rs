@@ -501,7 +501,12 @@ impl TaskSpec {
             memory_max: None,
             env: Vec::new(),
             retry: Wait::default_retry(),
-            runtime: RuntimeOptions { timeout: None, stop: StopOptions::default(), ..other.runtime },
+            runtime: RuntimeOptions {
+                timeout: None,
+                stop: StopOptions::default(),
+                api: None,
+                ..other.runtime
+            },
             role: other.role,
             on_disconnect: None,
             constraints: other.constraints.clone(),

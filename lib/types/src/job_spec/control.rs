@@ -1,4 +1,4 @@
-//! Control tasks: approvals, child jobs, delays and waits for a run. The servers carry them out, so they need no node.
+//! Control tasks: approvals, child jobs, delays, messages and waits for a run. The servers carry them out, without a node.
 
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::Template;
@@ -22,9 +22,10 @@ pub enum Control {
     Delay(Millis),
     /// Gets its result from the state machine, without an attempt.
     Group(Boundary),
+    Message(Message),
 }
 
-canonical!(enum Control { 1: Approval(approval), 2: Job(job), 3: Group(boundary), 4: Await(run), 5: Delay(duration) });
+canonical!(enum Control { 1: Approval(approval), 2: Job(job), 3: Group(boundary), 4: Await(run), 5: Delay(duration), 6: Message(message) since 2 });
 
 impl Control {
     /// Returns the name of the field in a spec.
@@ -35,6 +36,7 @@ impl Control {
             Control::Await(_) => "wait_for_run",
             Control::Delay(_) => "delay",
             Control::Group(_) => "tasks",
+            Control::Message(_) => "notify",
         }
     }
 
@@ -43,6 +45,7 @@ impl Control {
             Control::Approval(approval) => vec![&approval.message],
             Control::Job(job) => job.params.iter().map(|(_, value)| value).collect(),
             Control::Await(run) => run.date.iter().collect(),
+            Control::Message(message) => message.to.iter().chain([&message.subject, &message.text]).collect(),
             Control::Delay(_) | Control::Group(_) => Vec::new(),
         }
     }
@@ -91,6 +94,28 @@ impl ApprovalTimeout {
     }
 }
 
+/// Sends a message through a channel, and succeeds once it has been delivered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Message {
+    pub channel: String,
+    /// Email recipients, instead of the channel's own. Each can be a list, separated by commas.
+    pub to: Vec<Template>,
+    /// May be empty.
+    pub subject: Template,
+    pub text: Template,
+}
+
+canonical!(Message { 1: channel, 2: to, 3: subject, 4: text });
+
+impl Message {
+    /// The maximum lengths after substitution, in bytes.
+    pub const SUBJECT_BYTES_MAX: usize = 1_024;
+    pub const TEXT_BYTES_MAX: usize = 16 * 1024;
+    pub const RECIPIENTS_BYTES_MAX: usize = 4_096;
+    /// The number of an array's messages that are in the outbox at once, unless it sets `max_parallel`.
+    pub const PARALLEL_DEFAULT: u32 = 32;
+}
+
 /// Waits until a job of the same tenant has succeeded for a logical date.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AwaitedRun {
@@ -108,7 +133,7 @@ impl JobSpec {
         let names = self.tasks.iter().filter_map(|task| match task.control()? {
             Control::Job(child) => Some(&child.name),
             Control::Await(awaited) => Some(&awaited.job),
-            Control::Approval(_) | Control::Delay(_) | Control::Group(_) => None,
+            Control::Approval(_) | Control::Delay(_) | Control::Group(_) | Control::Message(_) => None,
         });
         names.filter(|name| **name != self.name)
     }

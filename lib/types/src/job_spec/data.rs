@@ -3,7 +3,7 @@
 //! A job with `Data` is partitioned into time *windows*, such as days, and each run produces one window. Its
 //! inputs and outputs are URIs with a placeholder for the window, such as `/raw/${window:%Y/%m/%d}/`. They
 //! tell the scheduler which job produces another's input, and which windows are *stale* after an input has
-//! changed. A *repair* rebuilds windows.
+//! changed. A *repair* rebuilds windows. A job whose runs each replace a whole table has only one window.
 //!
 //! A job with `Events` runs for batches of named events, new files or queue messages. Files and queues are
 //! watched by a *poller*, a second job that `JobSpec::poller` generates.
@@ -11,6 +11,7 @@
 use std::convert::Infallible;
 use std::fmt;
 
+use super::Values;
 use berth_transfer_spec::azure;
 
 use super::builtin::connection_of;
@@ -115,6 +116,7 @@ impl Uri {
                 Variable::Window(format) => format.replace('%', "\0"),
                 Variable::Tenant => tenant.to_owned(),
                 Variable::JobName => job.to_owned(),
+                Variable::Var(_) => format!("${{{variable}}}"),
                 _ => String::new(),
             })
         });
@@ -125,6 +127,12 @@ impl Uri {
     /// on the time window.
     pub fn size(&self) -> Option<Size> {
         format::size(&self.format("", ""))
+    }
+
+    /// Replaces the tenant's variables with their values.
+    #[must_use]
+    pub fn with_variables(&self, values: &Values) -> Uri {
+        Uri(self.0.with_variables(values))
     }
 
     pub fn connection(&self) -> Option<&str> {
@@ -143,12 +151,12 @@ impl Uri {
         }
 
         let is_fixed = |variable: &&Variable| {
-            matches!(variable, Variable::Window(_) | Variable::Tenant | Variable::JobName)
+            matches!(variable, Variable::Window(_) | Variable::Tenant | Variable::JobName | Variable::Var(_))
         };
         if let Some(variable) = self.0.variables().find(|variable| !is_fixed(variable)) {
             return Some(format!(
-                "uses `{variable}`; only `${{window:%Y/%m/%d}}`, `${{tenant}}` and `${{job.name}}` \
-                 are allowed"
+                "uses `{variable}`; only `${{window:%Y/%m/%d}}`, `${{vars.NAME}}`, `${{tenant}}` and \
+                 `${{job.name}}` are allowed"
             ));
         }
 
@@ -182,6 +190,19 @@ impl Data {
     pub fn uris(&self) -> impl Iterator<Item = &Uri> {
         self.inputs.iter().map(|input| &input.uri).chain(self.outputs.iter().map(|output| &output.uri))
     }
+
+    /// Returns an error message if a job without time windows declares something that needs them.
+    fn whole_table_error(&self) -> Option<String> {
+        if self.size != Size::Whole {
+            return None;
+        }
+        if let Some(output) = self.outputs.iter().find(|output| output.uri.size().is_some()) {
+            return Some(format!("`{}` has time windows; remove `window: none`", output.uri));
+        }
+
+        let input = self.inputs.iter().find(|input| input.lookback > 0)?;
+        Some(format!("a job without time windows reads all of `{}`; remove `lookback`", input.uri))
+    }
 }
 
 impl JobSpec {
@@ -202,15 +223,30 @@ impl JobSpec {
 
     /// Returns an error message if the declared inputs or outputs are invalid.
     pub fn data_error(&self) -> Option<String> {
-        let Some(data) = &self.data else {
+        if !self.has_windows() {
             let defaults = self.params.iter().flat_map(|param| &param.default);
-            let templates = self.tasks.iter().flat_map(TaskSpec::templates).chain(defaults);
-            let used =
-                templates.flat_map(Template::variables).find(|variable| variable.is_window_variable())?;
-            return Some(format!(
-                "the job uses `{used}` but has no time windows; declare `outputs`, or add `window: day`"
-            ));
-        };
+            // A wait for an input checks the directory that holds all of its windows.
+            let is_awaited_input = |task: &TaskSpec, template: &Template| {
+                let mut inputs = self.data.iter().flat_map(|data| &data.inputs);
+                matches!(task.program, ProgramSpec::Wait(_)) && inputs.any(|input| input.uri.0 == *template)
+            };
+            let of_tasks = self
+                .tasks
+                .iter()
+                .flat_map(|task| task.templates().filter(move |it| !is_awaited_input(task, it)));
+            let templates = of_tasks.chain(defaults);
+            if let Some(used) = templates.flat_map(Template::variables).find(|used| used.is_window_variable())
+            {
+                return Some(format!(
+                    "the job uses `{used}` but has no time windows; declare `outputs`, or add `window: day`"
+                ));
+            }
+        }
+
+        let data = self.data.as_ref()?;
+        if let Some(error) = data.whole_table_error() {
+            return Some(error);
+        }
 
         let lists = data.outputs.iter().map(|output| output.readers.len());
         if lists.chain([data.inputs.len(), data.outputs.len()]).any(|length| length > DATA_ITEMS_MAX) {
@@ -376,7 +412,7 @@ fn watched_files_error(files: &Template) -> Option<String> {
 
     let is_supported =
         ["/", "file://", "az://", "s3://", "sftp://", "hdfs://"].iter().any(|start| text.starts_with(start));
-    let is_fixed = files.variables().next().is_none();
+    let is_fixed = files.variables().all(|variable| matches!(variable, Variable::Var(_) | Variable::Tenant));
     let is_directory_or_glob = text.ends_with('/') || text.contains('*');
     if !is_supported || !is_fixed || !is_directory_or_glob {
         return Some(format!(

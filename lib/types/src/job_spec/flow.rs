@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use crate::name::is_variable_name;
 use berth_expression::{Expression, Path};
 
 use super::{
@@ -53,13 +54,6 @@ canonical!(ControlFlow {
 });
 
 impl ControlFlow {
-    /// Returns true if the array's tasks become ready one by one, instead of all when the step opens.
-    pub fn is_per_item(&self) -> bool {
-        !self.after_each.is_empty()
-            || self.fail_fast
-            || self.condition.as_ref().is_some_and(|condition| condition.reads_item)
-    }
-
     /// Returns true if each task depends on the task with the same index in the array at `position`.
     pub fn follows_items_of(&self, position: u16) -> bool {
         self.after_each.binary_search(&position).is_ok()
@@ -67,6 +61,14 @@ impl ControlFlow {
 }
 
 impl TaskSpec {
+    /// Returns true if the array's tasks become ready one by one, instead of all when the step opens.
+    pub fn is_per_item(&self) -> bool {
+        !self.flow.after_each.is_empty()
+            || self.flow.fail_fast
+            || self.flow.condition.as_ref().is_some_and(|condition| condition.reads_item)
+            || matches!(self.count, Count::PerNode)
+    }
+
     /// Returns true if the task's own settings let its run succeed without it: it can be skipped, or its failure tolerated.
     pub(super) fn is_dispensable(&self) -> bool {
         let skips_on_timeout = matches!(&self.program, ProgramSpec::Wait(wait) if wait.skips)
@@ -164,9 +166,10 @@ pub struct Predicate {
     /// Whether it reads `task.index` or `task.value`, and must therefore be evaluated for each item.
     reads_item: bool,
     reads_results: bool,
+    variables: BTreeSet<String>,
 }
 
-canonical!(Predicate { 1: text, 2: sources, 3: reads_item, 4: reads_results });
+canonical!(Predicate { 1: text, 2: sources, 3: reads_item, 4: reads_results, 5: variables since 2 });
 
 impl Predicate {
     /// # Errors
@@ -178,6 +181,7 @@ impl Predicate {
             sources: BTreeSet::new(),
             reads_item: false,
             reads_results: false,
+            variables: BTreeSet::new(),
         };
         for path in expression.paths() {
             match Operand::of(path)? {
@@ -186,6 +190,7 @@ impl Predicate {
                     predicate.reads_results |= matches!(field, TaskField::Is(_));
                 }
                 Operand::ItemIndex | Operand::ItemValue(_) => predicate.reads_item = true,
+                Operand::Var(name) => _ = predicate.variables.insert(name.to_owned()),
                 Operand::Param(_) | Operand::Cause | Operand::Date(_) => {}
             }
         }
@@ -199,6 +204,11 @@ impl Predicate {
     /// Returns the names of the tasks whose outputs or results are read, as they are written.
     pub fn sources(&self) -> impl Iterator<Item = &str> {
         self.sources.iter().map(String::as_str)
+    }
+
+    /// Returns the names of the tenant's variables that are read.
+    pub fn variables(&self) -> impl Iterator<Item = &str> {
+        self.variables.iter().map(String::as_str)
     }
 
     /// Returns true if the expression may read a parameter. Finding out for certain would require parsing it.
@@ -216,6 +226,7 @@ impl Predicate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operand<'a> {
     Param(&'a str),
+    Var(&'a str),
     /// A field of the task whose name has these parts.
     Task(&'a [String], TaskField<'a>),
     ItemIndex,
@@ -274,6 +285,7 @@ impl Operand<'_> {
         let task = |field_parts: usize, field| Operand::Task(&path.0[1..path.0.len() - field_parts], field);
         Ok(match path.0.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             ["params", name] => Operand::Param(name),
+            ["vars", name] if is_variable_name(name) => Operand::Var(name),
             ["tasks", _, .., "outputs", key] => task(2, TaskField::Output(key)),
             ["tasks", _, .., "values", key] => task(2, TaskField::Values(key)),
             ["tasks", _, .., "succeeded"] => task(1, TaskField::Is(StepResult::Succeeded)),
@@ -297,8 +309,8 @@ impl Operand<'_> {
             ["run", ..] => return unknown("a run has `cause`, `date`, `month`, `day` and `weekday`"),
             _ => {
                 return unknown(
-                    "use `params.NAME`, `tasks.NAME`, `task` or `run`, put strings in quotes, and write a name \
-                     with a hyphen as `params['a-b']`",
+                    "use `params.NAME`, `vars.NAME`, `tasks.NAME`, `task` or `run`, put strings in quotes, and write a \
+                     name with a hyphen as `params['a-b']`",
                 );
             }
         })

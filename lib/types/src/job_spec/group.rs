@@ -113,6 +113,7 @@ impl TaskSpec {
                 stop_grace: RuntimeOptions::STOP_GRACE,
                 network: None,
                 stop: StopOptions::default(),
+                api: None,
             },
             on_disconnect: None,
             constraints: Vec::new(),

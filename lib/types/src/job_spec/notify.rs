@@ -2,10 +2,13 @@
 
 use std::fmt;
 
+use super::template::Template;
 use crate::encoding::canonical::canonical;
 
 /// The maximum number of channels per job or tenant.
 pub const CHANNELS_MAX: usize = 10;
+/// The maximum number of recipients of one email.
+pub const RECIPIENTS_MAX: usize = 50;
 /// The prefix of the secrets that define a tenant's own channels.
 pub const CHANNEL_PREFIX: &str = "channels/";
 
@@ -16,9 +19,11 @@ pub struct Notify {
     pub channel: String,
     /// The triggers to notify on. If empty, all triggers apply except the opt-in ones.
     pub on: Vec<NotificationTrigger>,
+    /// Email recipients, instead of the channel's own. Each can be a list, separated by commas.
+    pub to: Vec<Template>,
 }
 
-canonical!(Notify { 1: channel, 2: on });
+canonical!(Notify { 1: channel, 2: on, 3: to since 2 });
 
 /// A condition that triggers a notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,7 +90,7 @@ impl NotificationTrigger {
 impl Notify {
     /// Creates a rule with the default triggers.
     pub fn always(channel: impl Into<String>) -> Notify {
-        Notify { channel: channel.into(), on: Vec::new() }
+        Notify { channel: channel.into(), on: Vec::new(), to: Vec::new() }
     }
 
     pub fn includes(&self, trigger: NotificationTrigger) -> bool {
@@ -105,6 +110,9 @@ impl Notify {
 impl fmt::Display for Notify {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.channel)?;
+        if !self.to.is_empty() {
+            write!(f, " to {}", Vec::from_iter(self.to.iter().map(Template::to_string)).join(", "))?;
+        }
         if self.on.is_empty() {
             return Ok(());
         }

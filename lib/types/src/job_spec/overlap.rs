@@ -27,7 +27,7 @@ impl JobSpec {
 
         // Runs that are caught up, or that have moved to the same business day, are due together.
         let are_due_together = schedule.catch_up.missed == Missed::All || schedule.when.moves_times();
-        if are_due_together || self.data.is_some() || self.after.is_some() || names_one_time(&schedule.when) {
+        if are_due_together || self.has_windows() || self.after.is_some() || names_one_time(&schedule.when) {
             return true;
         }
 

@@ -11,6 +11,7 @@ mod graph;
 mod params;
 mod program;
 mod reachability;
+mod references;
 mod service;
 pub mod spelling;
 mod task;
@@ -24,6 +25,7 @@ use super::limits::{self, Bounds};
 use super::metadata::{LABEL_RULE, is_label};
 use super::params::values_error;
 use super::template::Template;
+use super::template::Variable;
 use super::upload::parse_name;
 use super::{
     AFTER_MAX, CHANNELS_MAX, Data, Events, FULL_NAME_MAX, ForEachTenant, GROUP_DEPTH_MAX, JobSpec,
@@ -31,9 +33,11 @@ use super::{
     Pattern, Permits, SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, Tenancy, UnexpandedVariable,
     UpstreamJobs, UpstreamResult, is_full_name,
 };
+use super::{Message, Output, RECIPIENTS_MAX};
 use crate::code::Code;
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
+use crate::time::window::Size;
 use violation::Violations;
 
 pub(crate) use graph::TaskSet;
@@ -59,6 +63,7 @@ impl JobSpec {
             check_plain_text(self, &mut found);
             check_credentials(self, &mut found);
             params::check_numbers(self, &mut found);
+            found.add(self.data.iter().try_for_each(check_own_locations));
         }
         found.into_vec()
     }
@@ -125,8 +130,8 @@ impl JobSpec {
         let is_triggered = schedule.is_some() || after.is_some();
         if *depends_on_past {
             found.add(ensure("depends_on_past", is_triggered, "requires `schedule` or `after`"));
-            let reason = "cannot be combined with `inputs`, `outputs` or `window`, whose windows are rebuilt in any order";
-            found.add(ensure("depends_on_past", data.is_none(), reason));
+            let reason = "cannot be combined with time windows, which are rebuilt in any order";
+            found.add(ensure("depends_on_past", !self.has_windows(), reason));
         }
 
         if let Some(channels) = notify {
@@ -149,6 +154,7 @@ impl JobSpec {
         }
 
         found.add(service::check(self));
+        found.add(references::check(self));
         found.add(check_tenancy(self, tenancy));
         found.add(data.iter().try_for_each(check_data));
         found.add(events.iter().try_for_each(check_events));
@@ -211,11 +217,41 @@ fn check_credentials(job: &JobSpec, found: &mut Violations) {
 /// Returns the first violation.
 pub fn check_channels(channels: &[Notify]) -> Result<(), Violation> {
     at_most("notify", channels.len(), CHANNELS_MAX)?;
-    for (index, Notify { channel, on }) in channels.iter().enumerate() {
+    for (index, Notify { channel, on, to }) in channels.iter().enumerate() {
         valid_name(format_args!("notify[{index}].channel"), channel, NameKind::Object)?;
         at_most(format_args!("notify[{index}].on"), on.len(), NotificationTrigger::ALL.len())?;
+
+        let field = format!("notify[{index}].to");
+        check_recipients(&field, to)?;
+        let mut variables = to.iter().flat_map(Template::variables);
+        let unavailable = variables.find(|used| !matches!(used, Variable::Var(_) | Variable::Tenant));
+        no_error(
+            field,
+            unavailable.map(|used| format!("cannot use `{used}`; only `vars.NAME` and `tenant` are allowed")),
+        )?;
     }
-    distinct("notify", channels.iter().map(|notify| &notify.channel))
+
+    // One channel can have several rules, as long as their recipients differ.
+    let targets =
+        Vec::from_iter(channels.iter().map(|rule| Notify { on: Vec::new(), ..rule.clone() }.to_string()));
+    distinct("notify", &targets)
+}
+
+fn check_recipients(field: &str, to: &[Template]) -> Checked {
+    at_most(field, to.len(), RECIPIENTS_MAX)?;
+    at_most(field, to.iter().map(|address| address.to_string().len()).sum(), Message::RECIPIENTS_BYTES_MAX)?;
+    ensure(field, !to.iter().any(Template::is_empty), "has an empty address")?;
+    to.iter().try_for_each(|address| no_nul(field, address))
+}
+
+/// Rejects an output that all time windows would share. Lineage would call a window fresh that another has overwritten.
+fn check_own_locations(data: &Data) -> Checked {
+    let shared = data.outputs.iter().find(|output| data.size != Size::Whole && output.uri.size().is_none());
+    let Some(Output { uri, .. }) = shared else { return Ok(()) };
+
+    let message = format!("`{uri}` is the same for every {}", data.size.as_str());
+    let help = "if each run replaces it, set `window: none`; if each run writes its own part, name that part with `${window}`";
+    Err(Violation::new("outputs", message).with_help(help))
 }
 
 /// Checks each task of a job, and then the dependencies between them.

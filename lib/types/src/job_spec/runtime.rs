@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{ExecutorKind, REPLICAS_MAX};
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::Template;
+use crate::model::Role;
 use crate::name::NameKind;
 use crate::time::Millis;
 
@@ -19,13 +20,17 @@ pub struct RuntimeOptions {
     /// The network mode. `None` uses the node's default.
     pub network: Option<Network>,
     pub stop: StopOptions,
+    /// The role of the attempt's token for the API. `None` gives it neither a token nor a way to the servers.
+    pub api: Option<Role>,
 }
 
-canonical!(RuntimeOptions { 1: timeout, 2: stop_grace, 3: network, 4: stop });
+canonical!(RuntimeOptions { 1: timeout, 2: stop_grace, 3: network, 4: stop, 5: api since 2 });
 
 impl RuntimeOptions {
     /// The `stop_grace` of a task that does not set it.
     pub const STOP_GRACE: Millis = Millis::from_secs(10);
+    /// The roles that a task can ask for.
+    pub const API_ROLES: [Role; 2] = [Role::Viewer, Role::Submitter];
 }
 
 /// How a task is asked to stop, whatever the reason for the stop.

@@ -150,7 +150,7 @@ impl JobSpec {
 
         // If the job partitions its data into time windows, several run in parallel, so that a window whose
         // input is late does not block the others.
-        let runs = if self.data.is_some() { PARALLEL_DEFAULT } else { 1 };
+        let runs = if self.has_windows() { PARALLEL_DEFAULT } else { 1 };
         Some(RunLimit { runs, is_default: true })
     }
 }

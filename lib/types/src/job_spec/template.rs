@@ -2,12 +2,13 @@
 //! parsed form, and they are rendered when an attempt is sent to its node.
 
 use std::fmt;
+use std::sync::Arc;
 
 use berth_transfer_spec::connection::fields;
 
-use super::CONNECTION_PREFIX;
+use super::{CONNECTION_PREFIX, Previous};
 use crate::encoding::canonical::canonical;
-use crate::name::{NameKind, is_secret_name};
+use crate::name::{NameKind, is_secret_name, is_variable_name};
 use crate::time::date_math::DateExpression;
 use crate::time::window::format;
 
@@ -34,18 +35,20 @@ const VARIABLE_BYTES_MAX: usize = 1024;
 /// The parser replaces this one, unless it does not know the spec's directory.
 const SPEC_DIR: &str = "spec.dir";
 /// The first components of Berth's variables.
-const NAMESPACES: [&str; 12] = [
+const NAMESPACES: [&str; 14] = [
     "connections",
     "instance",
     "job",
     "node",
     "param",
     "params",
+    "previous",
     "run",
     "secrets",
     "spec",
     "task",
     "tasks",
+    "vars",
     "window",
 ];
 
@@ -101,6 +104,10 @@ pub enum Variable {
     Connection { name: String, field: String },
     /// `tasks.NAME.outputs.KEY`, or one element of it with `[N]` or `[index]`. See [`super::resolve_name`].
     Output { task: String, key: String, element: Element },
+    /// `vars.NAME`: a variable of the tenant.
+    Var(String),
+    /// A value of the job's previous success.
+    Previous(Arc<Previous>),
 }
 
 canonical!(enum Variable {
@@ -128,6 +135,8 @@ canonical!(enum Variable {
     22: ParamItems(name),
     23: FailedTasks,
     24: InstanceIndex,
+    25: Var(name) since 2,
+    26: Previous(previous) since 2,
 });
 
 /// Selects values from an output.
@@ -348,6 +357,10 @@ impl Piece {
     }
 }
 
+pub(super) fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-')
+}
+
 /// Returns the offset and the content of each `${...}` that has no other inside it.
 fn references(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.match_indices("${").filter_map(|(at, open)| {
@@ -388,7 +401,7 @@ impl Variable {
     pub fn identifies_run(&self) -> bool {
         let is_date = matches!(self, Variable::RunLogicalDate | Variable::RunDate | Variable::Date(_));
         let is_id = matches!(self, Variable::RunId | Variable::RunDir | Variable::Attempt);
-        is_date || is_id || self.is_window_variable()
+        is_date || is_id || self.is_window_variable() || matches!(self, Variable::Previous(_))
     }
 
     /// Returns whether the value differs between the tasks of an array.
@@ -399,7 +412,9 @@ impl Variable {
 
     /// Returns whether the value is supplied by a user or a task, and can therefore be any text.
     pub fn is_data(&self) -> bool {
-        self.param().is_some() || self.is_task_value() || matches!(self, Variable::Output { .. })
+        self.param().is_some()
+            || self.is_task_value()
+            || matches!(self, Variable::Output { .. } | Variable::Var(_) | Variable::Previous(_))
     }
 
     /// Returns the name of the parameter that the value comes from.
@@ -445,15 +460,17 @@ impl Variable {
             return Some(variable.clone());
         }
 
-        let word = |text: &str| {
-            !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-')
-        };
-
+        if let Some(name) = name.strip_prefix("vars.") {
+            return is_variable_name(name).then(|| Variable::Var(name.to_owned()));
+        }
+        if let Some(value) = name.strip_prefix("previous.") {
+            return Previous::parse(value).map(|previous| Variable::Previous(Arc::new(previous)));
+        }
         if let Some(expression) = DateExpression::parse(name) {
             return expression.ok().map(Variable::Date);
         }
         if let Some(path) = name.strip_prefix("task.value.") {
-            return path.split('.').all(word).then(|| Variable::TaskField(path.to_owned()));
+            return path.split('.').all(is_word).then(|| Variable::TaskField(path.to_owned()));
         }
         if let Some(text) = name.strip_prefix("window:") {
             return format::is_valid(text).then(|| Variable::Window(text.to_owned()));
@@ -468,8 +485,8 @@ impl Variable {
         }
         if let Some(param) = name.strip_prefix("params.") {
             return match param.strip_suffix("[*]") {
-                Some(list) => word(list).then(|| Variable::ParamItems(list.to_owned())),
-                None => word(param).then(|| Variable::Param(param.to_owned())),
+                Some(list) => is_word(list).then(|| Variable::ParamItems(list.to_owned())),
+                None => is_word(param).then(|| Variable::Param(param.to_owned())),
             };
         }
 
@@ -481,7 +498,7 @@ impl Variable {
             None => (key, Element::All),
         };
 
-        if !task.split('.').all(word) || !word(key) {
+        if !task.split('.').all(is_word) || !is_word(key) {
             return None;
         }
         Some(Variable::Output { task: task.to_owned(), key: key.to_owned(), element })
@@ -515,6 +532,8 @@ impl fmt::Display for Variable {
             Variable::Output { task, key, .. } => write!(f, "tasks.{task}.outputs.{key}[index]"),
             Variable::Window(format) => write!(f, "window:{format}"),
             Variable::Param(name) => write!(f, "params.{name}"),
+            Variable::Var(name) => write!(f, "vars.{name}"),
+            Variable::Previous(previous) => previous.fmt(f),
             Variable::ParamItems(name) => write!(f, "params.{name}[*]"),
             Variable::TaskField(path) => write!(f, "task.value.{path}"),
             Variable::Date(expression) => expression.fmt(f),

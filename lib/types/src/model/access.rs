@@ -149,9 +149,13 @@ pub struct Secret {
     pub previous: Vec<Bytes>,
     /// Whether the secret holds a connection to a database.
     pub is_database: bool,
+    /// Whether the tenant's descendants may use this connection or channel, without being able to read it.
+    pub shared: bool,
+    /// Where a node fetches the value, or a connection's credential, such as `vault://CONNECTION/PATH#FIELD`.
+    pub source: Option<String>,
 }
 
-canonical!(Secret { 1: ciphertext, 2: version, 3: changed, 4: by, 5: previous, 6: is_database });
+canonical!(Secret { 1: ciphertext, 2: version, 3: changed, 4: by, 5: previous, 6: is_database, 7: shared since 2, 8: source since 2 });
 
 /// The maximum number of previous values retained per secret.
 pub const PREVIOUS_VALUES_MAX: usize = 4;

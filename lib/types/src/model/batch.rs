@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
 use crate::id::{DatasetHandle, JobHandle, TenantHandle};
+use crate::job_spec::Values;
 use crate::model::TenantScope;
 use crate::time::Timestamp;
 
@@ -99,9 +100,11 @@ pub struct Backfill {
     pub rerun: bool,
     /// Do not trigger downstream jobs.
     pub no_downstream: bool,
+    /// Parameter values for all of the runs.
+    pub params: Values,
 }
 
-canonical!(Backfill { 1: job, 2: dates, 3: round, 4: rerun, 5: no_downstream });
+canonical!(Backfill { 1: job, 2: dates, 3: round, 4: rerun, 5: no_downstream, 6: params since 2 });
 
 impl Backfill {
     pub fn count(&self, state: DateState) -> usize {

@@ -1,8 +1,9 @@
-//! Records of control tasks: approvals, child jobs and delays.
+//! Records of control tasks: approvals, child jobs, delays and messages.
 
 use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
+use crate::id::NotificationHandle;
 use crate::id::{JobHandle, RunId};
 use crate::reason::EndReason;
 use crate::time::{DayOrTime, Timestamp};
@@ -43,9 +44,15 @@ pub enum ControlSubject {
         /// Set from an edit of the job's timetable until the leader has found the times again.
         is_outdated: bool,
     },
+    /// The task waits until this notification has been delivered. The content is here, where the run pays for it.
+    Message {
+        notification: NotificationHandle,
+        subject: String,
+        text: String,
+    },
 }
 
-canonical!(enum ControlSubject { 1: None, 2: Approval { 1: message, 2: decision }, 3: Child { 1: run, 2: stop }, 4: Date { 1: job, 2: date, 3: awaited, 4: is_outdated } });
+canonical!(enum ControlSubject { 1: None, 2: Approval { 1: message, 2: decision }, 3: Child { 1: run, 2: stop }, 4: Date { 1: job, 2: date, 3: awaited, 4: is_outdated }, 5: Message { 1: notification, 2: subject, 3: text } since 2 });
 
 /// The logical dates of another job that a `wait_for_run` task waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,6 +16,7 @@ use crate::encoding::canonical::{Digested, canonical, digest};
 use crate::encoding::hash;
 use crate::encoding::stored::{self, Error, Reader, Stored, Writer};
 use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHandle};
+use crate::job_spec::References;
 use crate::job_spec::rules::TaskSet;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, RunServices, TaskSpec, Values, resolve_name};
@@ -319,6 +320,8 @@ pub struct SpecRecord {
     pub dependents: Arc<Vec<Vec<u16>>>,
     /// The run-scoped services, if there are any. Derived from `spec`.
     pub services: Option<Arc<RunServices>>,
+    /// The tenant's variables and the previous success, if the spec uses any. Derived from `spec`.
+    pub references: Option<Arc<References>>,
     /// The `(source, reader)` positions of every pair of tasks in which one reads the other's outputs, in
     /// ascending order. Derived from `spec`.
     output_edges: Arc<[(u16, u16)]>,
@@ -341,7 +344,7 @@ pub struct SpecRecord {
 
 // The spec and the classes are immutable, so they are hashed only once. `key` stands in for the spec.
 digest!(SpecRecord { 1: users, 2: key, 3: classes } without {
-    spec, dependents, services, output_edges, input_edges, item_edges, each_edges, by_name, memory
+    spec, dependents, services, references, output_edges, input_edges, item_edges, each_edges, by_name, memory
 });
 
 impl SpecRecord {
@@ -364,6 +367,7 @@ impl SpecRecord {
 
         SpecRecord {
             services: RunServices::of(&spec).map(Arc::new),
+            references: References::of(&spec).map(Arc::new),
             spec,
             by_name: by_name.into(),
             users,

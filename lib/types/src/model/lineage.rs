@@ -158,6 +158,10 @@ pub struct Materialization {
     pub started: Timestamp,
     pub ended: Timestamp,
     pub data_version: DataVersion,
+    /// Part of the fingerprint of all versions that the run has reported, or 0 if they do not stand for all of its data.
+    pub version_key: u64,
+    /// If the version is that of the record before, when the window first had it. Otherwise 0.
+    pub unchanged_since: Timestamp,
 }
 
 canonical!(Materialization {
@@ -167,12 +171,19 @@ canonical!(Materialization {
     4: run,
     5: started,
     6: ended,
-    7: data_version
+    7: data_version,
+    8: version_key since 2,
+    9: unchanged_since since 2,
 });
 
 impl Materialization {
     /// The placeholder run ID for a window that a user marked as materialized without running the job.
     pub const ACCEPTED: RunId = RunId(0);
+
+    /// Returns when the window got the data that it has had since.
+    pub fn changed(&self) -> Timestamp {
+        if self.unchanged_since == Timestamp(0) { self.ended } else { self.unchanged_since }
+    }
 }
 
 /// The first 16 bytes of a data version. It is stored as two halves because a `u128` would add padding.
@@ -219,9 +230,34 @@ pub enum StaleCause {
     Failed,
     /// An event has announced a file that the window reads.
     LateFile,
+    /// The given input was rewritten while the window's run was reading it.
+    Overlap(Window),
+    /// The given input has newer data than this table, whose own trigger will replace it. It can still be read.
+    NewerInput(Window),
 }
 
-canonical!(enum StaleCause { 1: Input(window), 2: Repair(id), 3: Failed, 4: LateFile since 2 });
+canonical!(enum StaleCause { 1: Input(window), 2: Repair(id), 3: Failed, 4: LateFile since 2, 5: Overlap(window) since 2, 6: NewerInput(window) since 2 });
+
+impl StaleCause {
+    /// Returns the input that has caused the mark, if an unchanged version of that input takes the mark back.
+    pub fn changed_input(self) -> Option<Window> {
+        match self {
+            StaleCause::Input(input) | StaleCause::NewerInput(input) => Some(input),
+            StaleCause::Repair(_) | StaleCause::Failed | StaleCause::LateFile | StaleCause::Overlap(_) => {
+                None
+            }
+        }
+    }
+
+    /// Returns a number that is higher for a cause that is harder to get rid of.
+    pub fn rank(self) -> u8 {
+        match self {
+            StaleCause::NewerInput(_) => 0,
+            StaleCause::Input(_) => 1,
+            StaleCause::Repair(_) | StaleCause::Failed | StaleCause::LateFile | StaleCause::Overlap(_) => 2,
+        }
+    }
+}
 
 /// Identifies one revision of a dataset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
 use crate::id::RunId;
+use crate::id::TaskHandle;
 use crate::job_spec::NotificationTrigger;
 use crate::reason::{EndReason, SkipReason};
 use crate::time::Timestamp;
@@ -25,6 +26,8 @@ pub struct Notification {
     /// The last delivery error, or empty.
     pub error: String,
     pub state: NotificationState,
+    /// Email recipients, instead of the channel's own. Each can be a list, separated by commas.
+    pub to: Vec<String>,
 }
 
 canonical!(Notification {
@@ -35,8 +38,26 @@ canonical!(Notification {
     5: created,
     6: attempts,
     7: error,
-    8: state
+    8: state,
+    9: to since 2,
 });
+
+impl Notification {
+    /// Creates a notification that is due, is about no job, and goes to the channel's own recipients.
+    pub fn new(channel: String, tenant: String, event: NotificationEvent, now: Timestamp) -> Notification {
+        Notification {
+            channel,
+            tenant,
+            job: String::new(),
+            event,
+            created: now,
+            attempts: 0,
+            error: String::new(),
+            state: NotificationState::Waiting { at: now },
+            to: Vec::new(),
+        }
+    }
+}
 
 /// The event that a notification reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +92,8 @@ pub enum NotificationEvent {
     UpdateFailed { run: RunId, version: u64, reason: String, reverted: bool },
     /// A test of the channel, requested by `by`.
     Test { by: String },
+    /// The task `name` sends a message, whose content is in the control attempt of `task`.
+    Message { run: RunId, name: String, task: TaskHandle },
 }
 
 canonical!(enum NotificationEvent {
@@ -88,6 +111,7 @@ canonical!(enum NotificationEvent {
     12: CrashLoop { 1: run, 2: index, 3: reason },
     13: CrashLoopEnded,
     14: UpdateFailed { 1: run, 2: version, 3: reason, 4: reverted },
+    15: Message { 1: run, 2: name, 3: task } since 2,
 });
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,7 +131,7 @@ pub struct DatasetEvent {
 canonical!(DatasetEvent { 1: trigger, 2: from, 3: until, 4: outputs, 5: description, 6: command });
 
 impl NotificationEvent {
-    /// Returns the trigger that notification rules are matched against, or `None` for a test notification.
+    /// Returns the trigger that notification rules are matched against, or `None` for a test or a message.
     pub fn trigger(&self) -> Option<NotificationTrigger> {
         match self {
             NotificationEvent::Failed { .. }
@@ -126,7 +150,7 @@ impl NotificationEvent {
             NotificationEvent::NeverStarted { .. } => Some(NotificationTrigger::NeverStarted),
             NotificationEvent::Succeeded { .. } => Some(NotificationTrigger::Succeeded),
             NotificationEvent::Data(event) => Some(event.trigger),
-            NotificationEvent::Test { .. } => None,
+            NotificationEvent::Test { .. } | NotificationEvent::Message { .. } => None,
         }
     }
 
@@ -152,6 +176,7 @@ impl NotificationEvent {
             | NotificationEvent::CrashLoop { run, .. }
             | NotificationEvent::UpdateFailed { run, .. }
             | NotificationEvent::ApprovalRequested { run, .. }
+            | NotificationEvent::Message { run, .. }
             | NotificationEvent::Succeeded { run } => Some(*run),
             NotificationEvent::NeverStarted { run, .. } | NotificationEvent::Stalled { run, .. } => *run,
             NotificationEvent::Data(_)
@@ -163,6 +188,9 @@ impl NotificationEvent {
 
     /// Returns the name used in CLI output and notifications.
     pub fn as_str(&self) -> &'static str {
+        if let NotificationEvent::Message { .. } = self {
+            return "message";
+        }
         self.trigger().map_or("test", NotificationTrigger::as_str)
     }
 }

@@ -299,7 +299,7 @@ impl Step {
         // With `fail_fast`, a task that waits for a retry keeps its place. The subtraction saturates because
         // attempts that were recovered after a restore can exceed the limit.
         let taken = self.live + if spec.flow.fail_fast { self.backoff } else { 0 };
-        let free = spec.placement.max_parallel.map_or(u32::MAX, |limit| limit.saturating_sub(taken));
+        let free = spec.max_parallel().map_or(u32::MAX, |limit| limit.saturating_sub(taken));
         self.ready().min(free)
     }
 
@@ -497,3 +497,14 @@ impl Step {
         TaskHandle(self.first_task.0 + u64::from(index))
     }
 }
+
+/// The nodes of a step with `count: per_node`, as they were when it opened.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct StepNodes {
+    /// The node of each index, in ascending order.
+    pub nodes: Vec<NodeHandle>,
+    /// The names of the matching nodes that were not ready, each with the reason.
+    pub unreached: Vec<(String, String)>,
+}
+
+canonical!(StepNodes { 1: nodes, 2: unreached });

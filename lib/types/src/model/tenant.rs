@@ -112,6 +112,7 @@ pub struct TenantContents {
     pub volumes: u64,
     /// Includes connections.
     pub secrets: u64,
+    pub variables: u64,
     pub tokens: u64,
     pub blobs: u64,
     pub blob_bytes: u64,
@@ -124,6 +125,7 @@ impl TenantContents {
         self.finished_runs += other.finished_runs;
         self.volumes += other.volumes;
         self.secrets += other.secrets;
+        self.variables += other.variables;
         self.tokens += other.tokens;
         self.blobs += other.blobs;
         self.blob_bytes += other.blob_bytes;

@@ -47,6 +47,10 @@ pub enum WorkItem {
     SyncTemplate { tenant: TenantHandle, name: Arc<String>, from: TenantHandle },
     /// Creates a run for a job's due trigger events.
     EventQueue(JobHandle),
+    /// Acts on a change of the variables or connections that a tenant's children inherit, beginning with the child `from`.
+    PassDown { tenant: TenantHandle, from: TenantHandle },
+    /// Fails the tasks of a step with `count: per_node` whose nodes can no longer run them.
+    CheckNodes(StepHandle),
     /// Links a dataset's inputs to their current producers.
     Link(DatasetHandle),
     /// Marks the windows downstream of `window` as stale, beginning with the reader `from`.
@@ -113,6 +117,8 @@ canonical!(enum WorkItem {
     28: Retime { 1: job, 2: at },
     29: Withdraw { 1: result, 2: had_succeeded, 3: from } since 2,
     30: Follow { 1: result, 2: from } since 2,
+    31: PassDown { 1: tenant, 2: from } since 2,
+    32: CheckNodes(step) since 2,
 });
 
 impl WorkItem {
@@ -143,15 +149,18 @@ pub enum PostponedWork {
     Dispatch(JobHandle),
     /// See [`WorkItem::Admit`].
     Admit(RunHandle),
+    /// See [`WorkItem::CheckNodes`].
+    CheckNodes(StepHandle),
 }
 
-canonical!(enum PostponedWork { 1: Batch(id), 2: StartQueued(dataset), 3: Dispatch(job), 4: Admit(run) });
+canonical!(enum PostponedWork { 1: Batch(id), 2: StartQueued(dataset), 3: Dispatch(job), 4: Admit(run), 5: CheckNodes(step) since 2 });
 
 impl From<PostponedWork> for WorkItem {
     fn from(work: PostponedWork) -> WorkItem {
         match work {
             PostponedWork::Dispatch(job) => WorkItem::Dispatch(job),
             PostponedWork::Admit(run) => WorkItem::Admit(run),
+            PostponedWork::CheckNodes(step) => WorkItem::CheckNodes(step),
             PostponedWork::Batch(id) => WorkItem::Batch(id),
             PostponedWork::StartQueued(dataset) => WorkItem::StartQueued(dataset),
         }

@@ -77,6 +77,16 @@ impl DateExpression {
         rest.starts_with(['+', '-', '/', ':', '|']).then(|| DateExpression::parse_suffix(rest, has_time))
     }
 
+    /// Like [`DateExpression::parse`], but also accepts plain `run.date` and `run.logical_date`.
+    pub(crate) fn parse_any(text: &str) -> Option<DateExpression> {
+        match text {
+            DATE | LOGICAL_DATE => {
+                Some(DateExpression { has_time: text == LOGICAL_DATE, ..DateExpression::default() })
+            }
+            _ => DateExpression::parse(text)?.ok(),
+        }
+    }
+
     fn parse_suffix(text: &str, has_time: bool) -> Result<DateExpression, Error> {
         let (math, format) = text.split_once(':').map_or((text, None), |(math, format)| (math, Some(format)));
 

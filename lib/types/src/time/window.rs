@@ -28,12 +28,14 @@ pub enum Size {
     Hour,
     Day,
     Month,
+    /// No time windows: each run replaces the whole dataset, which is window 0 and spans all time.
+    Whole,
 }
 
-canonical!(enum Size { 1: Minute, 2: Hour, 3: Day, 4: Month });
+canonical!(enum Size { 1: Minute, 2: Hour, 3: Day, 4: Month, 5: Whole since 2 });
 
 impl Size {
-    pub const ALL: [Size; 4] = [Size::Minute, Size::Hour, Size::Day, Size::Month];
+    pub const ALL: [Size; 5] = [Size::Minute, Size::Hour, Size::Day, Size::Month, Size::Whole];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -41,18 +43,19 @@ impl Size {
             Size::Hour => "hour",
             Size::Day => "day",
             Size::Month => "month",
+            Size::Whole => "none",
         }
     }
 
     /// Returns whether windows of this size use a time zone. Minute and hour windows are always in UTC,
     /// because a local time of day can be ambiguous.
     pub fn has_zone(self) -> bool {
-        self >= Size::Day
+        matches!(self, Size::Day | Size::Month)
     }
 
-    /// Returns the approximate number of `part` windows in one window of this size.
+    /// Returns the approximate number of `part` windows in one window of this size. A whole dataset counts as one.
     pub fn parts(self, part: Size) -> u64 {
-        self.length().div_ceil(part.length())
+        if self == Size::Whole { 1 } else { self.length().div_ceil(part.length()) }
     }
 
     fn length(self) -> u64 {
@@ -61,6 +64,7 @@ impl Size {
             Size::Hour => HOUR,
             Size::Day => DAY,
             Size::Month => 31 * DAY,
+            Size::Whole => LAST.0,
         }
     }
 }
@@ -100,6 +104,7 @@ impl<'a> Grid<'a> {
     pub fn start(self, number: u32) -> Timestamp {
         let number = u64::from(number);
         let local = match self.size {
+            Size::Whole => number.min(1) * LAST.0,
             Size::Minute | Size::Hour | Size::Day => number * self.size.length(),
             Size::Month => days_from_civil(1970 + number / 12, number % 12 + 1, 1) * DAY,
         };
@@ -132,7 +137,7 @@ impl<'a> Grid<'a> {
 
     /// Returns the distinct strings that a format produces over a time range, in chronological order.
     pub fn expand(self, format: &str, range: Range<Timestamp>) -> impl Iterator<Item = String> {
-        let grid = Grid::new(format::size(format).unwrap_or(Size::Month), self.offsets);
+        let grid = Grid::new(format::size(format).unwrap_or(Size::Whole), self.offsets);
         let mut last = None;
         let texts = grid.covering(&range).map(move |number| grid.render(format, number));
         texts.filter(move |text| last.replace(text.clone()).as_ref() != Some(text))
@@ -157,6 +162,7 @@ impl<'a> Grid<'a> {
             Size::Hour => NAMES[2],
             Size::Day => NAMES[1],
             Size::Month => NAMES[0],
+            Size::Whole => return WHOLE_NAME.to_owned(),
         };
         match numbers.len() {
             0 | 1 => self.render(format, numbers.start),
@@ -166,6 +172,10 @@ impl<'a> Grid<'a> {
 
     /// Parses a name produced by [`Grid::name`] for any window size, and returns the windows that overlap it.
     pub fn parse(self, text: &str) -> Option<Range<u32>> {
+        if self.size == Size::Whole {
+            return ["", WHOLE_NAME].contains(&text).then_some(0..1);
+        }
+
         let one = |text: &str| {
             let text = Some(text).filter(|text| !text.contains('/'))?;
             NAMES.iter().find_map(|format| self.locate(format, text.strip_suffix('Z').unwrap_or(text)))
@@ -177,6 +187,7 @@ impl<'a> Grid<'a> {
 
     fn at_local(self, local: u64) -> u32 {
         let number = match self.size {
+            Size::Whole => 0,
             Size::Minute | Size::Hour | Size::Day => local / self.size.length(),
             Size::Month => {
                 let (year, month, _) = civil_from_days(local / DAY);
@@ -196,6 +207,9 @@ impl<'a> Grid<'a> {
         past.last().map_or(0, |(_, seconds)| i64::from(*seconds) * 1000)
     }
 }
+
+/// The name of the only window of a dataset that has no time windows.
+const WHOLE_NAME: &str = "all";
 
 /// The accepted formats of window names.
 const NAMES: [&str; 5] = ["%Y-%m", "%Y-%m-%d", "%Y-%m-%dT%H", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:00"];

@@ -1,11 +1,13 @@
 //! The validation rules for control tasks, which the servers carry out themselves, without a process on a
 //! node.
 //!
-//! A control task is an approval, a delay, a wait for another run, a child job, or a *boundary* of a task
-//! group: the synthetic entry before its members or the exit after them. They share `TaskSpec` with ordinary
+//! A control task is an approval, a delay, a message, a wait for another run, a child job, or a *boundary* of
+//! a task group: the synthetic entry before its members or the exit after them. They share `TaskSpec` with ordinary
 //! tasks, so most rules here reject fields that would be ignored, such as `resources` or `env`.
 
+use super::check_recipients;
 use super::{Checked, at_most, distinct, duration, ensure, no_error, valid_name, valid_task_name};
+use crate::job_spec::Message;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
     Approval, ApprovalTimeout, Boundary, CONTROL_ARRAY_MAX, ChildJob, Control, FailureKind, PARAMS_MAX,
@@ -63,6 +65,16 @@ pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Ch
                 task.retry == Retry::default(),
                 "cannot be used with `wait_for_run`; raise `timeout`",
             )
+        }
+        Control::Message(Message { channel, to, subject, text }) => {
+            valid_name("notify.channel", channel, NameKind::Object)?;
+            check_recipients("notify.to", to)?;
+            at_most("notify.subject", subject.plain_len(), Message::SUBJECT_BYTES_MAX)?;
+            at_most("notify.text", text.plain_len(), Message::TEXT_BYTES_MAX)?;
+            ensure("notify.text", !text.is_empty(), "must not be empty")?;
+            let is_repeated =
+                "cannot be used with `notify`, whose delivery is repeated for a day or until `timeout`";
+            ensure("retry", task.retry == Retry::default(), is_repeated)
         }
         Control::Group(boundary) => check_boundary(task, *boundary),
         Control::Job(child) => check_child_job(task, child),

@@ -52,7 +52,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         "has no effect with `allow_failure: true`; remove one of the two",
     )?;
 
-    let splits_gang = task.flow.is_per_item() && task.placement.gang;
+    let splits_gang = task.is_per_item() && task.placement.gang && task.count != Count::PerNode;
     ensure(
         "gang",
         !splits_gang,
@@ -111,7 +111,7 @@ fn type_of(operand: Operand<'_>, task: &TaskSpec, params: &[Param]) -> Result<Ty
         }
         Operand::Task(_, TaskField::Is(_)) => Type::Bool,
         Operand::Task(_, TaskField::Values(_)) => Type::List(Box::new(Type::String)),
-        Operand::Task(_, TaskField::Output(_)) | Operand::ItemValue(_) => Type::String,
+        Operand::Task(_, TaskField::Output(_)) | Operand::ItemValue(_) | Operand::Var(_) => Type::String,
         Operand::ItemIndex => Type::Int,
         Operand::Date(DateField::Whole) => Type::Date,
         Operand::Date(DateField::Month) => Type::Range(1..=12),

@@ -99,7 +99,7 @@ fn possible_results<'a>(task: &'a TaskSpec, tasks: &'a [TaskSpec]) -> BTreeMap<u
 
             // A task that must have succeeded has met its own rule too, which restricts the tasks further
             // upstream.
-            if results == [StepResult::Succeeded] && !upstream.is_exit() && !upstream.flow.is_per_item() {
+            if results == [StepResult::Succeeded] && !upstream.is_exit() && !upstream.is_per_item() {
                 started.push((upstream, decided_by));
             }
             possible.insert(at, Possible { results, decided_by });

@@ -465,7 +465,7 @@ fn check_job(job: &JobSpec) -> Checked {
             "must be a number in a service",
         )?;
         in_range("count", task.count.fixed_size(), limits::INSTANCES)?;
-        ensure("if", !task.flow.is_per_item(), "cannot depend on `task.index` in a service")?;
+        ensure("if", !task.is_per_item(), "cannot depend on `task.index` in a service")?;
 
         let publishes = service.ports.iter().any(|port| port.publish.is_some());
         ensure("ports", !publishes, "only a `kind: Service` can publish a port")?;

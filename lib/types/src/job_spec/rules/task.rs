@@ -13,6 +13,7 @@ use super::{
     in_range, no_error, no_nul, program, valid_name, valid_task_name,
 };
 use crate::code::Code;
+use crate::job_spec::Network;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Constraint, Count, FILES_MAX, FailureKind,
@@ -112,11 +113,43 @@ pub(super) fn check(task: &TaskSpec, params: &[Param], found: &mut Violations) {
         no_error("security", task.executor().and_then(|kind| security.validation_error_for(kind)))
     }));
     found.add(check_placement(placement, count));
+    found.add(check_per_node(task));
+    found.add(check_api_access(task));
 
     if is_program_valid {
         found.add(no_error("", task.secret_error().map(|why| format!("would expose a secret: {why}"))));
         found.add(no_error("count", task.shard_error()));
     }
+}
+
+/// Rejects what contradicts one task on each node.
+fn check_per_node(task: &TaskSpec) -> Checked {
+    if task.count != Count::PerNode {
+        return Ok(());
+    }
+
+    let conflicts = [
+        ("a task that runs on no node, or a group", task.control().is_some()),
+        ("`service`; use `kind: Service` with `replicas: per_node`", task.service.is_some()),
+        ("`gang`", task.placement.gang),
+        ("`spread`", task.placement.spread.is_some()),
+        ("`volumes`, which are on one node", !task.volumes.is_empty()),
+        ("`${run.dir}`, which is on one node", task.uses_run_dir()),
+    ];
+    let conflict = conflicts.into_iter().find(|(_, is_set)| *is_set);
+    no_error("count", conflict.map(|(what, _)| format!("`per_node` cannot be used with {what}")))
+}
+
+fn check_api_access(task: &TaskSpec) -> Checked {
+    let Some(role) = task.runtime.api else { return Ok(()) };
+    ensure("api", RuntimeOptions::API_ROLES.contains(&role), "must be `viewer` or `submitter`")?;
+
+    let runs_program = matches!(
+        task.program,
+        ProgramSpec::Exec { .. } | ProgramSpec::Container { .. } | ProgramSpec::Python { .. }
+    );
+    ensure("api", runs_program, "can be used only with `exec`, `container` and `python`")?;
+    ensure("api", task.runtime.network != Some(Network::None), "cannot be used with `network: none`")
 }
 
 fn check_stopping(task: &TaskSpec) -> Checked {
@@ -141,7 +174,7 @@ fn check_constraints(constraints: &[Constraint]) -> Checked {
 /// Returns true if each task of the array has a `task.value`.
 pub(super) fn has_values(count: &Count, params: &[Param]) -> bool {
     match count {
-        Count::Single | Count::Fixed(_) => false,
+        Count::Single | Count::Fixed(_) | Count::PerNode => false,
         Count::LengthOf { .. } | Count::Each(_) => true,
         Count::Param(name) => is_list(name, params),
     }
@@ -222,13 +255,17 @@ fn check_splats(task: &TaskSpec) -> Checked {
 
     // If the allowed places contain fewer splats than the whole task, one must be somewhere else.
     let files = task.files.iter().filter(|file| !matches!(file.content, FileContent::Download { .. }));
-    let allowed =
-        arguments.iter().chain(task.env.iter().map(|(_, value)| value)).chain(files.map(TaskFile::template));
+    let message = match task.control() {
+        Some(crate::job_spec::Control::Message(message)) => Some(&message.text),
+        _ => None,
+    };
+    let texts = files.map(TaskFile::template).chain(message);
+    let allowed = arguments.iter().chain(task.env.iter().map(|(_, value)| value)).chain(texts);
     let are_allowed = allowed.map(splats).sum::<usize>() == task.templates().map(splats).sum::<usize>();
     ensure(
         "",
         are_allowed,
-        "can use `[*]` only in the arguments of a command, in `env` and in the text of a file",
+        "can use `[*]` only in the arguments of a command, in `env` and in the text of a file or a message",
     )
 }
 
@@ -257,7 +294,7 @@ fn check_item_fields(task: &TaskSpec) -> Checked {
 fn check_count(count: &Count, params: &[Param]) -> Checked {
     in_range("count", count.fixed_size(), limits::ARRAY_SIZE)?;
     match count {
-        Count::Single | Count::Fixed(_) => Ok(()),
+        Count::Single | Count::Fixed(_) | Count::PerNode => Ok(()),
         Count::Each(values) => {
             let are_valid = values.iter().all(|value| !value.is_empty() && !value.contains('\0'));
             ensure("for_each", are_valid, "values must not be empty or contain a NUL byte")

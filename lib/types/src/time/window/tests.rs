@@ -31,7 +31,7 @@ fn day_length_follows_dst_transitions() {
 #[test]
 fn windows_are_contiguous() {
     let zone = berlin();
-    for grid in Size::ALL.map(|size| Grid::new(size, &zone)) {
+    for grid in [Size::Minute, Size::Hour, Size::Day, Size::Month].map(|size| Grid::new(size, &zone)) {
         for number in (grid.at(timestamp("2026-03"))..).take(1000) {
             assert_eq!(grid.covering(&grid.range(number)), number..number + 1);
             assert_eq!(grid.parse(&grid.name(&(number..number + 3))), Some(number..number + 3));
