@@ -10,6 +10,7 @@ use berth_state::runs::{ALL_DATES, DateStatus};
 use berth_state::{State, runs};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, UpstreamResult};
+use berth_types::model::ParamsKey;
 use berth_types::model::{Outcome, OutcomeKind};
 use berth_types::name::pluralize;
 use berth_types::time::{DayOrTime, RequestedDate, Timestamp};
@@ -45,6 +46,8 @@ pub struct Request {
     pub until: Option<RequestedDate>,
     pub mode: Mode,
     pub no_downstream: bool,
+    /// Stands for the parameter values of the runs.
+    pub key: ParamsKey,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -143,7 +146,20 @@ pub fn select(
 
     let mut selection = Selection { edit: timetable.edit_after(start), ..Selection::default() };
     for date in candidates {
-        // A backfill uses the job's default parameters. If this date failed with other values, a success with
+        if request.key != ParamsKey::DEFAULTS {
+            // Each set of values has its own result for a date.
+            let outcome = runs::outcome_for(state, job, date, request.key);
+            match (mode, runs::status_of(state, outcome)) {
+                (Mode::All, _) | (_, DateStatus::Missing) | (Mode::Failed, DateStatus::Failed(_)) => {
+                    selection.dates.push(date)
+                }
+                (Mode::Missing, DateStatus::Failed(_)) => selection.failed += 1,
+                (_, DateStatus::Succeeded | DateStatus::Unfinished(_)) => {}
+            }
+            continue;
+        }
+
+        // This backfill uses the default parameters. If this date failed with other values, a success with
         // the defaults would hide that failure, so give the user the command that repeats it instead.
         if mode != Mode::All
             && let Some(remedy) = health::remedy_for_failed_values(state, job, date)
@@ -154,7 +170,7 @@ pub fn select(
 
         match (mode, state.date_status(job, date)) {
             (Mode::All, _) => selection.dates.push(date),
-            _ if state.is_backfilled(job, date, request.no_downstream) => {}
+            _ if state.is_backfilled(job, date, request.no_downstream, request.key) => {}
             (_, DateStatus::Unfinished(_)) => {}
 
             // A date that has succeeded gets here if a downstream job lacks its run. The requested run is

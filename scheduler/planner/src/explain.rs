@@ -218,7 +218,7 @@ fn ready(state: &State, run: &Run, step: &Step) -> Option<WaitReason> {
         return first_retry(state, step).or(Some(WaitReason::Placement { what }));
     }
 
-    if let Some(limit) = state.task_spec(step).placement.max_parallel
+    if let Some(limit) = state.task_spec(step).max_parallel()
         && state.placeable(step) == 0
     {
         return Some(WaitReason::MaxParallel { limit });

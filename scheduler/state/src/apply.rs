@@ -202,9 +202,19 @@ fn dispatch(cx: &mut Change<'_>, command: Command, key: Option<RequestId>) -> Re
         Command::RequireAuth => Ok(cluster::require_auth(cx)),
         // This command only carries the audit event in its envelope.
         Command::RecordAudit(_) => Ok(Reply::Done),
-        Command::SetSecret { tenant, name, ciphertext: sealed, store, is_database } => {
-            cluster::set_secret(cx, &tenant, name, sealed, store, is_database)
+        Command::SetSecret { tenant, name, ciphertext: sealed, store, is_database, shared, source } => {
+            cluster::set_secret(
+                cx,
+                &tenant,
+                name,
+                cluster::NewSecret { sealed, store, is_database, shared, source },
+            )
         }
+        Command::SetVariable { tenant, name, value, shared } => {
+            cluster::set_variable(cx, &tenant, &name, value, shared)
+        }
+        Command::DeleteVariable { tenant, name } => cluster::delete_variable(cx, &tenant, name),
+        Command::IssueTaskToken { attempt, hash } => runs::issue_task_token(cx, attempt, hash),
         Command::DeleteSecret { tenant, name } => cluster::delete_secret(cx, &tenant, name),
         Command::DeleteVolume { tenant, volume } => runs::delete_volume(cx, &tenant, &volume),
         Command::RecordDeliveries(deliveries) => Ok(notifications::record_deliveries(cx, deliveries)),

@@ -17,6 +17,7 @@ mod tables;
 mod tenants;
 #[cfg(test)]
 mod tests;
+mod variables;
 
 pub use self::certificates::CertificateStatus;
 
@@ -46,11 +47,14 @@ pub(crate) use self::quota::Quota;
 pub(crate) use self::resources::{intern_resources, release_resource, release_resources, retain_resource};
 pub(crate) use self::rewind::rewind_cluster;
 pub use self::secrets::UsePeriod;
+
 pub(crate) use self::secrets::{
-    delete_secret, erase_retired_values, erase_secret, forget_secret_values, reencrypt_secrets, set_secret,
+    NewSecret, delete_secret, erase_retired_values, erase_secret, forget_secret_values, reencrypt_secrets,
+    set_secret,
 };
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 pub(crate) use self::tenants::deletion::{
     confirm_erasures, has_unerased_children, keys_of, mark_deleted, mark_erased, release_name,
 };
 pub(crate) use self::tenants::{add_default_tenant, apply_tenants, count_grants};
+pub(crate) use self::variables::{delete_variable, erase_variable, pass_down, set_variable};

@@ -18,12 +18,12 @@ use crate::{State, lineage, notifications, runs, services, triggers};
 pub(crate) use crate::services::wake_services;
 
 // Used by `cluster`.
-pub(crate) use crate::lineage::{forget_store, set_store};
+pub(crate) use crate::lineage::{forget_store, relink_inherited, relink_variable, set_store};
 pub(crate) use crate::recovery::take_unknown_volumes;
 pub(crate) use crate::runs::metering::cut_usage;
 pub(crate) use crate::runs::{
-    abandon_attempts, allocate_attempt_handle, check_volumes_on, end_steps_needing_files, stop_attempts_on,
-    sync_tenant_later,
+    abandon_attempts, allocate_attempt_handle, check_volumes_on, end_steps_needing_files, retry_instances,
+    stop_attempts_on, sync_tenant_later,
 };
 pub(crate) use crate::services::{
     check_drain_can_finish, discard_instance_volumes, wake_node_dependent_services,
@@ -34,7 +34,9 @@ pub(crate) use crate::lineage::{
     Blocker, begin_window, blocker_of_run, blocker_of_target, declare_data, inputs_of, is_materialized,
     is_wait_satisfied, repair_after, superseding_repair, target_window_for, uris_to_check, window_blocker,
 };
-pub(crate) use crate::notifications::{arm_deadline, disarm_deadline, notify};
+pub(crate) use crate::notifications::{
+    arm_deadline, disarm_deadline, notify, send_message, withdraw_message,
+};
 pub(crate) use crate::recovery::update_recovered;
 pub(crate) use crate::services::{
     begin_rollout, check_cancellable, check_same_kind, check_services_fit, close_service_attempt,
@@ -153,6 +155,7 @@ pub(crate) fn queue_for(cx: &Change<'_>, item: &WorkItem) -> Option<TenantHandle
     let state = &*cx.state;
     match *item {
         WorkItem::Open(step)
+        | WorkItem::CheckNodes(step)
         | WorkItem::Release { step, .. }
         | WorkItem::Follow { result: Followed::Step(step), .. } => {
             state.owner_of_run(state.tables.steps().get(step)?.run)
@@ -185,6 +188,7 @@ pub(crate) fn queue_for(cx: &Change<'_>, item: &WorkItem) -> Option<TenantHandle
         WorkItem::Link(dataset) | WorkItem::StartQueued(dataset) => Some(state.dataset(dataset).tenant),
         WorkItem::Reschedule { tenant, .. }
         | WorkItem::SyncTemplate { tenant, .. }
+        | WorkItem::PassDown { tenant, .. }
         | WorkItem::SyncTenant { tenant, .. } => Some(tenant),
         WorkItem::Batch(id) => state.tables.batches().get(&id).map(|batch| batch.tenant),
     }

@@ -11,6 +11,7 @@
 mod address;
 mod blocker;
 mod edges;
+mod freshness;
 mod graph;
 mod invariants;
 mod links;
@@ -48,7 +49,9 @@ pub(crate) use self::invariants::data_waits_have_blockers;
 pub(crate) use self::plan::select_windows;
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 pub(crate) use self::windows::erasure::{erase_dataset_record, erase_store};
-pub(crate) use self::windows::link::{declare_data, forget_store, link, set_store, unlink_job};
+pub(crate) use self::windows::link::{
+    declare_data, forget_store, link, relink_inherited, relink_variable, set_store, unlink_job,
+};
 pub(crate) use self::windows::notify::notify_repair_ended;
 pub(crate) use self::windows::record::accept;
 pub(crate) use self::windows::repair::{
@@ -150,6 +153,12 @@ impl State {
                 format!("its input {} is stale", window_name(self, input))
             }
             StaleCause::Input(input) => format!("its input {} has changed", window_name(self, input)),
+            StaleCause::NewerInput(input) => {
+                format!("its input {} has changed, and its next run will read that", window_name(self, input))
+            }
+            StaleCause::Overlap(input) => {
+                format!("its input {} was rewritten while it was being read", window_name(self, input))
+            }
             StaleCause::Repair(id) => format!("repair {id} marked it for rebuilding"),
             StaleCause::LateFile => {
                 "a file that it reads has arrived or changed since it was built".to_owned()
@@ -232,6 +241,9 @@ fn rebuilds_of_dataset(
 
 /// Formats the name of a dataset's time window, such as `acme/clean 2026-03-01T05`.
 pub(crate) fn window_name(state: &State, window: Window) -> String {
+    if state.is_table(window.dataset) {
+        return state.dataset_name(window.dataset);
+    }
     format!("{} {}", state.dataset_name(window.dataset), state.grid(window.dataset).name(&window.numbers()))
 }
 

@@ -18,16 +18,20 @@
 //!         └────────── skipped ────── deadline     never started, unless a later run has succeeded
 //! ```
 
+mod messages;
 mod stalls;
 mod tables;
 #[cfg(test)]
 mod tests;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Delivery, DeliveryResult};
 use berth_types::id::{JobHandle, NotificationHandle, RunHandle, TenantHandle};
+use berth_types::job_spec::Message;
+use berth_types::job_spec::template::Variable;
 use berth_types::job_spec::{NotificationTrigger, Notify, Retry};
 use berth_types::model::{
     FailureStreak, Notification, NotificationEvent, NotificationState, OutcomeKind, RootCause, Run, RunState,
@@ -41,6 +45,7 @@ use crate::{Index, State, runs};
 
 pub use self::stalls::{DATES_MAX, channels_to_tell, is_same_cause, stalls_fingerprint};
 
+pub(crate) use self::messages::{send_message, withdraw_message};
 pub(crate) use self::stalls::{dismiss_dates, record_stalls, resolve_all_stalls};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 
@@ -62,8 +67,10 @@ pub(crate) fn notify_run_ended(cx: &mut Change<'_>, handle: RunHandle) {
 
     // Runs for the same time window count as the same date, and a future date counts as the present.
     let date = match &run.target {
-        Some(target) => cx.state.grid(target.window.dataset).range(target.window.number).end,
-        None => run.logical_date,
+        Some(target) if cx.state.spec(run.spec).has_windows() => {
+            cx.state.grid(target.window.dataset).range(target.window.number).end
+        }
+        Some(_) | None => run.logical_date,
     };
     let date = date.min(run.created);
 
@@ -168,14 +175,9 @@ fn notify_channels(
         .iter()
         .filter(|notify| matches(notify))
         .map(|notify| Notification {
-            channel: notify.channel.clone(),
-            tenant: tenant.name.clone(),
             job: record.name.clone(),
-            event: event.clone(),
-            created: cx.now,
-            attempts: 0,
-            error: String::new(),
-            state: NotificationState::Waiting { at: cx.now },
+            to: recipients(cx.state, record.tenant, notify),
+            ..Notification::new(notify.channel.clone(), tenant.name.clone(), event.clone(), cx.now)
         })
         .collect();
 
@@ -185,6 +187,23 @@ fn notify_channels(
         enqueue_notification(cx, notification);
     }
     is_sent
+}
+
+/// Renders the recipients of a rule. A variable that the tenant lacks stays as it is written, so that the failed delivery
+/// names it.
+fn recipients(state: &State, tenant: TenantHandle, rule: &Notify) -> Vec<String> {
+    let value = |variable: &Variable| match variable {
+        Variable::Tenant => Ok(state.tenant(tenant).name.clone()),
+        Variable::Var(name) if let Some((_, found)) = state.variable_for(tenant, name) => {
+            Ok(found.value.clone())
+        }
+        missing => Ok::<_, Infallible>(format!("${{{missing}}}")),
+    };
+    let to = Vec::from_iter(rule.to.iter().flat_map(|address| address.render(value)));
+    if to.iter().map(String::len).sum::<usize>() > Message::RECIPIENTS_BYTES_MAX {
+        return vec![format!("more than {} bytes of addresses", Message::RECIPIENTS_BYTES_MAX)];
+    }
+    to
 }
 
 /// Returns a job's notification rules, or else those of its tenant.
@@ -361,7 +380,9 @@ fn evict_notification(cx: &mut Change<'_>) {
     let settled =
         candidates().next().filter(|(state, _)| !matches!(state, NotificationState::Waiting { .. }));
     let Some((_, handle)) = settled.or_else(|| candidates().next_back()) else { return };
-    tables::notifications::remove(cx.state, &handle);
+    if let Some(evicted) = tables::notifications::remove(cx.state, &handle) {
+        messages::end_sender(cx, handle, &evicted.event, "the outbox is full");
+    }
 }
 
 /// Records the results of delivery attempts.
@@ -382,10 +403,12 @@ fn record_delivery(cx: &mut Change<'_>, handle: NotificationHandle, result: Deli
     // Test notifications are not retried: the user is waiting for the result, and a delivery an hour
     // later would be confusing.
     let gives_up = too_old || matches!(notification.event, NotificationEvent::Test { .. });
+    let event = notification.event.clone();
 
     let (state, error) = match result {
         DeliveryResult::Delivered => (NotificationState::Delivered { at: cx.now }, String::new()),
         DeliveryResult::PartlyDelivered { error } => (NotificationState::Delivered { at: cx.now }, error),
+        DeliveryResult::Refused { error } => (NotificationState::Abandoned { at: cx.now }, error),
         DeliveryResult::Failed { error: cause, .. } if gives_up => {
             (NotificationState::Abandoned { at: cx.now }, cause)
         }
@@ -397,16 +420,41 @@ fn record_delivery(cx: &mut Change<'_>, handle: NotificationHandle, result: Deli
 
     update_notification(cx, handle, |notification| {
         notification.attempts = attempts;
-        notification.error = error;
+        notification.error.clone_from(&error);
         notification.state = state;
     });
+
+    match state {
+        NotificationState::Waiting { .. } => {}
+        NotificationState::Delivered { .. } => messages::end_sender(cx, handle, &event, &error),
+        NotificationState::Abandoned { .. } => {
+            messages::end_sender(
+                cx,
+                handle,
+                &event,
+                if error.is_empty() { "no cause is known" } else { &error },
+            );
+        }
+    }
 }
 
 /// Makes failed or pending notifications due immediately, and resets their backoff.
 pub(crate) fn retry_notifications(cx: &mut Change<'_>, notifications: &[NotificationHandle]) -> Reply {
     let now = cx.now;
     for &handle in notifications {
-        match cx.state.tables.notifications().get(&handle).map(|notification| notification.state) {
+        // Only a retry of its run sends the message of a task that has ended.
+        let is_wanted = |notification: &&Arc<Notification>| match notification.event {
+            NotificationEvent::Message { task, .. } => cx.state.message_content(handle, task).is_some(),
+            _ => true,
+        };
+        match cx
+            .state
+            .tables
+            .notifications()
+            .get(&handle)
+            .filter(is_wanted)
+            .map(|notification| notification.state)
+        {
             None | Some(NotificationState::Delivered { .. }) => {}
             Some(NotificationState::Abandoned { .. } | NotificationState::Waiting { .. }) => {
                 cx.try_spend();
@@ -426,19 +474,8 @@ pub(crate) fn test_channel(cx: &mut Change<'_>, channel: String, tenant: String)
         cx.state.resolve_tenant(&tenant)?;
     }
 
-    let notification = enqueue_notification(
-        cx,
-        Notification {
-            channel,
-            tenant,
-            job: String::new(),
-            event: NotificationEvent::Test { by: cx.actor.clone() },
-            created: cx.now,
-            attempts: 0,
-            error: String::new(),
-            state: NotificationState::Waiting { at: cx.now },
-        },
-    );
+    let event = NotificationEvent::Test { by: cx.actor.clone() };
+    let notification = enqueue_notification(cx, Notification::new(channel, tenant, event, cx.now));
     Ok(Reply::Enqueued { notification })
 }
 

@@ -18,6 +18,7 @@ mod masking;
 pub mod metering;
 pub mod outcomes;
 pub mod outputs;
+mod per_node;
 mod queries;
 mod queue;
 mod records;
@@ -29,11 +30,14 @@ mod rewind;
 mod run;
 pub mod semaphores;
 mod specs;
+mod successes;
 mod tables;
 mod task;
+mod task_tokens;
 pub mod templates;
 #[cfg(test)]
 pub(crate) mod tests;
+mod values;
 mod volumes;
 
 pub use self::admission::admit::ALL_DATES;
@@ -67,7 +71,7 @@ pub(crate) use self::charges::{check_finished_runs, check_room_for_run_of, postp
 pub(crate) use self::control::approval::decide_approval;
 pub(crate) use self::control::awaited::{check_waiters, set_awaited_times, wake_window_waiters};
 pub(crate) use self::control::child::sync_child;
-pub(crate) use self::control::lifecycle::{start_control_tasks, time_out_control_task};
+pub(crate) use self::control::lifecycle::{end_control_task, start_control_tasks, time_out_control_task};
 pub(crate) use self::erasure::{
     abandon_killed_attempts, erase_job_record, erase_semaphore, erase_volume, stop_for_erasure,
 };
@@ -90,6 +94,7 @@ pub(crate) use self::outcomes::{
     are_tasks_done, deciding_step, has_succeeded, has_task_succeeded, is_ad_hoc, is_dated_variant,
     is_variant, params_key,
 };
+pub(crate) use self::per_node::check_nodes;
 pub(crate) use self::records::{
     assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,
     mark_service_ready, raise_retry_count, record_alert, record_first_failure, record_job_health,
@@ -124,6 +129,7 @@ pub(crate) use self::task::report::{apply_attempt_report, apply_report};
 pub(crate) use self::task::{
     create_task, end_backoff, end_task, lose_attempt, may_stop, ready_task, stop_attempt,
 };
+pub(crate) use self::task_tokens::issue_task_token;
 pub(crate) use self::templates::instances::{
     retry_instances, sync_template, sync_tenant, sync_tenant_later, tenant_to_retry,
 };

@@ -9,6 +9,7 @@ pub mod lake;
 use std::sync::Arc;
 
 use berth_types::blob::{Blob, Digest};
+use berth_types::command::Registration;
 use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, CommitBlobs, ConditionResult, Envelope, NodeReport, Origin,
@@ -179,6 +180,12 @@ impl Cluster {
         }
     }
 
+    /// Registers a node whose agent supports the highest feature level, unlike that of [`test_node`].
+    pub fn upgraded_node(&mut self, name: &str) -> NodeHandle {
+        self.execute(Command::RegisterNode(upgraded(test_node(name))));
+        self.state.node_named(name).expect("the node has been registered")
+    }
+
     /// Applies `Advance` commands until no timer is due.
     pub fn advance_all(&mut self) {
         for _ in 0..10_000 {
@@ -308,6 +315,12 @@ impl Cluster {
 /// any skips the quota checks.
 pub fn tenant_limits() -> NamedResources {
     [(CPU.to_owned(), 100_000_000), (MEMORY.to_owned(), 100 << 40)].into()
+}
+
+/// Makes a node's agent support the highest feature level.
+pub fn upgraded(mut node: Registration) -> Registration {
+    node.facts.attributes.insert(level::ATTRIBUTE.to_owned(), level::MAX_SUPPORTED.to_string());
+    node
 }
 
 pub fn submit(spec: JobSpec, start: Option<RequestId>) -> Command {

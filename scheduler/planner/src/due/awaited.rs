@@ -32,7 +32,11 @@ pub(super) fn resolve(
             Some(given) => given,
             None => return fail(&format!("`{text:.40}` is not {}", DayOrTime::EXPECTED)),
         },
-        ControlInput::Times(_) | ControlInput::Params(_) | ControlInput::Delay | ControlInput::Failed(_) => {
+        ControlInput::Times(_)
+        | ControlInput::Params(_)
+        | ControlInput::Delay
+        | ControlInput::Failed(_)
+        | ControlInput::Notification { .. } => {
             return Some(input);
         }
     };

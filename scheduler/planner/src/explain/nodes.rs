@@ -99,10 +99,10 @@ impl<'a> Survey<'a> {
         let class = state.class(state.step_class(step));
         let ties = state.affinities(step);
         let mut survey = Survey::default();
-        let pinned = state.pinned_node(step.run);
+        let own = own_nodes(state, step);
 
         for (handle, node) in state.tables().nodes().iter() {
-            if pinned.is_some_and(|only| only != handle) {
+            if own.as_ref().is_some_and(|own| own.binary_search(&handle).is_err()) {
                 continue;
             }
             if reserved.includes(handle) {
@@ -266,11 +266,17 @@ pub(super) fn explain(state: &State, step: &Step, reserved: &ReservedCapacity) -
     }
 
     let parts: Vec<String> = survey.excluded(state, step).into_iter().map(|nodes| nodes.text).collect();
-    let surveyed = match state.pinned_node(step.run).and_then(|node| nodes.get(node)) {
-        Some(node) => format!("only node {} is eligible (`per_node`)", node.name),
+    let surveyed = match own_nodes(state, step).as_deref() {
+        Some([node]) => format!("only node {} is eligible (`per_node`)", state.node_name(*node)),
+        Some(own) => format!("only {} have yet to run it (`per_node`)", pluralize(own.len(), "node")),
         None => pluralize(nodes.len(), "node"),
     };
     format!("{surveyed}: {}", parts.join(", "))
+}
+
+/// Returns the nodes that a step's waiting tasks belong to, in ascending order, if it has `per_node`.
+fn own_nodes(state: &State, step: &Step) -> Option<Vec<NodeHandle>> {
+    state.pinned_node(step.run).map(|node| vec![node]).or_else(|| state.nodes_with_ready_tasks(step))
 }
 
 /// Returns true if some node could run the step's next task once it has room. A node that was lost only minutes ago may
@@ -535,8 +541,8 @@ pub(super) fn is_torn_apart(state: &State, step: &Step) -> bool {
 
 /// Returns the node to which a step is tied by its files, by name or by `per_node`. No other node helps such a step.
 pub(super) fn only_node(state: &State, step: &Step) -> Option<NodeHandle> {
-    if let Some(node) = state.pinned_node(step.run) {
-        return Some(node);
+    if let Some(nodes) = own_nodes(state, step) {
+        return nodes.first().copied();
     }
     if let Some(home) = state.affinities(step).into_iter().find_map(Affinity::home) {
         return Some(home);

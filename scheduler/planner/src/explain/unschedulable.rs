@@ -134,7 +134,7 @@ fn large_gang(state: &State, task: &TaskSpec) -> Option<Obstacle> {
     let tasks = match &task.count {
         Count::Fixed(count) => u64::from(*count),
         Count::Each(values) => values.len() as u64,
-        Count::Single | Count::LengthOf { .. } | Count::Param(_) => return None,
+        Count::Single | Count::LengthOf { .. } | Count::Param(_) | Count::PerNode => return None,
     };
     let capacity = size::cluster_fits(state, task);
     (capacity < tasks).then_some(Obstacle::Gang { tasks, capacity })

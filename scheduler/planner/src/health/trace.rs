@@ -279,7 +279,7 @@ impl<'a> Trace<'a> {
     fn missing_windows(&mut self) -> Vec<(Timestamp, Vec<Gap>)> {
         let Trace { state, job, now, .. } = *self;
         let spec = state.spec(state.job(job).spec);
-        let has_inputs = spec.is_input_triggered() && !spec.is_only_run_on_demand();
+        let has_inputs = spec.has_windows() && spec.is_input_triggered() && !spec.is_only_run_on_demand();
         let Some(dataset) = has_inputs.then(|| state.dataset_of(job)).flatten() else { return Vec::new() };
 
         let grid = state.grid(dataset);
@@ -493,7 +493,8 @@ impl<'a> Trace<'a> {
                 self.is_partial |= is_outdated;
                 self.gaps_of_needs(&runs::awaited_needs(state, task))
             }
-            Some(ControlSubject::None | ControlSubject::Approval { .. }) | None => Vec::new(),
+            Some(ControlSubject::None | ControlSubject::Approval { .. } | ControlSubject::Message { .. })
+            | None => Vec::new(),
         }
     }
 
@@ -642,7 +643,14 @@ impl<'a> Trace<'a> {
     fn find_gaps_of_window(&mut self, window: Window) -> Vec<Gap> {
         let state = self.state;
         let dataset = state.dataset(window.dataset);
-        let dates = state.grid(window.dataset).range(window.number + 1);
+
+        // Any run of its job writes a table.
+        let is_table = state.is_table(window.dataset);
+        let dates = if is_table {
+            dataset.since.min(self.now)..self.now + Millis(1)
+        } else {
+            state.grid(window.dataset).range(window.number + 1)
+        };
         if dates.start > self.now {
             return Vec::new();
         }
@@ -681,6 +689,8 @@ impl<'a> Trace<'a> {
             !self.has_queued_work(producer)
         } else if record.pause.as_ref().is_some_and(|pause| pause.since < dates.end) {
             false
+        } else if is_table {
+            spec.is_only_run_on_demand() && self.now > dates.start + UNSCHEDULED_GRACE
         } else if spec.schedule.is_some() {
             self.has_passed(producer, dates.end - Millis(1))
         } else if spec.is_input_triggered() && inputs.is_empty() && lineage::has_new_input(state, window) {

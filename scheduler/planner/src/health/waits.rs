@@ -93,6 +93,15 @@ pub fn control_wait_reason(state: &State, handle: TaskHandle) -> Option<WaitReas
     let attempt = state.live_control_attempt(handle)?;
     match &attempt.subject {
         ControlSubject::None => attempt.expires.map(|until| WaitReason::Delay { until }),
+        ControlSubject::Message { notification, .. } => {
+            let notification = state.tables().notifications().get(notification)?;
+            let mut what =
+                format!("its message has yet to be delivered through channel `{}`", notification.channel);
+            if !notification.error.is_empty() {
+                what += &format!("; the last attempt failed: {}", notification.error);
+            }
+            Some(WaitReason::Delivery { what })
+        }
         ControlSubject::Approval { .. } => {
             let task = state.task(handle);
             let step = state.step(task.step);

@@ -66,7 +66,11 @@ fn awaited_runs(state: &State, job: JobHandle) -> impl Iterator<Item = (JobHandl
     let record = state.job(job);
     let awaited = state.spec(record.spec).tasks.iter().filter_map(move |task| match task.control()? {
         Control::Await(awaited) => Some((state.job_named(record.tenant, &awaited.job)?, awaited)),
-        Control::Job(_) | Control::Approval(_) | Control::Delay(_) | Control::Group(_) => None,
+        Control::Job(_)
+        | Control::Approval(_)
+        | Control::Delay(_)
+        | Control::Group(_)
+        | Control::Message(_) => None,
     });
     awaited.filter(move |(other, _)| runs::has_timetable(state, *other)).take(EXAMINED_MAX)
 }

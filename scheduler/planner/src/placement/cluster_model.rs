@@ -384,6 +384,9 @@ impl<'a> ClusterModel<'a> {
         match self.pin(pending).unwrap_or(&group.affinity).clone() {
             Affinity::Any => {}
             Affinity::Node(node) => nodes.intersect(&self.hosts.slot(node).into_iter().collect()),
+            Affinity::Among(own) => {
+                nodes.intersect(&own.iter().filter_map(|node| self.hosts.slot(*node)).collect())
+            }
             Affinity::Shared(name) => {
                 nodes.intersect(self.hosts.with_requirement(Requirement::SharedDir(name)))
             }

@@ -186,7 +186,8 @@ impl Planner {
                 .or_insert(TaskCursor { ready: step.first_task, unopened: step.opened });
             let node = model.hosts.handle(grant.node);
             let epoch = model.hosts.node(grant.node).epoch;
-            Placement { task: cursor.next(state, step), node, epoch }
+            let task = state.task_for_node(step, node).unwrap_or_else(|| cursor.next(state, step));
+            Placement { task, node, epoch }
         });
         placements.collect()
     }

@@ -13,6 +13,7 @@ mod fit;
 mod gangs;
 mod guarantees;
 mod order;
+mod per_node;
 mod planner;
 mod pools;
 mod preemption;

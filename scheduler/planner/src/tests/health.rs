@@ -266,7 +266,7 @@ fn deadline_extends_the_limit_and_replaces_the_notification() {
 fn stall_is_sent_to_a_channel_that_the_deadline_has_not_told() {
     let plain = scheduled("a", 1, Overlap::Skip);
     let deadline = Some(Deadline { after: Millis(5 * MINUTE), cancel: false });
-    let only_late = Notify { channel: "ops".into(), on: vec![NotificationTrigger::Late] };
+    let only_late = Notify { channel: "ops".into(), on: vec![NotificationTrigger::Late], to: Vec::new() };
 
     let mut jobs = Jobs::new([JobSpec { deadline, notify: Some(vec![only_late]), ..plain.clone() }]);
     jobs.minutes(8);

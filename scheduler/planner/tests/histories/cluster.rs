@@ -121,7 +121,7 @@ impl Cluster {
         let limit = [("cpu".to_owned(), 2000)].into();
         let on =
             NotificationTrigger::ALL.into_iter().filter(|trigger| *trigger != NotificationTrigger::Succeeded);
-        let notify = vec![Notify { channel: "ops".into(), on: on.collect() }];
+        let notify = vec![Notify { channel: "ops".into(), on: on.collect(), to: Vec::new() }];
         let tenant = TenantSpec { name: TENANT.into(), weight: 1, limit, notify };
         cluster.execute(Command::RaiseLevel(feature_level));
         cluster.checker.ledgers_since = if cluster.is_finalized() { 0 } else { u64::MAX };
@@ -562,7 +562,13 @@ impl Cluster {
         let handle = self.handle(job);
         let [from, until] =
             [from, until].map(|time| RequestedDate::Absolute(DayOrTime::Time(Timestamp(time))));
-        let request = Request { from, until: Some(until), mode: Mode::Failed, no_downstream: false };
+        let request = Request {
+            from,
+            until: Some(until),
+            mode: Mode::Failed,
+            no_downstream: false,
+            key: ParamsKey::DEFAULTS,
+        };
         let logical_dates =
             match backfill::select(&self.state, &mut self.calendar, handle, request, Timestamp(self.now)) {
                 Ok(selection) => selection.dates,
@@ -587,6 +593,7 @@ impl Cluster {
             max_parallel: 4,
             no_downstream: false,
             rerun: false,
+            params: [].into(),
         }));
         self.settle();
     }

@@ -33,6 +33,7 @@ const OTHER_ERASERS: &[Eraser] = &[
     cluster::erase_token,
     cluster::erase_secret,
     cluster::erase_retired_values,
+    cluster::erase_variable,
     runs::erase_semaphore,
     triggers::erase_calendar,
     lineage::erase_dataset_record,

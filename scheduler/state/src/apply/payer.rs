@@ -46,6 +46,8 @@ fn tenant_of_command(state: &State, command: &Command) -> Option<TenantHandle> {
         | Command::RevokeToken { tenant, .. }
         | Command::SetSecret { tenant, .. }
         | Command::DeleteSecret { tenant, .. }
+        | Command::SetVariable { tenant, .. }
+        | Command::DeleteVariable { tenant, .. }
         | Command::TestChannel { tenant, .. } => tenant,
         Command::RetryNotifications(handles) => &state.tables.notifications().get(handles.first()?)?.tenant,
         Command::ControlBatch { id, .. } => return Some(state.tables.batches().get(id)?.tenant),

@@ -5,6 +5,7 @@
 
 use std::mem;
 
+use crate::cluster;
 use berth_types::id::TenantHandle;
 use berth_types::model::{Timer, WorkItem};
 use berth_types::time::Timestamp;
@@ -91,12 +92,14 @@ fn must_wait(cx: &Change<'_>, item: &WorkItem) -> bool {
         | WorkItem::SyncTenant { .. }
         | WorkItem::EventQueue(_)
         | WorkItem::Link(_)
+        | WorkItem::PassDown { .. }
         | WorkItem::MarkReaders { .. } => false,
         // After a restore, wait until the attempts reported by agents show which runs already exist.
         WorkItem::Wake { .. }
         | WorkItem::Recheck { .. }
         | WorkItem::WakeRuns { .. }
         | WorkItem::Check(_)
+        | WorkItem::CheckNodes(_)
         | WorkItem::SyncServices(_)
         | WorkItem::Reconcile(_)
         | WorkItem::Admit(_)
@@ -134,6 +137,8 @@ fn process_work_item(cx: &mut Change<'_>, tenant: TenantHandle, item: WorkItem) 
         WorkItem::SyncTemplate { tenant, name, from } => runs::sync_template(cx, tenant, name, from),
         WorkItem::SyncTenant { tenant, after } => runs::sync_tenant(cx, tenant, &after),
         WorkItem::EventQueue(job) => triggers::start_event_run(cx, job),
+        WorkItem::PassDown { tenant, from } => cluster::pass_down(cx, tenant, from),
+        WorkItem::CheckNodes(step) => runs::check_nodes(cx, step),
         WorkItem::Link(dataset) => lineage::link(cx, dataset),
         WorkItem::MarkReaders { window, from } => lineage::mark_readers(cx, window, from),
         WorkItem::Wake { window, starts, from } => lineage::wake_readers(cx, window, starts, from),

@@ -4,6 +4,8 @@ use berth_types::command::reply::Rejection;
 use berth_types::command::{TenantInTree, TenantSpec};
 use berth_types::id::{NodeHandle, ResourceHandle, TenantHandle, TenantId, TokenHash};
 use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::{CONNECTION_PREFIX, TaskSpec};
+use berth_types::model::Secret;
 use berth_types::model::{Node, NodeState, Tenant, Token};
 use berth_types::resources::{CPU, MEMORY, Resources};
 
@@ -118,18 +120,55 @@ impl State {
         }
     }
 
-    /// Returns the first secret that a spec uses but its tenant lacks, with the position of the task. The poller's
+    /// Returns the first secret that a spec uses but its tenant may not, with the position of the task. The poller's
     /// task counts as the last. A template needs no secrets itself.
     pub fn missing_secret(&self, tenant: TenantHandle, spec: &JobSpec) -> Option<(usize, String)> {
         if spec.is_template() {
             return None;
         }
+
         let poller = spec.poller().map(|poller| poller.tasks).unwrap_or_default();
         spec.tasks.iter().chain(&poller).enumerate().find_map(|(index, task)| {
-            let missing =
-                task.secrets().find(|name| self.tables.secrets().get(&(tenant, name.clone())).is_none());
-            Some((index, missing?))
+            let missing = task.secrets().find(|name| self.secret_of_task(tenant, task, name).is_err())?;
+            Some((index, missing))
         })
+    }
+
+    /// Returns the secret that a task means by a name, and its owner. This is the only place that decides whether a task
+    /// gets an ancestor's connection.
+    ///
+    /// # Errors
+    /// Returns a message with the remedy if there is no such secret, or if the task could read what is not its tenant's.
+    pub fn secret_of_task(
+        &self,
+        tenant: TenantHandle,
+        task: &TaskSpec,
+        name: &str,
+    ) -> Result<(TenantHandle, &Secret), String> {
+        let connection = name.strip_prefix(CONNECTION_PREFIX);
+        match (self.secret_for(tenant, name), connection) {
+            (Some((owner, secret)), _) if owner == tenant => Ok((owner, secret)),
+            (Some((owner, secret)), Some(connection)) => match task.shared_connection_error(connection) {
+                None => Ok((owner, secret)),
+                Some(error) => {
+                    let owner = &self.tenant(owner).name;
+                    Err(format!(
+                        "task `{}` cannot use connection `{connection}`, which tenant `{owner}` shares: {error}",
+                        task.name
+                    ))
+                }
+            },
+            (None, Some(connection)) => Err(self.describe_missing(tenant, "connection", connection)),
+            (_, None) => Err(self.describe_missing(tenant, "secret", name)),
+        }
+    }
+
+    /// Says that a tenant lacks something that `berth KIND set` creates.
+    pub fn describe_missing(&self, tenant: TenantHandle, kind: &str, name: &str) -> String {
+        let tenant = &self.tenant(tenant).name;
+        format!(
+            "tenant `{tenant}` has no {kind} `{name}`; add it with `berth {kind} set {name} --tenant {tenant}`"
+        )
     }
 
     pub fn node_named(&self, name: &str) -> Option<NodeHandle> {

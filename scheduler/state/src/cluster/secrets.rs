@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::ops::RangeInclusive;
 
+use super::variables::{can_be_shared, pass_down_later};
 use berth_types::command::ReencryptedValue;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::encoding::{Bytes, hash};
@@ -102,17 +103,23 @@ impl State {
     }
 }
 
-/// Stores a new version of a secret. For a connection, `store` is the address of its data store and
-/// `is_database` says what kind that is. The API supplies both, because the state machine cannot decrypt
-/// `sealed`.
+/// A new version of a secret. The API says what a connection is, because the state machine cannot decrypt it.
+pub(crate) struct NewSecret {
+    pub(crate) sealed: Bytes,
+    /// The address of a connection's data store.
+    pub(crate) store: Option<String>,
+    pub(crate) is_database: bool,
+    pub(crate) shared: bool,
+    pub(crate) source: Option<String>,
+}
+
 pub(crate) fn set_secret(
     cx: &mut Change<'_>,
     tenant: &str,
     name: String,
-    sealed: Bytes,
-    store: Option<String>,
-    is_database: bool,
+    new: NewSecret,
 ) -> Result<Reply, Rejection> {
+    let NewSecret { sealed, store, is_database, shared, source } = new;
     let tenant = cx.state.resolve_tenant(tenant)?;
     if !is_secret_name(&name) {
         let rule = "invalid secret name: expected letters, digits, `.`, `-` and `_`, optionally separated \
@@ -120,10 +127,16 @@ pub(crate) fn set_secret(
         return Err(Rejection::Invalid(rule.into()));
     }
 
+    if shared && !can_be_shared(&name) {
+        return Err(Rejection::Invalid("only a connection or a channel can be shared".into()));
+    }
+
     let secrets = cx.state.tables.secrets();
     let existing = secrets.get(&(tenant, name.clone()));
     let added = u64::from(existing.is_none());
     let charged = existing.map_or(0, Secret::memory);
+    let was_shared = existing.is_some_and(|secret| secret.shared);
+    let hides_inherited = existing.is_none() && cx.state.secret_for(tenant, &name).is_some();
     store::check_share(cx.state, tenant, SharedResource::Secrets, added)?;
 
     let version = existing.map_or(0, |secret| secret.version) + 1;
@@ -140,6 +153,8 @@ pub(crate) fn set_secret(
         by: cx.actor.clone(),
         previous: earlier,
         is_database,
+        shared,
+        source,
     };
 
     let growth = (secret.memory() + retired.as_ref().map_or(0, Memory::memory)).saturating_sub(charged);
@@ -154,6 +169,12 @@ pub(crate) fn set_secret(
         retire(cx, (tenant, name.clone()), retired);
     }
     tables::secrets::insert(cx.state, (tenant, name), secret);
+    if hides_inherited {
+        hooks::relink_inherited(cx, tenant);
+    }
+    if shared || was_shared {
+        pass_down_later(cx, tenant);
+    }
     Ok(Reply::Done)
 }
 
@@ -169,6 +190,14 @@ pub(crate) fn delete_secret(cx: &mut Change<'_>, tenant: &str, name: String) -> 
 
     if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX) {
         hooks::forget_store(cx, tenant, connection);
+
+        // The name now means an ancestor's connection.
+        if cx.state.secret_for(tenant, &name).is_some() {
+            hooks::relink_inherited(cx, tenant);
+        }
+    }
+    if secret.shared {
+        pass_down_later(cx, tenant);
     }
     Ok(Reply::Done)
 }

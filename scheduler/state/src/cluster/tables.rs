@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use crate::store::Counter;
 use berth_types::blob::{BlobKey, Digest};
 use berth_types::id::{JournalId, NodeHandle, ResourceHandle, TenantHandle, TokenHash};
+use berth_types::model::TenantVariable;
 use berth_types::model::{
     AuditRecord, BlobHolder, BlobRecord, DataHost, Instance, Node, NodeIdentity, NodeState, Pool,
     RemovedNode, RetiredKey, RetiredValues, Secret, Tenant, Token,
@@ -86,12 +88,19 @@ tables! {
         charge tokens = |_, token| token.tenant.map(|tenant| (tenant, 1));
     },
     34: secrets: ColdTable<(TenantHandle, String), Secret> {
+        /// The number of each tenant's secrets that are references to another store.
+        index pub(crate) secret_references: Counter<TenantHandle> =
+            |&(tenant, _), secret| secret.source.as_ref().map(|_| (tenant, 1));
         charge secrets = |&(tenant, _), _| Some((tenant, 1));
         charge memory = |&(tenant, _), secret| Some((tenant, secret.memory()));
     },
     87: retired_secrets: ColdTable<RetiredKey, RetiredValues> {
         charge memory = |&((tenant, _), _), retired| Some((tenant, retired.memory()));
     },
+    88: variables: ColdTable<(TenantHandle, String), TenantVariable> {
+        charge memory = |&(tenant, _), variable| Some((tenant, variable.memory()));
+    },
+
     /// Audit events by log index, in one table per kind.
     35: admin_audit_log: ColdTable<u64, AuditRecord> {
         charge admin_audit = |&index, record| Some((record.payer, index, record.memory()));

@@ -9,6 +9,7 @@ mod checks;
 pub(super) mod deletion;
 mod delegation;
 
+use super::variables::inherit_again;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{TenantInTree, UpdateMask};
@@ -91,6 +92,9 @@ fn complete_moves(
     }
     hooks::cut_usage(cx, before, &moved);
     revoke_tokens_of_former_ancestors(cx);
+    if !cx.state.is_at_level_1() {
+        moved.into_iter().for_each(|tenant| inherit_again(cx, tenant));
+    }
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use berth_types::id::{DatasetHandle, TenantHandle};
 use berth_types::job_spec::address::{directory, overlaps};
+use berth_types::job_spec::{CONNECTION_PREFIX, Values};
 use berth_types::job_spec::{Input, JobSpec, Uri};
 use berth_types::model::{DatasetInput, DatasetOutput, DatasetRevision};
 use berth_types::time::window::format;
@@ -62,6 +63,7 @@ pub(super) fn resolve_revision(
     tenant: TenantHandle,
     job: &str,
     spec: &JobSpec,
+    variables: &Values,
 ) -> (DatasetRevision, Option<Uri>) {
     let owner = &state.tenant(tenant).name;
     let mut edges = 0;
@@ -69,7 +71,8 @@ pub(super) fn resolve_revision(
 
     let inputs = spec.data.iter().flat_map(|data| data.inputs.iter().map(|input| (data.size, input)));
     let reads = inputs.map(|(size, input)| {
-        let address = address(state, tenant, job, spec, &input.uri);
+        let uri = input.uri.with_variables(variables);
+        let address = address(state, tenant, job, spec, &uri);
         let from = source_tenant(state, tenant, input).into_iter();
         let producers =
             from.flat_map(|from| producers_in(state, from, tenant, &address)).filter(|producer| {
@@ -94,7 +97,7 @@ pub(super) fn resolve_revision(
         }
 
         DatasetInput {
-            uri: input.uri.format(owner, job),
+            uri: uri.format(owner, job),
             address,
             producers,
             lookback: input.lookback,
@@ -103,11 +106,14 @@ pub(super) fn resolve_revision(
     });
     let reads = reads.collect();
 
-    let writes = spec.data.iter().flat_map(|data| &data.outputs).map(|output| DatasetOutput {
-        uri: output.uri.format(owner, job),
-        address: address(state, tenant, job, spec, &output.uri),
-        readers: output.readers.clone(),
-        shared: output.shared,
+    let writes = spec.data.iter().flat_map(|data| &data.outputs).map(|output| {
+        let uri = output.uri.with_variables(variables);
+        DatasetOutput {
+            uri: uri.format(owner, job),
+            address: address(state, tenant, job, spec, &uri),
+            readers: output.readers.clone(),
+            shared: output.shared,
+        }
     });
     (DatasetRevision { reads, writes: writes.collect() }, omitted)
 }
@@ -169,7 +175,9 @@ fn address(state: &State, tenant: TenantHandle, job: &str, spec: &JobSpec, uri: 
     let path = directory(&format);
 
     if let Some(connection) = uri.connection() {
-        let store = state.tables.stores().get(&(tenant, connection.to_owned()));
+        let found = state.secret_for(tenant, &format!("{CONNECTION_PREFIX}{connection}"));
+        let holder = found.map_or(tenant, |(holder, _)| holder);
+        let store = state.tables.stores().get(&(holder, connection.to_owned()));
         let store = match store {
             // An address is a time format, in which `%` must be escaped.
             Some(store) => store.replace('%', "%%"),

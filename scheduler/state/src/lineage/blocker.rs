@@ -52,7 +52,7 @@ impl Blocker {
             (None, Some(_)) => format!("run `berth lineage {job} --window {window}` to see what blocks it"),
             (None, None) => suggest_repair(state, input, run),
         };
-        format!("input {job} {window} {what}; {hint}")
+        format!("input {} {what}; {hint}", window_name(state, input))
     }
 }
 
@@ -137,7 +137,7 @@ pub fn window_blocker(state: &State, window: Window) -> Option<Blocker> {
     if let Some(blocker) = busy(state, window) {
         return Some(blocker);
     }
-    if state.is_stale(window) {
+    if state.is_unreliable(window) {
         return Some(Blocker::Stale(window));
     }
     if !is_materialized(state, window) {

@@ -12,13 +12,20 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use super::ALL_WINDOWS;
+use super::freshness::{has_changed_since, is_lookup};
 use berth_types::id::DatasetHandle;
+use berth_types::id::RunHandle;
 use berth_types::job_spec::address::directory;
 use berth_types::model::{DatasetInput, RevisionId, Run, RunState, TargetWindow, Window};
 use berth_types::time::Timestamp;
+use berth_types::time::window::format;
 
 use super::{materializations, runs_for};
 use crate::State;
+
+/// The number of blocking windows of one input that a table lists. One is enough to block it.
+const DECISIVE_MAX: usize = 100;
 
 /// Returns the time range that `window` reads from an input, including the input's lookback.
 fn range_read(state: &State, window: Window, read: &DatasetInput) -> Range<Timestamp> {
@@ -30,7 +37,8 @@ impl State {
     /// job's time zone.
     pub fn uris_read(&self, window: Window, read: &DatasetInput) -> impl Iterator<Item = String> {
         let grid = self.grid(read.producers.first().copied().unwrap_or(window.dataset));
-        grid.expand(&read.uri, range_read(self, window, read))
+        let uri = if self.is_table(window.dataset) { undated_part(&read.uri) } else { &read.uri };
+        grid.expand(uri, range_read(self, window, read))
     }
 
     pub fn uris_written(&self, window: Window, revision: u16) -> impl Iterator<Item = String> {
@@ -38,6 +46,12 @@ impl State {
         let writes = &self.revision(window.dataset, revision).writes;
         writes.iter().flat_map(move |write| grid.expand(&write.uri, grid.range(window.number)))
     }
+}
+
+/// Returns the directory that holds all windows of a URI, or the URI itself if it has none.
+fn undated_part(uri: &str) -> &str {
+    let directories = uri.rmatch_indices('/').map(|(at, _)| &uri[..=at]);
+    std::iter::once(uri).chain(directories).find(|part| format::size(part).is_none()).unwrap_or_default()
 }
 
 /// Returns the windows of `dataset` that cover the time encoded in an input's `uri`. Returns `None` if
@@ -48,6 +62,10 @@ pub(crate) fn windows_at(
     read: &DatasetInput,
     uri: &str,
 ) -> Option<Range<u32>> {
+    if state.is_table(dataset) {
+        return None;
+    }
+
     let grid = state.grid(read.producers.first().copied().unwrap_or(dataset));
     Some(state.grid(dataset).covering(&grid.locate(directory(&read.uri), directory(uri))?))
 }
@@ -67,10 +85,39 @@ fn windows_read(state: &State, window: Window, read: &DatasetInput) -> impl Iter
     let range = range_read(state, window, read);
     read.producers.iter().flat_map(move |&dataset| {
         let grid = state.grid(dataset);
-        grid.covering(&range)
+        let (covered, decisive) = if state.is_table(window.dataset) && !state.is_table(dataset) {
+            (0..0, decisive_windows(state, dataset))
+        } else {
+            (grid.covering(&range), BTreeSet::new())
+        };
+        covered
             .filter(move |number| grid.has(*number))
+            .chain(decisive)
             .map(move |number| Window { dataset, number })
     })
+}
+
+/// Returns the windows of a dataset that decide whether a table can be built from all of them: the newest, those that are
+/// stale, and those that are being written.
+fn decisive_windows(state: &State, dataset: DatasetHandle) -> BTreeSet<u32> {
+    let newest = state.materializations_in(dataset).next_back().map(|(window, _)| window.number);
+    let newest = newest.unwrap_or_else(|| state.grid(dataset).before(state.time()));
+    let written = windows_with_runs(state, dataset).filter(|window| writer_of(state, *window).is_some());
+    let blocking = state.stale_in(dataset, ALL_WINDOWS).take(DECISIVE_MAX).chain(written.take(DECISIVE_MAX));
+    blocking.map(|window| window.number).chain([newest]).collect()
+}
+
+fn windows_with_runs(state: &State, dataset: DatasetHandle) -> impl DoubleEndedIterator<Item = Window> {
+    let Range { start, end } = Window::range(dataset, ALL_WINDOWS);
+    state.index.runs_of_window().range((start, RunHandle(0))..(end, RunHandle(0))).map(|(window, _)| *window)
+}
+
+/// Returns the range of a dataset's windows that have been built, or have a run.
+fn built_range(state: &State, dataset: DatasetHandle) -> Range<u32> {
+    let built = || state.materializations_in(dataset).map(|(window, _)| window);
+    let first = built().next().into_iter().chain(windows_with_runs(state, dataset).next()).min();
+    let last = built().next_back().into_iter().chain(windows_with_runs(state, dataset).next_back()).max();
+    first.zip(last).map_or(0..0, |(first, last)| first.number..last.number + 1)
 }
 
 /// Returns the dataset revisions that read a dataset, beginning with `from`.
@@ -100,6 +147,9 @@ pub(super) fn readers_of<'a>(
     // Most revisions of a dataset have the same inputs, which need only one visit.
     let distinct = reads.filter(move |(dataset, read)| seen.insert((*dataset, &read.address, read.lookback)));
     distinct.map(move |(dataset, read)| {
+        if is_lookup(state, window.dataset, dataset) {
+            return (dataset, built_range(state, dataset), read);
+        }
         let Range { start, end } = state.grid(dataset).covering(&range);
         (dataset, start..end + read.lookback, read)
     })
@@ -159,7 +209,13 @@ pub(super) fn dependents_of_window(
             writer_of(state, reader).and_then(|(_, target)| Some((target.revision, target.started?)));
 
         let builds = record.into_iter().chain(target);
+
+        // What was built from an earlier content of a table has nothing to do with its present one.
+        let replaced = materializations(state, window)
+            .last()
+            .filter(|_| is_lookup(state, window.dataset, reader.dataset));
         builds
+            .filter(move |(_, started)| replaced.is_none_or(|table| table.changed() < *started))
             .filter(move |(revision, _)| has_read(state, reader, *revision, link, window.dataset))
             .map(move |(_, started)| (reader, started))
     })
@@ -191,10 +247,4 @@ pub(super) fn writer_of(state: &State, window: Window) -> Option<(&Run, &TargetW
     let runs = runs_for(state, window).map(|run| state.run(run));
     let mut runs = runs.filter(|run| !matches!(run.state, RunState::Waiting(_)));
     runs.find_map(|run| Some((run, run.target.as_deref().filter(|target| target.started.is_some())?)))
-}
-
-/// Returns true if the input is stale, or was materialized again after `started`.
-pub(super) fn has_changed_since(state: &State, input: Window, started: Timestamp) -> bool {
-    state.is_stale(input)
-        || materializations(state, input).last().is_some_and(|record| record.ended > started)
 }

@@ -160,9 +160,7 @@ pub(super) fn dataset_named(state: &State, tenant: &str, job: &str) -> Result<Da
         handle.ok_or_else(|| Rejection::UnknownJob { tenant: tenant.to_owned(), job: job.to_owned() })?;
 
     state.dataset_of(handle).ok_or_else(|| {
-        Rejection::Invalid(format!(
-            "job `{job}` has no time windows; declare `inputs` and `outputs` in its spec"
-        ))
+        Rejection::Invalid(format!("job `{job}` has no dataset; declare `inputs` and `outputs` in its spec"))
     })
 }
 
@@ -175,6 +173,12 @@ pub(crate) fn select_windows(
 ) -> Result<Vec<Window>, Rejection> {
     let dataset = dataset_named(state, &selected.tenant, &selected.job)?;
     let grid = state.grid(dataset);
+    if state.is_table(dataset) {
+        let message = format!("job `{}` has no time windows; leave out `--window`", selected.job);
+        let whole = grid.parse(&selected.text).ok_or(Rejection::Invalid(message))?;
+        let windows = whole.map(|number| Window { dataset, number });
+        return Ok(windows.filter(|window| !only_stale || state.is_stale(*window)).collect());
+    }
 
     let numbers = if only_stale && selected.text.is_empty() {
         Some(super::ALL_WINDOWS)

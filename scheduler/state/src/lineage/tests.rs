@@ -11,6 +11,7 @@
 //! - `apply(spec, stores)` submits a job. `stores` maps its connection names to the stores behind them.
 
 mod random;
+mod tables;
 
 use berth_types::command::{BatchAction, Command, PauseRequest, RepairRequest, RetryRun};
 use berth_types::job_spec::template::Template;

@@ -28,6 +28,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::freshness::{is_lookup, is_stale_in_vain, stale_cause};
 use berth_types::id::{DatasetHandle, JobHandle, RunHandle};
 use berth_types::model::{
     Materialization, RevisionId, Run, RunState, RunWait, Stale, StaleCause, Window, WorkItem,
@@ -38,8 +39,7 @@ use self::notify::notify_stale;
 use self::repair::check_rebuilds;
 use self::start::{auto_rebuilds, recheck_queued, start_later};
 use super::edges::{
-    count_readers, dependents_of_window, has_changed_since, inputs_of, readers_of, revisions_reading,
-    windows_at, writer_of,
+    count_readers, dependents_of_window, inputs_of, readers_of, revisions_reading, windows_at, writer_of,
 };
 use super::{ALL_WINDOWS, materializations, rebuilds_of, runs_for, tables};
 use crate::store::Change;
@@ -47,6 +47,8 @@ use crate::{runs, triggers};
 
 /// The cost of finding a window and looking up its runs, its repairs and its staleness.
 const READS_PER_RECHECK: usize = 4;
+/// The cost of deciding whether an input has outdated a window.
+const READS_PER_VERDICT: usize = 8;
 
 /// Re-evaluates all pending time windows of a dataset after its job, or its links to other datasets, have
 /// changed.
@@ -117,13 +119,22 @@ fn visit_readers(
 /// Marks as stale the windows that read `input` before it last changed, beginning with the revision `from`.
 pub(crate) fn mark_readers(cx: &mut Change<'_>, input: Window, from: RevisionId) {
     let rest = visit_readers(cx, input.dataset, from, |cx, reader| {
+        if is_lookup(cx.state, input.dataset, reader.dataset) {
+            return;
+        }
+
         let readers = [reader];
         cx.spend_on_reads(count_readers(cx.state, input, &readers));
         let dependents = dependents_of_window(cx.state, input, &readers);
-        let outdated: Vec<(Window, Timestamp)> =
-            dependents.filter(|(_, started)| has_changed_since(cx.state, input, *started)).collect();
-        for (window, started) in outdated {
-            mark_stale(cx, window, Stale { since: started, cause: StaleCause::Input(input) });
+        let mark = |(window, since)| {
+            Some((window, Stale { since, cause: stale_cause(cx.state, input, window, since)? }))
+        };
+        let marks = Vec::from_iter(dependents.filter_map(mark));
+        if !cx.state.is_at_level_1() {
+            cx.spend_on_reads(READS_PER_VERDICT * marks.len());
+        }
+        for (window, stale) in marks {
+            mark_stale(cx, window, stale);
         }
     });
 
@@ -177,16 +188,42 @@ fn wake_readers_later(cx: &mut Change<'_>, window: Window, starts: bool) {
 /// Marks a dataset's time window as stale, and enqueues a work item to propagate this to its downstream
 /// windows.
 fn mark_stale(cx: &mut Change<'_>, window: Window, stale: Stale) {
-    // Only a run that starts after `since` clears the mark, so the later time is the one to keep. If the
-    // window was already stale, the mark has already been propagated.
-    let before = cx.state.tables.stale().get(&window).copied();
-    if before.is_none_or(|before| before.since < stale.since) {
-        tables::stale::insert(cx.state, window, stale);
-    }
-    if before.is_none() {
+    // If the window was unreliable before, its readers already know.
+    let was_unreliable = cx.state.is_unreliable(window);
+    store_mark(cx, window, stale);
+    if !was_unreliable && cx.state.is_unreliable(window) {
         mark_readers_later(cx, window);
         notify_stale(cx, window);
     }
+}
+
+/// Stores a mark, or combines it with the one that a window has.
+fn store_mark(cx: &mut Change<'_>, window: Window, mut stale: Stale) {
+    if let Some(&before) = cx.state.tables.stale().get(&window) {
+        // Only a run that starts after `since` clears the mark, so the later time is the one to keep. The cause decides
+        // whether the mark can be taken back without a run.
+        let is_ranked = !cx.state.is_at_level_1();
+        let weight = |mark: &Stale| (is_ranked.then(|| mark.cause.rank()), mark.since);
+        let cause = if weight(&stale) > weight(&before) { stale.cause } else { before.cause };
+        stale = Stale { since: stale.since.max(before.since), cause };
+    }
+    tables::stale::insert(cx.state, window, stale);
+}
+
+/// Takes back the marks of those windows whose inputs have been rebuilt with the same versions, and so on downstream.
+fn clear_marks_set_in_vain(cx: &mut Change<'_>, dataset: DatasetHandle, numbers: Range<u32>) {
+    if cx.state.is_at_level_1() {
+        return;
+    }
+
+    let mut reads = READS_PER_VERDICT;
+    let marked = cx.state.stale_in(dataset, numbers);
+    for window in Vec::from_iter(marked.filter(|window| is_stale_in_vain(cx.state, *window, &mut reads))) {
+        tables::stale::remove(cx.state, &window);
+        cx.enqueue_work(WorkItem::Check(window));
+        wake_readers_later(cx, window, true);
+    }
+    cx.spend_on_reads(reads);
 }
 
 /// Rechecks the windows that read `input`, beginning with the revision `from`. With `starts`, also triggers their runs.
@@ -199,8 +236,12 @@ pub(crate) fn wake_readers(cx: &mut Change<'_>, input: Window, starts: bool, fro
     let rest = visit_readers(cx, input.dataset, from, |cx, reader| {
         let ranges: Vec<Range<u32>> =
             readers_of(cx.state, input, &[reader]).map(|(_, numbers, _)| numbers).collect();
+        // A table says nothing about which time windows are due.
+        let is_lookup = is_lookup(cx.state, input.dataset, reader.dataset);
         for numbers in ranges {
-            if starts && has_run {
+            let numbers = if is_lookup { ALL_WINDOWS } else { numbers };
+            clear_marks_set_in_vain(cx, reader.dataset, numbers.clone());
+            if starts && has_run && !is_lookup {
                 start_later(cx, reader.dataset, numbers.clone());
             }
             recheck_windows(cx, reader.dataset, numbers);

@@ -5,6 +5,7 @@
 //! `cluster.task(run, 0, 0)` is a run's only task.
 
 mod deadline;
+mod messages;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Delivery, DeliveryResult, RetryRun, TenantSpec};
@@ -51,6 +52,7 @@ impl Cluster {
             | NotificationEvent::UpdateFailed { .. }
             | NotificationEvent::NeverStarted { .. }
             | NotificationEvent::Data(_)
+            | NotificationEvent::Message { .. }
             | NotificationEvent::Test { .. } => {
                 panic!("{event:?}")
             }
@@ -77,7 +79,7 @@ fn reports_every_failure_and_resolves_only_what_a_channel_received() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     let on = vec![NotificationTrigger::EveryFailure, NotificationTrigger::Resolved];
-    let notify = Some(vec![Notify { channel: "all".into(), on }, Notify::always("ops")]);
+    let notify = Some(vec![Notify { channel: "all".into(), on, to: Vec::new() }, Notify::always("ops")]);
 
     let finish = |cluster: &mut Cluster, run, reason| {
         let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
@@ -111,7 +113,8 @@ fn reports_every_failure_and_resolves_only_what_a_channel_received() {
 fn notifies_successes_only_to_subscribers() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
-    let report = Notify { channel: "people".into(), on: vec![NotificationTrigger::Succeeded] };
+    let report =
+        Notify { channel: "people".into(), on: vec![NotificationTrigger::Succeeded], to: Vec::new() };
     let spec = JobSpec { notify: Some(vec![report, Notify::always("ops")]), ..notifying(None) };
     for reason in [EndReason::Succeeded, EndReason::FailedExit(1), EndReason::Succeeded] {
         cluster.run_to(spec.clone(), node, reason);
@@ -163,7 +166,8 @@ fn notifies_first_failure_and_recovery_with_failure_count() {
 fn channels_default_to_tenant_and_empty_list_disables() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
-    let notify = vec![Notify { channel: "acme".into(), on: vec![NotificationTrigger::Failed] }];
+    let notify =
+        vec![Notify { channel: "acme".into(), on: vec![NotificationTrigger::Failed], to: Vec::new() }];
     let tenant = TenantSpec { name: "default".into(), weight: 1, limit: [].into(), notify };
     cluster.execute(Command::apply_tenant(tenant));
 

@@ -29,8 +29,8 @@ use berth_types::time::Timestamp;
 use self::past::past_hold;
 use super::outcomes::join::input_of;
 use super::outcomes::{
-    DAY_MARGIN, DateStatus, ancestors, are_tasks_done, has_succeeded, is_current, joins_by_timetable,
-    outcome_for, params_key, status_of, window_of,
+    DAY_MARGIN, DateStatus, ancestors, are_tasks_done, has_succeeded, joins_by_timetable, outcome_for,
+    params_key, status_of, window_of,
 };
 use super::run::params::value_reads;
 use super::semaphores::{Shortage, shortages};
@@ -150,7 +150,8 @@ fn is_redundant(state: &State, run: &Run) -> bool {
         }
         RunCause::Backfill { id, .. } => {
             let backfill = state.tables.batches().get(&id).and_then(|batch| batch.backfill());
-            backfill.is_some_and(|backfill| !backfill.rerun) && is_current(state, run.job, run.logical_date)
+            backfill.is_some_and(|backfill| !backfill.rerun)
+                && state.is_backfilled(run.job, run.logical_date, true, params_key(state, run))
         }
         // Requests for data windows check staleness instead, and the others are always new work.
         RunCause::Inputs { .. }
@@ -381,7 +382,8 @@ fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
 pub(super) fn covers_date(state: &State, run: &Run) -> bool {
     let has_defaults = || params_key(state, run) == ParamsKey::DEFAULTS;
     match run.cause {
-        RunCause::Schedule { .. } | RunCause::Backfill { .. } => true,
+        RunCause::Schedule { .. } => true,
+        RunCause::Backfill { .. } => has_defaults(),
         // Runs with explicit parameters do different work, for example one for each customer.
         RunCause::After(_) => joins_on_date(state, run) && has_defaults(),
         RunCause::Manual(_) | RunCause::Parent { .. } => !run.ad_hoc && has_defaults(),

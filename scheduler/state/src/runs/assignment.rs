@@ -58,6 +58,10 @@ pub enum Error {
     CheckedNodeRemoved { task: String },
     #[error("parameter `{name}` has no value")]
     NoParam { name: String },
+    #[error("{0}")]
+    NoVariable(String),
+    #[error("the default of parameter `{name}` must be {expected}, but is `{value:.64}`")]
+    InvalidDefault { name: String, expected: String, value: String },
     #[error("a parameter's default uses `{variable}`, which has no value before the task is placed")]
     NotPlaced { variable: String },
     #[error("`task.value` is undefined: task `{task}` has no `for_each`")]

@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::tables;
 use berth_types::command::reply::Rejection;
 use berth_types::id::{ClassHandle, JobHandle, RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec::{Count, JobSpec, Tenancy, Values};
@@ -43,7 +44,7 @@ pub(super) fn check_queue_limit(
 
         let initial_steps = spec.tasks.iter().filter(|task| task.after.is_empty());
         let initial_sizes = initial_steps.map(|task| match &task.count {
-            Count::Single | Count::LengthOf { .. } => 1,
+            Count::Single | Count::LengthOf { .. } | Count::PerNode => 1,
             Count::Fixed(count) => u64::from(*count),
             Count::Each(values) => values.len() as u64,
             Count::Param(name) => sizes.get(name).map_or(0, |size| u64::from(*size)),
@@ -124,6 +125,17 @@ pub(crate) fn check_finished_runs(state: &State, tenant: TenantHandle) -> Result
         state.tenant(tenant).name
     );
     Err(Rejection::Full { what, limit })
+}
+
+/// Adjusts the memory that an unfinished run and its tenant are charged, after a record has changed its size.
+pub(super) fn recharge_records(cx: &mut Change<'_>, run: RunHandle, removed_bytes: u64, added_bytes: u64) {
+    let tenant = cx.state.job(cx.state.run(run).job).tenant;
+    cx.state.index.charge(tenant, added_bytes);
+    cx.state.index.refund(tenant, removed_bytes);
+
+    tables::runs::update(cx.state, run, |run| {
+        run.output_memory = run.output_memory + added_bytes - removed_bytes
+    });
 }
 
 /// A tenant's references to a spec. The spec counts toward the tenant's memory while it has active users. After that

@@ -128,6 +128,11 @@ impl Evaluation<'_> {
     fn value(&mut self, operand: Operand<'_>) -> Result<Option<Value>, Error> {
         Ok(match operand {
             Operand::Param(name) => self.param(name)?,
+            Operand::Var(name) => {
+                let value = self.run_value(&Variable::Var(name.to_owned()))?;
+                self.charge(value.len() as u64)?;
+                Some(Value::String(value))
+            }
             Operand::Task(name, field) => self.task_field(&name.join("."), field)?,
             Operand::ItemIndex => Some(Value::Int(self.index.into())),
             Operand::ItemValue([]) => self.item_value()?.map(Value::String),
@@ -146,7 +151,7 @@ impl Evaluation<'_> {
     }
 
     fn run_value(&self, variable: &Variable) -> Result<String, Error> {
-        run_value(self.state, self.run, variable, self.format_date)
+        run_value(self.state, self.step.run, variable, self.format_date)
             .map_err(|error| Error::Evaluation(error.to_string()))
     }
 
@@ -199,7 +204,7 @@ impl Evaluation<'_> {
                 Some(Value::List(items)) => items.into_iter().nth(self.index as usize),
                 _ => None,
             },
-            Count::Single | Count::Fixed(_) => None,
+            Count::Single | Count::Fixed(_) | Count::PerNode => None,
         })
     }
 

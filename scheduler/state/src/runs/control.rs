@@ -1,7 +1,7 @@
 //! Queries over control tasks: their attempts, and what keeps them from starting.
 //!
-//! A control task is one that the servers carry out without a node: an approval, a delay, a wait for another
-//! job's run, or a `job` task, which starts a child run.
+//! A control task is one that the servers carry out without a node: an approval, a delay, a message, a wait for
+//! another job's run, or a `job` task, which starts a child run.
 
 pub(super) mod approval;
 pub(super) mod awaited;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::charges::recharge_records;
 use berth_types::command::ImageReport;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{AttemptHandle, RunHandle};
@@ -36,7 +37,7 @@ pub(crate) fn pin_image(cx: &mut Change<'_>, report: &ImageReport) -> Result<Rep
     let image = AttemptImage { digest: pin.digest, runtime: report.runtime };
     store_pin(cx, run, &report.name, pin);
     tables::attempt_images::insert(cx.state, report.attempt, image);
-    recharge(cx, run, 0, ATTEMPT_IMAGE_BYTES);
+    recharge_records(cx, run, 0, ATTEMPT_IMAGE_BYTES);
     Ok(Reply::ImagePinned(image.digest))
 }
 
@@ -89,7 +90,7 @@ fn store_pin(cx: &mut Change<'_>, run: RunHandle, name: &str, pin: ImagePin) {
     Arc::make_mut(&mut pins).insert(name.to_owned(), pin);
 
     cx.spend_on_reads(pins.len());
-    recharge(cx, run, bytes_before, pins.memory());
+    recharge_records(cx, run, bytes_before, pins.memory());
     tables::run_images::insert(cx.state, run, pins);
 }
 
@@ -103,19 +104,8 @@ pub(crate) fn expire_pins(pins: &mut Arc<ImagePins>) {
 /// Deletes the image record of an old attempt of a run that continues.
 pub(super) fn discard_attempt_image(cx: &mut Change<'_>, run: RunHandle, attempt: AttemptHandle) {
     if tables::attempt_images::remove(cx.state, &attempt).is_some() {
-        recharge(cx, run, ATTEMPT_IMAGE_BYTES, 0);
+        recharge_records(cx, run, ATTEMPT_IMAGE_BYTES, 0);
     }
-}
-
-/// Adjusts the memory that an unfinished run and its tenant are charged, after a record has changed its size.
-fn recharge(cx: &mut Change<'_>, run: RunHandle, removed_bytes: u64, added_bytes: u64) {
-    let tenant = cx.state.job(cx.state.run(run).job).tenant;
-    cx.state.index.charge(tenant, added_bytes);
-    cx.state.index.refund(tenant, removed_bytes);
-
-    tables::runs::update(cx.state, run, |run| {
-        run.output_memory = run.output_memory + added_bytes - removed_bytes
-    });
 }
 
 fn current_pin<'a>(state: &'a State, run: RunHandle, name: &str) -> Option<&'a ImagePin> {

@@ -122,7 +122,7 @@ fn state_counters_match(state: &State, handle: StepHandle, step: &Step, counts: 
     let abandoned = if step.is_ended() { unopened } else { 0 };
 
     let waiting_match = step.state != StepState::Open || step.ready() + step.blocked == waits + blocked;
-    let is_per_item = state.task_spec(step).flow.is_per_item();
+    let is_per_item = state.task_spec(step).is_per_item();
     let ready_match = !is_per_item || step.ready() == ready;
 
     // `to_retry` counts failed records that a retry has taken out of `failed`, but has not requeued yet.
@@ -504,6 +504,7 @@ pub(crate) fn check_runs(state: &State) -> Check {
     only_waiting_tasks_keep_capacity(state)?;
     usages_belong_to_attempts(state)?;
     attempts_run_pinned_images(state)?;
+    super::successes::values_have_owners(state)?;
     compacting_runs_are_unindexed(state)
 }
 

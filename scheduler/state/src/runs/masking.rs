@@ -46,6 +46,15 @@ impl State {
         names
     }
 
+    /// Returns true if one of a run's secrets is a reference to another store.
+    pub fn has_secret_references(&self, run: &Run) -> bool {
+        let tenant = self.job(run.job).tenant;
+        let has_any = |(owner, _)| self.index.secret_references().get(owner) > 0;
+        let is_reference =
+            |name: String| self.secret_for(tenant, &name).is_some_and(|(_, it)| it.source.is_some());
+        self.index.quotas.path(tenant).any(has_any) && secrets_of(self.spec(run.spec)).any(is_reference)
+    }
+
     /// Returns the retired values that are masked in no run. This visits all runs of the tenants that have any.
     pub fn unused_retired_values(&self) -> Vec<RetiredKey> {
         let retired = self.tables.retired_secrets();

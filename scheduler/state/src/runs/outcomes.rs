@@ -71,7 +71,18 @@ impl State {
     /// A date that has succeeded still needs work if its run did not trigger downstream jobs, and one of them
     /// lacks the date. The backfill then requests a run, which is skipped as redundant but triggers those
     /// jobs.
-    pub fn is_backfilled(&self, job: JobHandle, date: Timestamp, no_downstream: bool) -> bool {
+    pub fn is_backfilled(
+        &self,
+        job: JobHandle,
+        date: Timestamp,
+        no_downstream: bool,
+        key: ParamsKey,
+    ) -> bool {
+        if key != ParamsKey::DEFAULTS {
+            return outcome_for(self, job, date, key)
+                .is_some_and(|outcome| outcome.succeeded && !outcome.stale);
+        }
+
         let lacks_run = |downstream: JobHandle| {
             let record = self.job(downstream);
             let after = self.spec(record.spec).after.as_ref();
@@ -297,7 +308,7 @@ pub(crate) fn is_variant(state: &State, run: &Run) -> bool {
     // Chosen values make a variant only if other runs can have the same date: the job's automatic runs, or
     // other children of the same parent run.
     let shares_date = spec.schedule.is_some() || spec.after.is_some() || run.cause.parent().is_some();
-    run.cause.is_explicit() && shares_date
+    (run.cause.is_explicit() || matches!(run.cause, RunCause::Backfill { .. })) && shares_date
 }
 
 /// Computes [`Outcome::variant`].
@@ -418,9 +429,11 @@ fn succeeded_tasks(state: &State, run: &Run, succeeded: bool) -> Option<Arc<Vec<
     Some(Arc::new(names.into_iter().cloned().collect()))
 }
 
-/// Returns the time window that a job materializes for a logical date, or `None` if it declares no data.
+/// Returns the time window that a job materializes for a logical date, or `None` if it has no time windows.
 pub fn window_of(state: &State, job: JobHandle, date: Timestamp) -> Option<Window> {
-    state.spec(state.job(job).spec).data.as_ref()?;
+    if !state.spec(state.job(job).spec).has_windows() {
+        return None;
+    }
     let dataset = state.dataset_of(job)?;
     Some(Window { dataset, number: state.grid(dataset).before(date) })
 }

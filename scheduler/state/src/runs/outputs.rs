@@ -422,6 +422,9 @@ impl State {
     pub fn task_value<'a>(&'a self, step: &'a Step, index: u32) -> Option<String> {
         let value = match &self.task_spec(step).count {
             Count::Single | Count::Fixed(_) => return None,
+            Count::PerNode => {
+                return Some(self.node_name(*self.step_nodes(step)?.nodes.get(index as usize)?).to_owned());
+            }
             Count::Each(values) => values.get(index as usize)?,
             Count::Param(name) => {
                 let run = self.run(step.run);

@@ -114,8 +114,8 @@ impl State {
 
         // A frozen client keeps its transaction open, and its locks would block the next attempt.
         let tenant = self.job(self.run(step.run).job).tenant;
-        let mut secrets = spec.secrets().filter_map(|name| self.tables.secrets().get(&(tenant, name)));
-        if secrets.any(|secret| secret.is_database) {
+        let mut secrets = spec.secrets().filter_map(|name| self.secret_for(tenant, &name));
+        if secrets.any(|(_, secret)| secret.is_database) {
             return None;
         }
         Some(FREEZE_LIMIT)

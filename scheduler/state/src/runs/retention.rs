@@ -135,6 +135,7 @@ pub(crate) fn compact_run(cx: &mut Change<'_>, handle: RunHandle) {
     }
 
     tables::run_images::remove(cx.state, &handle);
+    tables::run_values::remove(cx.state, &handle);
     tables::runs::remove(cx.state, handle);
     release_spec(cx.state, run.spec);
     purge_deleted_job(cx, run.job);
@@ -167,6 +168,7 @@ fn remove_step(cx: &mut Change<'_>, run: RunHandle, handle: StepHandle) -> bool 
         tables::steps::update(cx.state, handle, |step| step.opened = last);
     }
 
+    tables::step_nodes::remove(cx.state, &handle);
     tables::steps::remove(cx.state, handle);
     tables::runs::update(cx.state, run, |run| run.steps -= 1);
     cx.spend_on_reads(8);

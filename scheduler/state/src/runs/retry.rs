@@ -18,6 +18,7 @@
 //! how many are left (`to_retry`) and the index reached, and a timer calls `continue_retry` until none is
 //! left.
 
+mod advice;
 mod kept;
 pub(super) mod mark;
 mod plan;
@@ -27,6 +28,9 @@ mod versions;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::per_node::watch_nodes;
+use super::successes::withdraw_success;
+use super::values::fix_variables;
 use berth_types::command::RetryRun;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
@@ -281,6 +285,7 @@ fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, initiator: I
 
 /// Updates the run's own record and its charges. `reopened` is the number of finished steps that the plan repeats.
 fn record_retry(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, reopened: usize, initiator: Initiator) {
+    withdraw_success(cx, handle);
     cx.state.index.refund_run(&cx.state.tables, handle);
     retain_spec(cx.state, plan.spec);
     release_spec(cx.state, cx.state.run(handle).spec);
@@ -321,6 +326,7 @@ fn record_retry(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, reopened: u
         run.outdated &= !plan.from_start;
     });
     cx.state.index.charge_run(&cx.state.tables, handle);
+    fix_variables(cx, handle);
 }
 
 /// Continues the retried steps of a run that is still in progress, and therefore needs no admission.
@@ -374,7 +380,7 @@ fn discard_result(cx: &mut Change<'_>, step: StepHandle, index: u32) {
 
 /// Reopens a step in which some tasks run again.
 fn reopen_step(cx: &mut Change<'_>, handle: StepHandle) {
-    let is_per_item = cx.state.task_spec(cx.state.step(handle)).flow.is_per_item();
+    let is_per_item = cx.state.task_spec(cx.state.step(handle)).is_per_item();
     tables::steps::update(cx.state, handle, |step| {
         // `failed` includes the indexes from `opened` on, which never got a record. Resetting the counter
         // makes those wait again. Only the failed tasks with a record have to be requeued one by one.
@@ -395,6 +401,7 @@ fn reopen_step(cx: &mut Change<'_>, handle: StepHandle) {
 pub(super) fn resume_step(cx: &mut Change<'_>, handle: StepHandle) {
     tables::steps::update(cx.state, handle, |step| step.times = StepTimes::ready_at(cx.now));
     pin_check(cx, handle);
+    watch_nodes(cx, handle);
     arm_gang_timeout(cx, handle);
     cx.state.index.requeue(&cx.state.tables, handle);
     cx.emit(StateEvent::StepOpened(handle));
@@ -562,7 +569,7 @@ pub(super) fn requeuing_step(cx: &Change<'_>, step: &Step, reads: &mut usize) ->
 /// Lets a finished task wait again and resets its retry count. Attempt numbers keep increasing.
 fn requeue_task(cx: &mut Change<'_>, handle: TaskHandle) {
     let step = cx.state.task(handle).step;
-    let is_per_item = cx.state.task_spec(cx.state.step(step)).flow.is_per_item();
+    let is_per_item = cx.state.task_spec(cx.state.step(step)).is_per_item();
     let next = if is_per_item { TaskState::Blocked(BlockedOn::Upstream) } else { TaskState::Ready };
     tables::tasks::update(cx.state, handle, |task| {
         task.state.transition_to(next);

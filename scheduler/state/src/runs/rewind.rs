@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use super::successes::forget_successes_after;
 use berth_types::id::JobHandle;
 use berth_types::model::{Cursor, Job, OutcomeKind, RunState, RunWait, TaskState, Timer};
 use berth_types::time::{Millis, Timestamp};
@@ -67,6 +68,7 @@ pub(crate) fn rewind_job(cx: &mut Change<'_>, handle: JobHandle, shift: Shift) {
         rewind_job_times(job, shift);
     });
     rewind_ledger(cx, handle, shift);
+    forget_successes_after(cx, handle, shift.to);
 }
 
 fn rewind_job_times(job: &mut Job, shift: Shift) {

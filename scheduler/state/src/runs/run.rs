@@ -19,6 +19,8 @@ pub(super) mod user;
 
 use std::sync::Arc;
 
+use super::successes::record_success;
+use super::values::fix_variables;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
@@ -164,7 +166,7 @@ pub(crate) fn create_run(
     let RunRequest { cause, logical_date, params, upstream, no_downstream, forced, pinned, .. } = request;
     retain_spec(cx.state, spec);
     let tasks = Arc::clone(cx.state.spec(spec));
-    let target = hooks::target_window_for(cx, job, &tasks, logical_date);
+    let target = hooks::target_window_for(cx, job, spec, None, logical_date);
     let user = allocate_user_id(cx);
 
     let handle = RunHandle(cx.state.tables.header.next.run);
@@ -210,6 +212,7 @@ pub(crate) fn create_run(
     tables::runs::insert(cx.state, handle, run);
     cx.state.index.charge_run(&cx.state.tables, handle);
     cx.emit(StateEvent::RunCreated { run: handle, id });
+    fix_variables(cx, handle);
 
     arm_queue_timeout(cx, handle);
     hooks::arm_deadline(cx, handle);
@@ -363,6 +366,7 @@ fn end_run(cx: &mut Change<'_>, handle: RunHandle) {
     }
 
     record_date_result(cx, handle, job, logical_date, &reason);
+    record_success(cx, handle);
 
     // Wake whatever has been waiting for this run.
     wake_siblings(cx, handle);

@@ -16,6 +16,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::successes::SuccessKey;
+use berth_types::id::TokenHash;
 use berth_types::id::{
     AttemptHandle, ClassHandle, JobHandle, NodeHandle, ResourceHandle, RunHandle, RunId, SpecHandle,
     StepHandle, TaskHandle, TenantHandle,
@@ -27,6 +29,7 @@ use berth_types::model::{
     RunWait, Semaphore, SpecRecord, Step, StepState, Task, TaskState, TenantDay, Usage, UsageCut, Volume,
     Window,
 };
+use berth_types::model::{KeptSuccess, RunValues, StepNodes};
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 
@@ -229,6 +232,25 @@ tables! {
     68: attempt_images: ColdTable<AttemptHandle, AttemptImage>,
     /// The open steps that have been stopped and are cancelling their remote jobs, with the time at which they give up.
     81: remote_cancels: ColdTable<StepHandle, Timestamp>,
+
+    /// The values that runs have fixed. They count toward [`Run::output_memory`].
+    89: run_values: ColdTable<RunHandle, Arc<RunValues>>,
+
+    /// The successes of the jobs that use `previous`.
+    90: successes: ColdTable<SuccessKey, KeptSuccess> {
+        index pub(crate) successes_by_age: OrdSet<(JobHandle, bool, u64, SuccessKey)> =
+            |&key, kept| Some((key.0.0, kept.is_latest, kept.recorded, key));
+        index pub(crate) success_counts: Counter<(JobHandle, bool)> = |&((job, _), _), kept| Some(((job, kept.is_latest), 1));
+        charge memory = |&((job, _), _), kept, state| Some((state.job(job).tenant, kept.success.memory()));
+    },
+
+    /// The nodes of the steps with `count: per_node`. They count toward [`Run::output_memory`].
+    91: step_nodes: ColdTable<StepHandle, Arc<StepNodes>>,
+
+    /// The tokens of the live attempts whose task has `api`.
+    92: task_tokens: ColdTable<AttemptHandle, TokenHash> {
+        index pub(crate) task_tokens: OrdMap<TokenHash, AttemptHandle> = |&attempt, &hash| Some((hash, attempt));
+    },
 
     joins {
         /// Downstream jobs, keyed by upstream job name.

@@ -21,6 +21,7 @@ pub(super) mod report;
 
 use std::sync::Arc;
 
+use crate::runs::successes;
 use berth_types::command::event::StateEvent;
 use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle, StepHandle, TaskHandle, TenantHandle};
@@ -314,6 +315,7 @@ fn close_attempt(
     let attempt = cx.state.attempt(handle).clone();
     tables::published::remove(cx.state, &handle);
     tables::killed::remove(cx.state, &handle);
+    tables::task_tokens::remove(cx.state, &handle);
     hooks::close_service_attempt(cx, handle);
 
     let started = result.started;
@@ -460,6 +462,10 @@ fn try_other_nodes(
     node: NodeHandle,
     reason: &EndReason,
 ) -> TaskState {
+    if cx.state.step_nodes(cx.state.step(cx.state.task(handle).step)).is_some() {
+        return apply_retry_policy(cx, handle, reason.clone());
+    }
+
     let Some(reason) = record_missing_dependency(cx, handle, node, reason) else {
         return requeue_uncounted(cx, handle);
     };
@@ -540,6 +546,8 @@ pub(super) fn store_outputs(cx: &mut Change<'_>, handle: TaskHandle, outputs: Ou
     {
         return Err("the output is too large".to_owned());
     }
+
+    successes::check_outputs(cx.state, cx.state.step(step), &outputs)?;
 
     let total = cx.state.run(run).output_bytes.saturating_add(outputs.bytes());
     if total > RUN_OUTPUT_BYTES_MAX {

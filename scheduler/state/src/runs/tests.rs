@@ -10,6 +10,7 @@ mod jobs;
 mod kept_results;
 mod marked_outputs;
 mod params;
+
 mod queue;
 mod remote_jobs;
 mod retries;
@@ -18,3 +19,4 @@ mod setup;
 mod stopping;
 pub(crate) mod templates;
 mod trigger_rules;
+mod values;

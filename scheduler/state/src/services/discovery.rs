@@ -493,6 +493,6 @@ fn fixed_count(task: &TaskSpec) -> Option<u32> {
         Count::Single => Some(1),
         Count::Fixed(count) => Some(*count),
         Count::Each(values) => u32::try_from(values.len()).ok(),
-        Count::LengthOf { .. } | Count::Param(_) => None,
+        Count::LengthOf { .. } | Count::Param(_) | Count::PerNode => None,
     }
 }

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use berth_types::command::BackfillRequest;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle};
+use berth_types::job_spec::{PARAM_BYTES_MAX, params_error};
+use berth_types::model::ParamsKey;
 use berth_types::model::{Backfill, Batch, BatchState, BatchWork, DateState, RunCause, RunState, WorkItem};
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
@@ -31,7 +33,7 @@ const PARALLEL_MAX: u32 = 100;
 const DATES_PER_READ: usize = 4;
 
 pub(crate) fn backfill(cx: &mut Change<'_>, request: BackfillRequest) -> Result<Reply, Rejection> {
-    let BackfillRequest { tenant, job, logical_dates, max_parallel, no_downstream, rerun } = request;
+    let BackfillRequest { tenant, job, logical_dates, max_parallel, no_downstream, rerun, params } = request;
     let job = runs::resolve_job(cx, &tenant, &job)?;
 
     let is_parallelism_valid = (1..=PARALLEL_MAX).contains(&max_parallel);
@@ -48,8 +50,19 @@ pub(crate) fn backfill(cx: &mut Change<'_>, request: BackfillRequest) -> Result<
         ));
     }
 
+    if !params.is_empty() {
+        if let Some(error) = params_error(&cx.state.spec(cx.state.job(job).spec).params, &params) {
+            return Err(Rejection::Invalid(error));
+        }
+        if params.values().map(String::len).sum::<usize>() > PARAM_BYTES_MAX {
+            let message =
+                format!("the parameters of a backfill are limited to {PARAM_BYTES_MAX} bytes in total");
+            return Err(Rejection::Invalid(message));
+        }
+    }
+
     let dates = Arc::new(logical_dates.into_iter().map(|date| (date, DateState::Pending)).collect());
-    let work = BatchWork::Backfill(Backfill { job, dates, round: 0, rerun, no_downstream });
+    let work = BatchWork::Backfill(Backfill { job, dates, round: 0, rerun, no_downstream, params });
     let id = add_batch(cx, job, max_parallel, work)?;
     Ok(Reply::BatchStarted { id })
 }
@@ -94,7 +107,7 @@ pub(super) fn advance_backfill(
     let next = take_next_date(cx, id, backfill);
     if let Some(date) = next {
         let request = RunRequest::new(RunCause::Backfill { id, round }, date);
-        runs::request_run(cx, job, RunRequest { no_downstream, ..request });
+        runs::request_run(cx, job, RunRequest { no_downstream, params: backfill.params.clone(), ..request });
     }
     cx.enqueue_work(WorkItem::Batch(id));
     BatchState::Running
@@ -104,10 +117,11 @@ pub(super) fn advance_backfill(
 fn take_next_date(cx: &mut Change<'_>, id: u64, backfill: &Backfill) -> Option<Timestamp> {
     let Backfill { job, rerun, no_downstream, .. } = *backfill;
 
+    let key = ParamsKey::of(cx.state.spec(cx.state.job(job).spec), Some(&backfill.params));
     let mut dates = Vec::clone(&backfill.dates);
     let mut next = None;
     for (date, state) in dates.iter_mut().filter(|(_, state)| *state == DateState::Pending) {
-        if rerun || !cx.state.is_backfilled(job, *date, no_downstream) {
+        if rerun || !cx.state.is_backfilled(job, *date, no_downstream, key) {
             next = Some(*date);
             *state = DateState::Running;
             break;

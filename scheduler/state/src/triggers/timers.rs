@@ -48,6 +48,7 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
         | Timer::ServiceStall { run, .. }
         | Timer::Deadline(run) => state.owner_of_run(run),
         Timer::RetryStep(step)
+        | Timer::Postponed(PostponedWork::CheckNodes(step))
         | Timer::StopGang(step)
         | Timer::GangTimeout { step, .. }
         | Timer::CompactArray { step, .. } => owner_of_step(step),

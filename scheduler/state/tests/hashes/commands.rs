@@ -54,6 +54,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
                 max_parallel: 2,
                 no_downstream: false,
                 rerun: true,
+                params: [].into(),
             }),
         ),
         (

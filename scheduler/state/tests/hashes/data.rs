@@ -213,6 +213,8 @@ fn windows(hashes: &mut Hashes) {
             started: begun,
             ended,
             data_version: DataVersion::of("more than eight"),
+            unchanged_since: Timestamp(0),
+            version_key: 0,
         },
     );
 
@@ -256,7 +258,8 @@ fn batches(hashes: &mut Hashes) {
     let dates =
         [DateState::Pending, DateState::Running, DateState::Succeeded, DateState::Skipped, DateState::Failed];
     let dates = Arc::new((1..).map(Timestamp).zip(dates).collect());
-    let backfill = Backfill { job: JobHandle(1), dates, round: 2, rerun: true, no_downstream: true };
+    let backfill =
+        Backfill { job: JobHandle(1), dates, round: 2, rerun: true, no_downstream: true, params: [].into() };
     hashes.add("backfill-batch", &BatchWork::Backfill(backfill));
 
     let states = [

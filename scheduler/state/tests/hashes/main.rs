@@ -22,6 +22,7 @@ mod restore;
 mod specs;
 mod service_records;
 mod templates;
+mod values;
 
 use std::collections::BTreeMap;
 
@@ -54,6 +55,7 @@ impl Hashes {
         kv::add(&mut hashes);
         ledgers::add(&mut hashes);
         ownership::add(&mut hashes);
+        values::add(&mut hashes);
         hashes
     }
 

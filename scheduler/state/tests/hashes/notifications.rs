@@ -104,5 +104,6 @@ fn a_notification() -> Notification {
         attempts: 4,
         error: "500".into(),
         state: NotificationState::Waiting { at: Timestamp(5) },
+        to: Vec::new(),
     }
 }

@@ -137,6 +137,7 @@ pub(crate) fn notify() -> Vec<Notify> {
         Notify {
             channel: "chat".into(),
             on: vec![NotificationTrigger::Failed, NotificationTrigger::Recovered],
+            to: Vec::new(),
         },
     ]
 }
@@ -186,6 +187,7 @@ fn a_task(name: &str) -> TaskSpec {
             stop_grace: Millis(10_000),
             network: None,
             stop: Default::default(),
+            api: None,
         },
         on_disconnect: Some(OnDisconnect::StopAfter(Millis(60_000))),
         constraints: Vec::new(),

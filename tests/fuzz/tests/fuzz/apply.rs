@@ -114,6 +114,13 @@ impl World {
 
         for name in ["deploy", "db"].map(str::to_owned) {
             let tenant = TENANT.to_owned();
+            let value = "%\n{".repeat(self.fuzzer.below(3));
+            self.cluster.execute(Command::SetVariable {
+                tenant: tenant.clone(),
+                name: name.clone(),
+                value,
+                shared: true,
+            });
             self.cluster.execute(Command::SetSemaphore { tenant, name, permits: Some(2), description: None });
         }
     }

@@ -131,6 +131,7 @@ impl Pipelines {
                 max_parallel: random.pick(&[1, 2]),
                 no_downstream: false,
                 rerun: random.chance(500),
+                params: [].into(),
             })],
             Action::Repair => vec![Command::Repair(RepairRequest {
                 windows: windows(RAW, &hour.rfc3339()[.."YYYY-MM-DDTHH".len()]),

@@ -117,7 +117,7 @@ fn vary_task(random: &mut Random, task: &mut TaskSpec) {
             task.runtime.timeout = Some(Millis(random.between(500, 4_000)));
         }
         3..=4 => task.placement.semaphores = [(TASK_SEMAPHORE.to_owned(), 1)].into(),
-        6..=12 if matches!(task.count, Count::Fixed(_)) && !task.flow.is_per_item() => {
+        6..=12 if matches!(task.count, Count::Fixed(_)) && !task.is_per_item() => {
             // A gang must fit within the lowest limit that its tenant can get.
             task.placement.gang = true;
             task.resources.insert(CPU.to_owned(), 250);
@@ -248,6 +248,7 @@ pub(super) fn task(random: &mut Random, name: &str, after: Vec<u16>, count: Coun
             stop_grace: Millis(random.between(0, 1_000)),
             network: None,
             stop: Default::default(),
+            api: None,
         },
         on_disconnect,
         ..fixtures::test_task(name, &[])

@@ -9,12 +9,13 @@ use berth_types::encoding::canonical::VariantName as _;
 use crate::{ANY, ERASURE, PIPELINES, RESTORE, SERVICES};
 
 /// The commands that no seed reaches.
-const UNREACHED: [(&str, &str); 3] = [
+const UNREACHED: [(&str, &str); 4] = [
     (
         "CheckHash",
         "It takes 10,000 log entries. The simulation compares the states after every entry instead.",
     ),
     ("ConfirmSkip", "It follows a poison entry, which is detected and skipped through real files."),
+    ("IssueTaskToken", "It answers an agent's request for secrets, and simulated tasks have none."),
     ("Scale", "The autoscaler calls a provider's program, and the simulation has a fixed set of hosts."),
 ];
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use berth_state::{Location, QueueKey, State};
 use berth_types::id::{ClassHandle, JobHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
+use berth_types::job_spec::Count;
 use berth_types::job_spec::Permits;
 use berth_types::model::{Claim, Step, Writes};
 use berth_types::resources::Resources;
@@ -105,6 +106,8 @@ pub(in crate::placement) enum Affinity {
     Node(NodeHandle),
     /// The nodes with this shared directory.
     Shared(String),
+    /// The nodes for which a step with `count: per_node` has a ready task.
+    Among(Arc<Vec<NodeHandle>>),
     /// No node has all the files that the task uses.
     Nowhere,
 }
@@ -269,7 +272,7 @@ impl Queued {
             request: state.request_of(step).clone(),
             burst: state.claim_of(step).burst,
             has_volumes: !spec.volumes.is_empty(),
-            one_per_node: spec.one_per_node,
+            one_per_node: spec.one_per_node || spec.count == Count::PerNode,
             spreads: spec.placement.spread.is_some(),
             service: is_replica.then_some(run.job),
         };
@@ -283,6 +286,10 @@ impl Queued {
 /// Intersects all of a step's ties to a location: its run directory, its volumes, and the node of a
 /// `per_node` service instance.
 fn affinity_of(state: &State, step: &Step) -> Affinity {
+    if let Some(nodes) = state.nodes_with_ready_tasks(step) {
+        return Affinity::Among(Arc::new(nodes));
+    }
+
     let affinities = state.affinities(step);
     let meets = |node: NodeHandle| {
         let record = state.tables().nodes().get(node);

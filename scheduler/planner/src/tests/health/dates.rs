@@ -183,6 +183,7 @@ impl Site {
             max_parallel: 1,
             no_downstream: false,
             rerun: false,
+            params: [].into(),
         }));
     }
 

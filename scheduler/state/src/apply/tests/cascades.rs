@@ -382,8 +382,15 @@ fn backfill_is_cancelled_and_compacted_in_later_entries() {
     let logical_dates = (1..=100).map(|date| Timestamp(date * 1000)).collect();
     let tenant = "evil".into();
     let job = "j".into();
-    let request =
-        BackfillRequest { tenant, job, logical_dates, max_parallel: 100, no_downstream: false, rerun: false };
+    let request = BackfillRequest {
+        tenant,
+        job,
+        logical_dates,
+        max_parallel: 100,
+        no_downstream: false,
+        rerun: false,
+        params: [].into(),
+    };
     let Reply::BatchStarted { id } = metered.execute(Command::Backfill(request)) else { panic!() };
     metered.settle();
     assert_eq!(metered.active_runs(), 101);

@@ -122,6 +122,8 @@ fn add_objects(cluster: &mut Cluster) {
             ciphertext: Bytes(vec![0]),
             store: None,
             is_database: false,
+            shared: false,
+            source: None,
         },
         Command::DeleteSecret { tenant: tenant(), name: name() },
         Command::SetSecret {
@@ -130,7 +132,10 @@ fn add_objects(cluster: &mut Cluster) {
             ciphertext: Bytes(vec![1]),
             store: None,
             is_database: false,
+            shared: false,
+            source: None,
         },
+        Command::SetVariable { tenant: tenant(), name: name(), value: name(), shared: true },
         Command::SetSemaphore { tenant: tenant(), name: name(), permits: Some(1), description: None },
         Command::SetCalendar {
             tenant: tenant(),

@@ -18,10 +18,12 @@ use berth_types::id::{
     AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, RequestId, RunHandle,
     TaskHandle,
 };
+use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     AllowFailure, Count, Deadline, JobSpec, Notify, OnDisconnect, Overlap, Predicate, Retry, Schedule,
     TaskRole, TaskSpec, Trigger,
 };
+use berth_types::job_spec::{Control, Message, ProgramSpec};
 use berth_types::model::{NodeState, Retention};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
@@ -30,7 +32,7 @@ use proptest::prelude::*;
 use crate::health;
 use crate::runs::tests::job_control::deploy;
 use crate::store::Limits;
-use crate::testing::{Cluster, every, submit};
+use crate::testing::{Cluster, every, submit, upgraded};
 
 const TENANT_MASKS: [&[&str]; 5] = [&["*"], &["limit", "notify"], &["limit.cpu"], &["limit.gpu"], &[]];
 
@@ -116,6 +118,12 @@ pub(crate) enum Step {
         from: u8,
     },
     TestChannel,
+    /// `None` deletes the variable.
+    Variable {
+        tenant: u8,
+        value: Option<u8>,
+    },
+    StartControlTasks,
     /// Checks the health of this job. No node can admit any task.
     CheckHealth(u8),
     Dismiss {
@@ -178,6 +186,8 @@ pub(crate) fn step() -> impl Strategy<Value = Step> {
         1 => (any::<u8>(), any::<bool>()).prop_map(|(notification, delivered)| Step::Deliver { notification, delivered }),
         1 => any::<u8>().prop_map(|from| Step::RetryNotifications { from }),
         1 => Just(Step::TestChannel),
+        4 => (0u8..4, prop::option::weighted(0.8, any::<u8>())).prop_map(|(tenant, value)| Step::Variable { tenant, value }),
+        4 => Just(Step::StartControlTasks),
         2 => (0u8..8).prop_map(Step::CheckHealth),
         1 => (0u8..4, 0u8..4).prop_map(|(tenant, job)| Step::Dismiss { tenant, job }),
         6 => prop::collection::vec((any::<u16>(), 0u8..4), 1..8).prop_map(Step::Place),
@@ -215,7 +225,7 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
         count: if shape & 8 == 0 { Count::Single } else { listed },
         env: match shape & 16 {
             0 => vec![],
-            _ => vec![("D".into(), berth_types::job_spec::template::Template::parse("${run.dir}").unwrap())],
+            _ => vec![("D".into(), Template::parse("${run.dir}").unwrap())],
         },
         on_disconnect: match shape % 4 {
             0 => None,
@@ -285,6 +295,22 @@ fn add_control_flow(tasks: &mut [TaskSpec], shape: u8) {
     }
 }
 
+/// Lets a job use a variable and its previous success, and makes its last main task a message or one for each node.
+fn add_outside_values(tasks: &mut [TaskSpec], shape: u8) {
+    let text = Template::parse(
+        ["${previous.tasks.c.outputs.k:-0}", "${vars.x} ${previous.date:-}"][usize::from(shape % 2)],
+    )
+    .unwrap();
+    tasks[2].env.push(("SINCE".into(), text.clone()));
+    if shape % 5 < 2 {
+        tasks[3].count = Count::PerNode;
+    } else {
+        let message = Message { channel: "ops".into(), to: Vec::new(), subject: Template::default(), text };
+        tasks[3].program = ProgramSpec::Control(Control::Message(message));
+        tasks[3].resources.clear();
+    }
+}
+
 fn update_tenant(name: u8, limit: Option<u64>, paths: &[&str]) -> Command {
     let is_gpu = paths.contains(&"limit.gpu");
     let resource = if is_gpu { "gpu" } else { "cpu" };
@@ -318,7 +344,10 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         Step::Submit { tenant, job, shape, start, key } => {
             let has_source = !*start && key % 4 == 3;
             let key = RequestId(u128::from(*key));
-            let spec = spec(*tenant, *job, *shape);
+            let mut spec = spec(*tenant, *job, *shape);
+            if *job == 1 && !cluster.state.is_at_level_1() {
+                add_outside_values(&mut spec.tasks, *shape);
+            }
             let command = if has_source { deploy(spec) } else { submit(spec, start.then_some(key)) };
             return Some(cluster.apply(Some(key), command).reply);
         }
@@ -366,7 +395,7 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::Register { node, journal } => Command::RegisterNode(Registration {
             journal: JournalId(u128::from(*node) * 2 + u128::from(*journal)),
-            ..test_node(&node_name(node))
+            ..upgraded(test_node(&node_name(node)))
         }),
         Step::Lose { node, stale } => {
             let node = cluster.state.node_named(&node_name(node)).unwrap_or(NodeHandle(99));
@@ -414,6 +443,20 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::RetryNotifications { from } => {
             Command::RetryNotifications((u64::from(*from)..).take(3).map(NotificationHandle).collect())
+        }
+        Step::Variable { .. } | Step::StartControlTasks if cluster.state.is_at_level_1() => return None,
+        Step::Variable { tenant, value: None } => {
+            Command::DeleteVariable { tenant: tenant_name(*tenant), name: "x".into() }
+        }
+        Step::Variable { tenant, value: Some(value) } => Command::SetVariable {
+            tenant: tenant_name(*tenant),
+            name: "x".into(),
+            value: value.to_string(),
+            shared: true,
+        },
+        Step::StartControlTasks => {
+            cluster.start_control_tasks();
+            return None;
         }
         Step::TestChannel => Command::TestChannel { channel: "ops".into(), tenant: String::new() },
         Step::CheckHealth(job) => {
@@ -614,7 +657,7 @@ pub(crate) fn settle(cluster: &mut Cluster) {
     for node in 0..4u8 {
         let name = format!("n{node}");
         let journal = JournalId(100 + u128::from(node));
-        cluster.execute(Command::RegisterNode(Registration { journal, ..test_node(&name) }));
+        cluster.execute(Command::RegisterNode(Registration { journal, ..upgraded(test_node(&name)) }));
         // Declare dead any hosts that previously had these node names.
         cluster.execute(Command::RemoveNode { node: name.clone(), dead: true });
         cluster.execute(Command::DrainNode { node: name, drain: None });

@@ -208,6 +208,7 @@ pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Re
     let semaphore = tables.semaphores().range(keys_of(tenant)).next().map(|((_, name), _)| name);
     let secret = tables.secrets().range(keys_of(tenant)).next().map(|((_, name), _)| name);
 
+    let variable = tables.variables().range(keys_of(tenant)).next().map(|((_, name), _)| name);
     let owned = [
         ("child", "tenant delete", child),
         ("job", "job delete", job),
@@ -215,6 +216,7 @@ pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Re
         ("volume", "volume delete", volume),
         ("semaphore", "semaphore delete", semaphore),
         ("secret", "secret delete", secret),
+        ("variable", "variable delete", variable),
         ("token", "token revoke", token.map(|token| &token.name)),
     ];
     let owned = owned.iter().filter_map(|(what, subcommand, name)| {

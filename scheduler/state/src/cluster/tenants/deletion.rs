@@ -319,6 +319,7 @@ impl State {
             jobs: self.index.jobs().range(keys_of(tenant)).count() as u64,
             volumes: self.tables.volumes().range(keys_of(tenant)).count() as u64,
             secrets: self.tables.secrets().range(keys_of(tenant)).count() as u64,
+            variables: self.tables.variables().range(keys_of(tenant)).count() as u64,
             tokens: self.index.tokens_of(tenant).count() as u64,
             ..TenantContents::default()
         };

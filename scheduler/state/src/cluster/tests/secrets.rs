@@ -16,6 +16,8 @@ fn set(cluster: &mut Cluster, name: &str, value: u8) {
         ciphertext,
         store: None,
         is_database: false,
+        shared: false,
+        source: None,
     };
     assert_eq!(cluster.execute(command), Reply::Done);
 }

@@ -13,11 +13,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::State;
 use berth_types::command::ResolvedData;
 use berth_types::command::reply::Rejection;
+use berth_types::id::SpecHandle;
 use berth_types::id::{DatasetHandle, JobHandle, RunHandle, TenantHandle};
+use berth_types::job_spec::Data;
+use berth_types::job_spec::Uri;
 use berth_types::job_spec::address::overlaps;
-use berth_types::job_spec::{Data, JobSpec};
 use berth_types::model::{Cost, Dataset, DatasetRevision, TargetWindow, WorkItem};
 use berth_types::time::Timestamp;
 use berth_types::time::window::format::to_template;
@@ -111,16 +114,47 @@ pub(crate) fn set_store(
     store::check_share(cx.state, tenant, SharedResource::Memory, store_memory(&store))?;
     tables::stores::insert(cx.state, (tenant, connection.clone()), store);
 
-    let uses_connection = |dataset: &DatasetHandle| {
-        let spec = cx.state.dataset(*dataset).job.map(|job| cx.state.spec(cx.state.job(job).spec));
-        spec.and_then(|spec| spec.data.as_ref()).is_some_and(|data| {
-            let inputs = data.inputs.iter().map(|input| &input.uri);
-            let mut uris = inputs.chain(data.outputs.iter().map(|output| &output.uri));
-            uris.any(|uri| uri.connection() == Some(&connection))
-        })
-    };
-    let datasets: Vec<DatasetHandle> = datasets_of(cx.state, tenant).filter(uses_connection).collect();
+    let datasets = datasets_with_uri(cx.state, tenant, |uri| uri.connection() == Some(&connection));
     link_and_check(cx, tenant, &datasets)
+}
+
+/// Relinks the datasets whose URIs use a variable that the tenant has set. This can fail after modifying the state, so the
+/// caller must roll back.
+pub(crate) fn relink_variable(
+    cx: &mut Change<'_>,
+    tenant: TenantHandle,
+    name: &str,
+) -> Result<(), Rejection> {
+    let datasets =
+        datasets_with_uri(cx.state, tenant, |uri| uri.0.tenant_variables().any(|used| used == name));
+    if datasets.is_empty() { Ok(()) } else { link_and_check(cx, tenant, &datasets) }
+}
+
+/// Relinks the datasets whose addresses can depend on what a tenant inherits. A child must not keep its ancestor from
+/// changing that, so nothing is rejected.
+pub(crate) fn relink_inherited(cx: &mut Change<'_>, tenant: TenantHandle) {
+    let may_inherit = |uri: &Uri| uri.connection().is_some() || uri.0.tenant_variables().next().is_some();
+    cx.spend_on_reads(datasets_of(cx.state, tenant).count());
+
+    let mut readers = BTreeSet::new();
+    for dataset in datasets_with_uri(cx.state, tenant, may_inherit) {
+        readers.extend(datasets_reading(cx, dataset));
+        link_eventually(cx, dataset);
+        readers.extend(datasets_reading(cx, dataset));
+    }
+    readers.into_iter().for_each(|reader| link_eventually(cx, reader));
+}
+
+fn datasets_with_uri(
+    state: &State,
+    tenant: TenantHandle,
+    matches: impl Fn(&Uri) -> bool,
+) -> Vec<DatasetHandle> {
+    let has_uri = |dataset: &DatasetHandle| {
+        let spec = state.dataset(*dataset).job.map(|job| state.spec(state.job(job).spec));
+        spec.and_then(|spec| spec.data.as_ref()).is_some_and(|data| data.uris().any(&matches))
+    };
+    datasets_of(state, tenant).filter(has_uri).collect()
 }
 
 /// Relinks some of a tenant's datasets and their readers, and validates the result.
@@ -200,10 +234,17 @@ pub(super) fn find_dataset(cx: &Change<'_>, job: JobHandle, data: &Data) -> Opti
 }
 
 /// Returns the number of the dataset revision that `spec` currently resolves to, adding a revision if
-/// needed.
-pub(super) fn intern_revision(cx: &mut Change<'_>, handle: DatasetHandle, spec: &JobSpec) -> u16 {
+/// needed. It is that of `run`, which may have fixed other variables than a new run would get.
+pub(super) fn intern_revision(
+    cx: &mut Change<'_>,
+    handle: DatasetHandle,
+    spec: SpecHandle,
+    run: Option<RunHandle>,
+) -> u16 {
     let dataset = cx.state.dataset(handle);
-    let (revision, _) = resolve_revision(cx.state, dataset.tenant, &dataset.name, spec);
+    let variables = cx.state.variables_of(dataset.tenant, spec, run);
+    let spec = cx.state.spec(spec);
+    let (revision, _) = resolve_revision(cx.state, dataset.tenant, &dataset.name, spec, &variables);
     cx.spend_on_reads(resolve_cost(cx.state, dataset.tenant, spec, &revision));
 
     let known = || cx.state.tables.dataset_revisions().range((handle, 0)..=(handle, u16::MAX));
@@ -284,7 +325,7 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
         return;
     };
 
-    let number = intern_revision(cx, dataset, &Arc::clone(cx.state.spec(cx.state.job(job).spec)));
+    let number = intern_revision(cx, dataset, cx.state.job(job).spec, None);
     let [old, new] = [before, number].map(|number| Arc::clone(cx.state.revision(dataset, number)));
     cx.state.index.lineage.links.remove(tenant, dataset, &old);
     cx.state.index.lineage.links.insert(tenant, dataset, &new);
@@ -304,8 +345,12 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
         if let Some(&TargetWindow { window, started: None, .. }) = run.target.as_deref()
             && window.dataset == dataset
         {
-            let spec = Arc::clone(cx.state.spec(run.spec));
-            let revision = *revisions.entry(run.spec).or_insert_with(|| intern_revision(cx, dataset, &spec));
+            let spec = run.spec;
+            let revision = if cx.state.run_values(handle).is_some() {
+                intern_revision(cx, dataset, spec, Some(handle))
+            } else {
+                *revisions.entry(spec).or_insert_with(|| intern_revision(cx, dataset, spec, None))
+            };
             runs::set_target(cx, handle, TargetWindow { window, revision, started: None });
         }
     }
@@ -381,8 +426,9 @@ fn check_cycles(cx: &mut Change<'_>, handle: DatasetHandle) -> Result<(), String
 fn check_edges(cx: &Change<'_>, handle: DatasetHandle) -> Result<(), String> {
     let state = &*cx.state;
     let reader = cx.state.dataset(handle);
-    let spec = reader.job.map(|job| state.spec(state.job(job).spec));
-    match spec.and_then(|spec| resolve_revision(state, reader.tenant, &reader.name, spec).1) {
+    let Some(spec) = reader.job.map(|job| state.job(job).spec) else { return Ok(()) };
+    let variables = state.variables_of(reader.tenant, spec, None);
+    match resolve_revision(state, reader.tenant, &reader.name, state.spec(spec), &variables).1 {
         Some(uri) => Err(format!(
             "`{uri}` links one time window of `{}` to more than {EDGES_OF_WINDOW_MAX} other windows; add \
                  a job with an intermediate window size",

@@ -84,14 +84,22 @@ fn notify_stale_dataset(cx: &mut Change<'_>, window: Window) {
     let name = cx.state.grid(dataset).name(&window.numbers());
     let reason = cx.state.stale_reason(window).unwrap_or_default();
     let command = format!("berth repair {} --stale --dry-run", cx.state.dataset_name(dataset));
-    let message = format!("has stale windows, such as {name}: {reason}");
+    let message = if cx.state.is_table(dataset) {
+        format!("has stale data: {reason}")
+    } else {
+        format!("has stale windows, such as {name}: {reason}")
+    };
     notify_data(cx, dataset, &window.numbers(), NotificationTrigger::Stale, message, command);
 }
 
 pub(super) fn notify_rebuilt(cx: &mut Change<'_>, dataset: DatasetHandle, numbers: &Range<u32>) {
     let name = cx.state.grid(dataset).name(numbers);
     let command = format!("berth lineage {} --window {name}", cx.state.dataset_name(dataset));
-    let message = format!("has new data for {name}");
+    let message = if cx.state.is_table(dataset) {
+        "has new data".to_owned()
+    } else {
+        format!("has new data for {name}")
+    };
     notify_data(cx, dataset, numbers, NotificationTrigger::Rebuilt, message, command);
 }
 
@@ -137,7 +145,8 @@ fn notify_data(
     command: String,
 ) {
     let Some(job) = cx.state.dataset(dataset).job else { return };
-    let Range { start: from, end: until } = cx.state.grid(dataset).range_of(numbers);
+    let Range { start: from, end: until } =
+        if cx.state.is_table(dataset) { cx.now..cx.now } else { cx.state.grid(dataset).range_of(numbers) };
     let outputs =
         cx.state.current_revision(dataset).writes.iter().map(|write| to_template(&write.uri)).collect();
 

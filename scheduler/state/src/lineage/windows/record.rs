@@ -6,6 +6,7 @@ use berth_types::command::WindowSelector;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::DatasetHandle;
 use berth_types::model::{DataVersion, Materialization, WINDOWS_PER_PAGE, Window, WorkItem};
+use berth_types::time::Timestamp;
 
 use super::wake_readers_later;
 use crate::lineage::edges::writer_of;
@@ -48,6 +49,8 @@ pub(crate) fn accept(cx: &mut Change<'_>, selection: &WindowSelector) -> Result<
             started: now,
             ended: now,
             data_version,
+            version_key: 0,
+            unchanged_since: Timestamp(0),
         };
         record_in_page(cx, page[0], page.iter().map(record));
     }

@@ -12,6 +12,7 @@
 //! again whenever a window or its inputs change, and `advance_repair` requests runs for the ready windows, up
 //! to the repair's `max_parallel`. Resuming a repair makes its failed windows ready again.
 
+use super::store_mark;
 use berth_types::command::RepairRequest;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{RunHandle, RunId};
@@ -192,8 +193,12 @@ fn mark_plan(cx: &mut Change<'_>, plan: &RepairPlan, selected_cause: Option<Stal
     let since = store::unique_timestamp(cx);
     for (&window, input) in &plan.windows {
         let has_data = is_materialized(cx.state, window) || writer_of(cx.state, window).is_some();
-        if has_data && let Some(cause) = input.map(StaleCause::Input).or(selected_cause) {
-            tables::stale::insert(cx.state, window, Stale { since, cause });
+
+        // A table that was only behind must now hold back its readers, which are rebuilt after it.
+        let behind = cx.state.tables.stale().get(&window).filter(|_| !cx.state.is_unreliable(window));
+        let behind = behind.and_then(|stale| stale.cause.changed_input()).map(StaleCause::Input);
+        if has_data && let Some(cause) = input.map(StaleCause::Input).or(selected_cause).or(behind) {
+            store_mark(cx, window, Stale { since, cause });
             notify_stale(cx, window);
 
             // The plan omits other tenants' windows, so the usual propagation has to mark those as stale.

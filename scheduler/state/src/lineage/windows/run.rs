@@ -8,8 +8,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::lineage::freshness::stale_cause;
+use berth_types::encoding::hash;
+use berth_types::id::SpecHandle;
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::job_spec::{JobSpec, ProgramSpec};
+use berth_types::job_spec::ProgramSpec;
 use berth_types::model::{
     AttemptState, Cost, DataVersion, Materialization, Run, RunCause, Stale, StaleCause, Step, StepState,
     TargetWindow, Window, WorkItem,
@@ -22,7 +25,7 @@ use super::notify::notify_rebuilt;
 use super::record::record_materialization;
 use super::{mark_readers_later, mark_stale, wake_readers_later};
 use crate::lineage::blocker::{Blocker, blocker, uris_to_check};
-use crate::lineage::edges::{has_changed_since, inputs_of};
+use crate::lineage::edges::inputs_of;
 use crate::lineage::{is_materialized, materializations, rebuilds_of, tables};
 use crate::store::Change;
 use crate::{State, runs, store};
@@ -31,16 +34,17 @@ use crate::{State, runs, store};
 const COST_SAMPLE_SIZE: u32 = 16;
 
 /// Returns the time window that a run materializes: the last one that ends at or before the run's logical
-/// date.
+/// date. `run` is given if it exists already, and may have fixed the variables in its URIs.
 pub(crate) fn target_window_for(
     cx: &mut Change<'_>,
     job: JobHandle,
-    spec: &JobSpec,
+    spec: SpecHandle,
+    run: Option<RunHandle>,
     logical_date: Timestamp,
 ) -> Option<TargetWindow> {
-    let dataset = find_dataset(cx, job, spec.data.as_ref()?)?;
+    let dataset = find_dataset(cx, job, cx.state.spec(spec).data.as_ref()?)?;
     let window = Window { dataset, number: cx.state.grid(dataset).before(logical_date) };
-    Some(TargetWindow { window, revision: intern_revision(cx, dataset, spec), started: None })
+    Some(TargetWindow { window, revision: intern_revision(cx, dataset, spec, run), started: None })
 }
 
 /// Returns the reason a run cannot be retried yet. Retries adopted after a restore have already started and
@@ -144,6 +148,12 @@ fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revisi
     let run = cx.state.run(handle);
     let job_version = u32::try_from(run.version).unwrap_or(u32::MAX);
     let data_version = data_version_of(cx.state, run);
+    let version_key = if cx.state.is_at_level_1() { 0 } else { version_key_of(cx.state, run) };
+    let same = materializations(cx.state, window)
+        .last()
+        .filter(|last| version_key != 0 && last.version_key == version_key);
+    let unchanged_since = same.map_or(Timestamp(0), Materialization::changed);
+
     let record = Materialization {
         slot: window.slot(),
         revision,
@@ -152,6 +162,8 @@ fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revisi
         started,
         ended,
         data_version,
+        version_key,
+        unchanged_since,
     };
 
     let cost = cost_of(cx.state, run);
@@ -165,7 +177,10 @@ fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revisi
     });
 
     // Skip the notification during a repair, which sends a single one for all windows of a dataset.
-    if is_materialized(cx.state, window) && rebuilds_of(cx.state, window).next().is_none() {
+    if is_materialized(cx.state, window)
+        && unchanged_since == Timestamp(0)
+        && rebuilds_of(cx.state, window).next().is_none()
+    {
         notify_rebuilt(cx, window.dataset, &window.numbers());
     }
     record_materialization(cx, window, record);
@@ -177,11 +192,12 @@ fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revisi
     }
 
     // If an input has changed during the run, the result is already out of date.
-    let changed =
-        inputs_of(cx.state, window, revision).find(|(input, _)| has_changed_since(cx.state, *input, started));
-    if let Some((input, _)) = changed {
-        mark_stale(cx, window, Stale { since: started, cause: StaleCause::Input(input) });
+    let cause = inputs_of(cx.state, window, revision)
+        .find_map(|(input, _)| stale_cause(cx.state, input, window, started));
+    if let Some(cause) = cause {
+        mark_stale(cx, window, Stale { since: started, cause });
     }
+
     if cx.state.is_stale(window) {
         cx.enqueue_work(WorkItem::Start(window));
     }
@@ -222,6 +238,33 @@ fn data_version_of(state: &State, run: &Run) -> DataVersion {
     let text = outputs
         .find_map(|outputs| outputs.values("version").last().or(outputs.values("data_version").last()));
     text.map(|text| DataVersion::of(text)).unwrap_or_default()
+}
+
+/// Computes [`Materialization::version_key`].
+///
+/// A `version` is the author's word for all that the job writes. A transfer's `data_version` stands only for its own
+/// source, so it counts only if every task has one, and only while the job stays the same.
+fn version_key_of(state: &State, run: &Run) -> u64 {
+    let versions = |key: &str| -> Vec<Vec<String>> {
+        let writers = state.task_steps(run).filter(|step| state.task_spec(step).can_write_data());
+        let of_step = |step: &Step| match state.outputs_of(step).next() {
+            Some(outputs) if step.size == 1 => outputs.values(key).to_vec(),
+            Some(_) | None => Vec::new(),
+        };
+        writers.map(of_step).collect()
+    };
+
+    let mut explicit = versions("version");
+    explicit.retain(|values| !values.is_empty());
+    let implicit = versions("data_version");
+    let stands_for_data = if !explicit.is_empty() {
+        (0, explicit)
+    } else if !implicit.is_empty() && implicit.iter().all(|values| !values.is_empty()) {
+        (run.version, implicit)
+    } else {
+        return 0;
+    };
+    u64::try_from(hash::fingerprint(&stands_for_data) >> u64::BITS).unwrap_or(0)
 }
 
 /// Estimates a run's duration and reserved CPU time, from the first few tasks of each array.

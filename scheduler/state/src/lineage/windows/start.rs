@@ -9,6 +9,8 @@
 
 use std::ops::Range;
 
+use crate::lineage::blocker_excluding;
+use crate::lineage::freshness::is_lookup;
 use berth_types::id::{DatasetHandle, RunId};
 use berth_types::job_spec::JobSpec;
 use berth_types::model::{Materialization, PostponedWork, RunCause, Window, WorkItem};
@@ -65,7 +67,10 @@ pub(crate) fn start_window(cx: &mut Change<'_>, window: Window) {
     spend_on_inputs(cx, window);
 
     // `NoJob` includes a stopped job, whose windows are queued below until it is resumed.
-    let is_blocked = || cx.state.blocker_of_new_run(window).is_some_and(|blocker| blocker != Blocker::NoJob);
+    // A table will not ask for this window again, so the window gets its run, which waits for the table.
+    let is_table = |input: Window| is_lookup(cx.state, input.dataset, window.dataset);
+    let is_blocked =
+        || blocker_excluding(cx.state, window, is_table).is_some_and(|blocker| blocker != Blocker::NoJob);
     if rebuilds_of(cx.state, window).next().is_some() || is_blocked() || !needs_run(cx, window) {
         return;
     }
@@ -137,10 +142,13 @@ pub(super) fn run_window(
     cause: impl FnOnce(Timestamp) -> RunCause,
 ) -> RunId {
     let job = cx.state.dataset(window.dataset).job.expect("runs start only for datasets that have a job");
-    let end = cx.state.grid(window.dataset).range(window.number).end;
-    let request = RunRequest {
-        no_downstream: is_materialized(cx.state, window),
-        ..RunRequest::new(cause(store::unique_timestamp(cx)), end)
+    let cause = cause(store::unique_timestamp(cx));
+    let request = if cx.state.is_table(window.dataset) {
+        // A table has no date of its own, and each replacement is new data.
+        RunRequest { no_downstream: cause.batch().is_some(), ..runs::dated_request(cx, job, cause, None) }
+    } else {
+        let end = cx.state.grid(window.dataset).range(window.number).end;
+        RunRequest { no_downstream: is_materialized(cx.state, window), ..RunRequest::new(cause, end) }
     };
     runs::request_run(cx, job, request)
 }
@@ -165,7 +173,11 @@ pub fn has_new_input(state: &State, window: Window) -> bool {
     let is_new =
         |first: &Materialization| first.run != Materialization::ACCEPTED && first.ended > dataset.since;
     inputs_of(state, window, dataset.revision)
-        .any(|(input, read)| !read.optional && materializations(state, input).first().is_some_and(is_new))
+        .filter(|(input, read)| !read.optional && !is_lookup(state, input.dataset, window.dataset))
+        .any(|(input, _)| {
+            let records = materializations(state, input);
+            if state.is_table(input.dataset) { records.last() } else { records.first() }.is_some_and(is_new)
+        })
 }
 
 fn may_start(cx: &Change<'_>, dataset: DatasetHandle) -> bool {

@@ -78,6 +78,7 @@ impl Fixture {
             | NotificationEvent::Recovered { .. }
             | NotificationEvent::Succeeded { .. }
             | NotificationEvent::Data(_)
+            | NotificationEvent::Message { .. }
             | NotificationEvent::Test { .. } => {
                 panic!("{event:?}")
             }
@@ -176,6 +177,7 @@ fn manual_run_deadline_counts_from_creation_and_backfill_has_none() {
         max_parallel: 1,
         no_downstream: false,
         rerun: false,
+        params: [].into(),
     };
     fixture.cluster.execute(Command::Backfill(backfill));
     assert_eq!(fixture.timers(), 0);

@@ -393,7 +393,7 @@ fn open_for(cx: &mut Change<'_>, handle: StepHandle, recovered: &RecoveredAttemp
 
     let step = cx.state.step(handle);
     match (&cx.state.task_spec(step).count, &recovered.origin) {
-        (Count::LengthOf { .. } | Count::Param(_), Some(origin)) => {
+        (Count::LengthOf { .. } | Count::Param(_) | Count::PerNode, Some(origin)) => {
             runs::open_with_size(cx, handle, origin.step_size.min(cx.state.limits.array));
         }
         _ => runs::open_step(cx, handle),

@@ -23,6 +23,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use crate::runs::values::{fix_previous, fix_variables};
 use berth_types::command::event::StateEvent;
 use berth_types::id::{JobHandle, RunHandle, StepHandle};
 use berth_types::job_spec;
@@ -376,6 +377,7 @@ pub(crate) fn start_run(cx: &mut Change<'_>, handle: RunHandle) {
     spend_on_steps(cx, handle);
     arm_run_timeout(cx, handle);
     hooks::begin_window(cx, handle);
+    fix_previous(cx, handle);
 
     // A starting run becomes the recorded result of its logical date, as not yet successful. The exception is
     // a run that restarts only because a user has overridden a task's result. It has no steps to execute, and
@@ -447,7 +449,7 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
 
     let run = run.clone();
     let latest = Arc::clone(cx.state.spec(spec));
-    let target = hooks::target_window_for(cx, run.job, &latest, run.logical_date);
+    let target = hooks::target_window_for(cx, run.job, spec, Some(handle), run.logical_date);
     let changes_window =
         target.map(|target| target.window) != run.target.as_ref().map(|target| target.window);
     if changes_window || !fits_version(cx, &run, &latest) {
@@ -485,6 +487,7 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
     });
 
     cx.state.index.track_run_spec(&cx.state.tables, handle);
+    fix_variables(cx, handle);
     set_interval(cx, handle, None);
     arm_queue_timeout(cx, handle);
     if moves_deadline {

@@ -19,6 +19,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use berth_substitution::{Origin, Segment, Syntax};
+use berth_types::assignment::{API_TOKEN_SECRET, Part};
 use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Program, TenantKey, Volume};
 use berth_types::command::ControlInput;
 use berth_types::encoding::stored;
@@ -27,6 +28,7 @@ use berth_types::job_spec::{
     Approval, Control, FileContent, HealthCheck, PROCESSES_DEFAULT, ProgramSpec, PythonEntry, TaskFile,
     TaskRole, TaskSpec, Values, upload,
 };
+use berth_types::job_spec::{CONNECTION_PREFIX, Message};
 use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
 use berth_types::reason::EndReason;
 use berth_types::resources::{CPU, MEMORY};
@@ -45,6 +47,9 @@ const PIECE_WORK: usize = 16;
 const ARGUMENT_BYTES: usize = 24;
 /// The number of characters of a run's ID in the name of an attempt.
 const RUN_ID_PREFIX_LEN: usize = 10;
+
+/// The variable from which the CLI and the SDKs take their token.
+const TOKEN_ENV: &str = "BERTH_TOKEN";
 
 type EnvValue = fn(&LaunchContext<'_>) -> Result<String, Error>;
 
@@ -176,6 +181,16 @@ impl<'a> LaunchContext<'a> {
                 Ok(date.map_or(ControlInput::Date(self.run.logical_date), ControlInput::Message))
             }
             Control::Delay(_) => Ok(ControlInput::Delay),
+            Control::Message(message) => {
+                let to = message.to.iter().map(|address| self.render(address, Syntax::Verbatim));
+                let to: Vec<String> = to.collect::<Result<_, _>>()?;
+                within("to", to.iter().map(String::len).sum(), Message::RECIPIENTS_BYTES_MAX)?;
+                let subject = self.render(&message.subject, Syntax::Verbatim)?;
+                within("subject", subject.len(), Message::SUBJECT_BYTES_MAX)?;
+                let text = self.render(&message.text, Syntax::Verbatim)?;
+                within("text", text.len(), Message::TEXT_BYTES_MAX)?;
+                Ok(ControlInput::Notification { to, subject, text })
+            }
             Control::Group(_) => Err(Error::NoNode),
             Control::Job(job) => {
                 let child = self.state.job_named(self.state.job(self.run.job).tenant, &job.name);
@@ -202,6 +217,7 @@ impl<'a> LaunchContext<'a> {
 
         let mut launch = self.launch_without_identity()?;
         launch.container.entrypoint = self.entrypoint();
+        launch.has_references = self.state.has_secret_references(self.run);
         launch.unescaped_command = self.default_if_running(self.unescaped_command())?;
 
         let mut env = Vec::with_capacity(IDENTITY_ENV.len() + launch.env.len());
@@ -276,6 +292,7 @@ impl<'a> LaunchContext<'a> {
             image_digest: None,
             needs_inputs: false,
             unescaped_command: Vec::new(),
+            has_references: false,
             service: self.spec.service.clone(),
         };
 
@@ -458,10 +475,18 @@ impl<'a> LaunchContext<'a> {
         let mut env = self.standard_env()?;
 
         let standard = env.len();
-        for (name, template) in &self.spec.env {
+        if self.spec.runtime.api.is_some() {
+            launch.secret_env.push((TOKEN_ENV.to_owned(), vec![Part::Secret(API_TOKEN_SECRET.to_owned())]));
+        }
+
+        // The environment can make a program load other code or use a proxy, and so reveal a credential.
+        let has_inherited = || self.spec.own_connections().into_iter().any(|name| self.is_inherited(name));
+        let is_closed = !self.spec.env.is_empty() && has_inherited();
+        for (name, template) in self.spec.env.iter().filter(|_| !is_closed) {
             // Tasks rely on Berth's standard environment variables, so a spec cannot override them.
             if IDENTITY_ENV.iter().any(|(known, _)| *known == name.as_str())
                 || env[..standard].iter().any(|(known, _)| known == name)
+                || (self.spec.runtime.api.is_some() && name == TOKEN_ENV)
             {
                 continue;
             }
@@ -478,6 +503,13 @@ impl<'a> LaunchContext<'a> {
 
         launch.env = env;
         Ok(())
+    }
+
+    /// Returns true if a connection belongs to an ancestor of the task's tenant.
+    pub(super) fn is_inherited(&self, connection: &str) -> bool {
+        let tenant = self.state.job(self.run.job).tenant;
+        let found = self.state.secret_for(tenant, &format!("{CONNECTION_PREFIX}{connection}"));
+        found.is_some_and(|(owner, _)| owner != tenant)
     }
 
     /// Returns the environment variables that Berth sets only for some kinds of runs and tasks.

@@ -16,7 +16,9 @@ use berth_types::assignment::document::{
     self, BackupTask, Document, RemoteAttempt, RemoteText, Shard, SqlAttempt, Subject, TransferAttempt, Tree,
     Value,
 };
+use berth_types::assignment::inherited_secret_name;
 use berth_types::assignment::{FileSource, LaunchFile, Part, TRANSFER_DIR};
+use berth_types::job_spec::INHERITED_EXTENSION;
 use berth_types::job_spec::template::{Piece, Template, Variable};
 use berth_types::job_spec::{
     CONNECTION_PREFIX, Condition, ConditionKind, Metadata, OptionTree, OptionValue, Remote, Sql, Transfer,
@@ -371,8 +373,13 @@ impl LaunchContext<'_> {
 
         let mut files = vec![file(Document::FILE, FileSource::Text(json))];
         for name in connections {
-            let secret = Part::Secret(format!("{CONNECTION_PREFIX}{name}"));
-            files.push(file(&format!("{name}.connection"), FileSource::SecretText(vec![secret])));
+            let stored = format!("{CONNECTION_PREFIX}{name}");
+            let (path, secret) = if self.is_inherited(name) {
+                (format!("{name}.{INHERITED_EXTENSION}"), inherited_secret_name(&stored))
+            } else {
+                (format!("{name}.connection"), stored)
+            };
+            files.push(file(&path, FileSource::SecretText(vec![Part::Secret(secret)])));
         }
         for secret in BTreeSet::from_iter(self.spec.sources().into_iter().flat_map(Template::url_secrets)) {
             files.push(file(&secret.file(), FileSource::SecretText(vec![Part::Secret(secret.name)])));

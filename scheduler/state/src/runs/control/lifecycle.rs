@@ -10,6 +10,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use crate::hooks;
+use crate::runs::charges::recharge_records;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
 use berth_types::command::{ControlInput, ControlStart};
@@ -98,6 +100,10 @@ fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlSta
             subject.ok_or_else(|| EndReason::StartFailed(format!("job `{}` was deleted", awaited.job).into()))
         }
         (Control::Delay(_), ControlInput::Delay) => Ok(ControlSubject::None),
+        (Control::Message(message), ControlInput::Notification { to, subject, text }) => {
+            let notification = hooks::send_message(cx, task, message.channel.clone(), to);
+            notification.map(|notification| ControlSubject::Message { notification, subject, text })
+        }
         (_, ControlInput::Failed(reason)) => Err(reason),
         (
             _,
@@ -105,6 +111,7 @@ fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlSta
             | ControlInput::Params(_)
             | ControlInput::Date(_)
             | ControlInput::Times(_)
+            | ControlInput::Notification { .. }
             | ControlInput::Delay,
         ) => Err(EndReason::StartFailed("the input is for another kind of task".into())),
     };
@@ -129,14 +136,10 @@ fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlSta
 pub(super) fn store_control_attempt(cx: &mut Change<'_>, task: TaskHandle, attempt: ControlAttempt) {
     let step = cx.state.task(task).step;
     let run = cx.state.step(step).run;
-    let tenant = cx.state.tenant_of_step(cx.state.step(step));
-
     let added = attempt.memory();
     let removed =
         tables::control_attempts::insert(cx.state, task, Arc::new(attempt)).map_or(0, |old| old.memory());
-    cx.state.index.charge(tenant, added);
-    cx.state.index.refund(tenant, removed);
-    tables::runs::update(cx.state, run, |run| run.output_memory = run.output_memory + added - removed);
+    recharge_records(cx, run, removed, added);
 
     if cx.events.last() != Some(&StateEvent::StepUpdated(step)) {
         cx.emit(StateEvent::StepUpdated(step));
@@ -144,11 +147,15 @@ pub(super) fn store_control_attempt(cx: &mut Change<'_>, task: TaskHandle, attem
 }
 
 /// Records the result of a live control task, and decides whether it is retried.
-pub(in crate::runs) fn end_control_task(cx: &mut Change<'_>, task: TaskHandle, reason: EndReason) {
+pub(crate) fn end_control_task(cx: &mut Change<'_>, task: TaskHandle, reason: EndReason) {
     let Some(attempt) = cx.state.live_control_attempt(task).cloned() else { return };
     let reason = reason.truncate_text(REASON_TEXT_MAX);
     if let Some(at) = attempt.expires {
         cx.disarm(at, Timer::ControlTimeout(task));
+    }
+
+    if let ControlSubject::Message { notification, .. } = attempt.subject {
+        hooks::withdraw_message(cx, notification);
     }
 
     // If the child run was cancelled and this task did not ask for that, someone else did. Do not retry the

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use crate::runs::successes::delete_successes;
 use berth_types::command::PauseRequest;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
@@ -228,6 +229,7 @@ fn delete_outcomes(cx: &mut Change<'_>, handle: JobHandle) {
     delete_other_outcomes(cx, handle);
     delete_spans(cx, handle);
     delete_ledger(cx, handle);
+    delete_successes(cx, handle);
 }
 
 /// Removes the record of a deleted job once nothing references it.

@@ -391,7 +391,7 @@ fn revise_items(
     is_halted: bool,
 ) -> Result<StepAction, Rejection> {
     let task = state.task_spec(step);
-    if !task.flow.is_per_item() || step.has_one_result() || (step.is_ended() && step.opened < step.size) {
+    if !task.is_per_item() || step.has_one_result() || (step.is_ended() && step.opened < step.size) {
         return Ok(StepAction::Keep);
     }
 

@@ -49,6 +49,19 @@ const EXAMINED_ITEMS_MAX: usize = 10_000;
 /// Reading this many records counts as requeuing one task.
 const READS_PER_ITEM: usize = 16;
 
+/// Why the results to discard could not be chosen.
+pub(super) struct Refusal {
+    pub(super) rejection: Rejection,
+    /// The step that the user has to name for the retry to go ahead, if that is the cause.
+    pub(super) unconfirmed: Option<u16>,
+}
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Refusal {
+        Refusal { rejection, unconfirmed: None }
+    }
+}
+
 /// The results of one step that a retry discards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum StepAction {
@@ -97,7 +110,7 @@ impl Plan {
         let versions = Versions::new(state, run, retry.current)?;
         let requests = resolve_requests(state, run, retry)?;
 
-        let actions = step_actions(state, run, &versions, &requests)?;
+        let actions = step_actions(state, run, &versions, &requests).map_err(|refusal| refusal.rejection)?;
         if actions.iter().all(|action| *action == StepAction::Keep) && run.state == RunState::Active {
             return Err(Rejection::RunNotFinished(run.id));
         }
@@ -321,13 +334,20 @@ pub(super) fn still_running(run: &Run, task: &str) -> Rejection {
     reject(run, &format!("task `{task}` has not finished; wait for it, or cancel the run"))
 }
 
+/// Returns why a retry could not choose the results to discard, if it could not.
+pub(super) fn find_refusal(state: &State, run: &Run, retry: &RetryRun) -> Option<Refusal> {
+    let versions = Versions::new(state, run, retry.current).ok()?;
+    let requests = resolve_requests(state, run, retry).ok()?;
+    step_actions(state, run, &versions, &requests).err()
+}
+
 /// Chooses the results to discard: those that were requested, those of failed tasks, and all that follow from them.
 fn step_actions(
     state: &State,
     run: &Run,
     versions: &Versions<'_>,
     requests: &Requests,
-) -> Result<Vec<StepAction>, Rejection> {
+) -> Result<Vec<StepAction>, Refusal> {
     let tasks = &versions.spec().tasks;
     let selects_items = requests.values().flatten().any(Option::is_some);
     let failures = if selects_items { BTreeSet::new() } else { failures_to_retry(state, run) };
@@ -359,7 +379,7 @@ fn step_actions(
         requested.push(is_requested);
 
         if request.is_some() && step.state == StepState::Waiting {
-            return Err(still_running(run, &task.name));
+            return Err(still_running(run, &task.name).into());
         }
 
         let is_affected = task.after.iter().any(|at| actions[usize::from(*at)] != StepAction::Keep);
@@ -415,7 +435,8 @@ fn step_actions(
         // harmless.
         let is_side_effect = (is_affected || !is_admitted) && !is_requested;
         if action == StepAction::Reset && is_side_effect && task.boundary().is_none() {
-            check_may_repeat(run, step, task)?;
+            check_may_repeat(run, step, task)
+                .map_err(|rejection| Refusal { rejection, unconfirmed: Some(position) })?;
         }
         actions.push(action);
     }
@@ -483,7 +504,8 @@ fn is_still_admitted(state: &State, run: &Run, step: &Step) -> bool {
         return true;
     }
 
-    let reads_results = !flow.is_per_item() && flow.condition.as_ref().is_some_and(Predicate::reads_results);
+    let reads_results =
+        !state.task_spec(step).is_per_item() && flow.condition.as_ref().is_some_and(Predicate::reads_results);
     let is_marked_since =
         |at| state.step(run.step(at)).mark.as_ref().is_some_and(|mark| Some(mark.at) > step.times.ready());
     // A step without successes loses nothing by being decided again.

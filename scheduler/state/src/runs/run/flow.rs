@@ -148,7 +148,7 @@ pub(super) fn release_members(cx: &mut Change<'_>, exit: StepHandle, index: Opti
 /// Ends a task that is ready if `fail_fast` has stopped its item. Returns true if it did.
 pub(in crate::runs) fn halt_ready_task(cx: &mut Change<'_>, handle: StepHandle, task: TaskHandle) -> bool {
     let step = cx.state.step(handle);
-    if !cx.state.task_spec(step).flow.is_per_item() || cx.state.cancels_remote_jobs(step) {
+    if !cx.state.task_spec(step).is_per_item() || cx.state.cancels_remote_jobs(step) {
         return false;
     }
 
@@ -174,7 +174,7 @@ fn state_on_start(cx: &Change<'_>, step: &Step, index: u32) -> TaskState {
 /// Queues all blocked tasks of a step, so that they are reconsidered at the end of the command.
 pub(in crate::runs) fn release_all_items(cx: &mut Change<'_>, handle: StepHandle) {
     let step = cx.state.step(handle);
-    if step.state == StepState::Open && cx.state.task_spec(step).flow.is_per_item() {
+    if step.state == StepState::Open && cx.state.task_spec(step).is_per_item() {
         cx.to_release.push((handle, 0..step.size));
     }
 }

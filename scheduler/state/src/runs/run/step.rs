@@ -10,6 +10,8 @@
 //! dependent's `waits_for` and pushes the candidates onto `cx.to_open`. `open_steps` works through that
 //! stack, and queues what exceeds the Raft log entry's work budget for a later entry.
 
+use crate::runs::per_node::{choose_nodes, watch_nodes};
+use crate::runs::values::check_variables;
 use berth_types::command::event::StateEvent;
 use berth_types::id::{StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, TaskRole, TriggerDecision};
@@ -95,8 +97,8 @@ fn open_if_ready(cx: &mut Change<'_>, handle: StepHandle) {
         return;
     }
 
-    let flow = &cx.state.task_spec(step).flow;
-    if flow.condition.is_some() && !flow.is_per_item() {
+    let spec = cx.state.task_spec(step);
+    if spec.flow.condition.is_some() && !spec.is_per_item() {
         set_awaits_condition(cx, handle, true);
     } else {
         open_step(cx, handle);
@@ -116,7 +118,9 @@ pub(crate) fn open_step(cx: &mut Change<'_>, handle: StepHandle) {
     }
 
     let is_array = cx.state.task_spec(step).count != Count::Single;
-    let size = size_of(cx, step).and_then(|size| check_step_size(cx, step, size));
+    let size = size_of(cx, handle);
+    let step = cx.state.step(handle);
+    let size = size.and_then(|size| check_step_size(cx, step, size));
     cx.spend_on_reads(STEP_CHANGE_READS + outputs_counted(cx.state, step) + param_reads(cx.state, step));
     match size {
         Ok(0) if is_array => end_waiting_step(cx, handle, EndReason::Skipped(SkipReason::NoItems)),
@@ -130,7 +134,7 @@ pub(crate) fn open_with_size(cx: &mut Change<'_>, handle: StepHandle, size: u32)
     set_awaits_condition(cx, handle, false);
 
     let spec = cx.state.task_spec(cx.state.step(handle));
-    let is_per_item = spec.flow.is_per_item();
+    let is_per_item = spec.is_per_item();
     // An entry that treats all items alike needs no tasks, and succeeds at once.
     let size = if spec.is_entry() && !is_per_item { 0 } else { size };
 
@@ -145,6 +149,7 @@ pub(crate) fn open_with_size(cx: &mut Change<'_>, handle: StepHandle, size: u32)
         step.first_task = first_task;
     });
     pin_check(cx, handle);
+    watch_nodes(cx, handle);
 
     cx.state.index.requeue(&cx.state.tables, handle);
     arm_gang_timeout(cx, handle);
@@ -159,8 +164,10 @@ pub(crate) fn open_with_size(cx: &mut Change<'_>, handle: StepHandle, size: u32)
 
 /// Returns the number of tasks that a step gets, or the reason why it fails instead. A wait task with nothing
 /// to wait for gets none, so that it succeeds without running.
-fn size_of(cx: &Change<'_>, step: &Step) -> Result<u32, EndReason> {
+fn size_of(cx: &mut Change<'_>, handle: StepHandle) -> Result<u32, EndReason> {
+    let step = cx.state.step(handle);
     check_inherited_params(cx.state, step)?;
+    check_variables(cx.state, step)?;
     if !cx.state.is_at_level_1()
         && let Some(unexpanded) = cx.state.task_spec(step).unexpanded_constraint()
     {
@@ -171,6 +178,7 @@ fn size_of(cx: &Change<'_>, step: &Step) -> Result<u32, EndReason> {
         Count::Single if hooks::is_wait_satisfied(cx, step) => Ok(0),
         Count::Single => Ok(1),
         Count::Fixed(count) => Ok(*count),
+        Count::PerNode => choose_nodes(cx, handle),
         Count::Param(name) => size_from_param(cx.state, step, name),
         Count::Each(values) => Ok(u32::try_from(values.len()).unwrap_or(u32::MAX)),
         Count::LengthOf { task, key } => {

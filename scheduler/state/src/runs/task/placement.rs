@@ -140,6 +140,9 @@ fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<Placed, Rejection
     let class = cx.state.class(spec.classes[position]);
     check_node(cx, placement, class, step)?;
     check_not_excluded(cx, step, placement.node)?;
+    if cx.state.step_nodes(step).is_some() && cx.state.task_for_node(step, placement.node) != Some(handle) {
+        return Err(Rejection::DoesNotFit("the index belongs to another node".to_owned()));
+    }
 
     let tenant = cx.state.job(run.job).tenant;
     if let Some(shortage) =

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use berth_types::command::reply::Rejection;
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::{EntryId, JobHandle, TenantHandle};
-use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, Tenancy};
+use berth_types::job_spec::{JobSpec, Tenancy};
 use berth_types::model::{SpecRecord, TemplateLink, Timer, WorkItem};
 use berth_types::time::{Millis, Timestamp};
 
@@ -231,6 +231,7 @@ pub(in crate::runs) fn check_instances_deletable(
 pub(crate) fn tenant_to_retry(state: &State, command: &Command) -> Option<TenantHandle> {
     let (Command::SetSecret { tenant, .. }
     | Command::SetSemaphore { tenant, .. }
+    | Command::SetVariable { tenant, .. }
     | Command::SetCalendar { tenant, .. }
     | Command::DeleteJob { tenant, .. }) = command
     else {
@@ -239,23 +240,19 @@ pub(crate) fn tenant_to_retry(state: &State, command: &Command) -> Option<Tenant
     state.tenant_named(tenant)
 }
 
-/// Checks that the tenant has the secrets, connections and semaphores that an instance uses. The leader
+/// Checks that the tenant has the secrets, connections, variables and semaphores that an instance uses. The leader
 /// checks that for a client's spec before proposing it, but instances are created inside the state machine.
 fn check_references(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
-    let secret = state.missing_secret(tenant, spec).map(|(_, name)| name);
-    let missing = match &secret {
-        Some(name) => match name.strip_prefix(CONNECTION_PREFIX) {
-            Some(connection) => Some(("connection", connection)),
-            None => Some(("secret", name.as_str())),
-        },
-        None => state.missing_semaphore(tenant, spec).map(|name| ("semaphore", name)),
+    let secret = || {
+        let (position, name) = state.missing_secret(tenant, spec)?;
+        let poller = spec.poller().map(|poller| poller.tasks).unwrap_or_default();
+        state.secret_of_task(tenant, spec.tasks.iter().chain(&poller).nth(position)?, &name).err()
     };
-    let Some((kind, name)) = missing else { return Ok(()) };
-
-    Err(Rejection::Invalid(format!(
-        "tenant `{0}` has no {kind} `{name}`; add it with `berth {kind} set {name} --tenant {0}`",
-        spec.tenant
-    )))
+    let semaphore =
+        || Some(state.describe_missing(tenant, "semaphore", state.missing_semaphore(tenant, spec)?));
+    let variable =
+        || Some(state.describe_missing(tenant, "variable", &state.missing_variable(tenant, spec)?));
+    secret().or_else(semaphore).or_else(variable).map_or(Ok(()), |message| Err(Rejection::Invalid(message)))
 }
 
 fn submission(spec: JobSpec) -> Submit {

@@ -153,8 +153,15 @@ impl Jobs {
         let logical_dates = dates.into_iter().map(|date| Timestamp(date * MINUTE)).collect();
         let tenant = "default".into();
         let job = job.into();
-        let request =
-            BackfillRequest { tenant, job, logical_dates, max_parallel, no_downstream: false, rerun };
+        let request = BackfillRequest {
+            tenant,
+            job,
+            logical_dates,
+            max_parallel,
+            no_downstream: false,
+            rerun,
+            params: [].into(),
+        };
         let Reply::BatchStarted { id } = self.execute(Command::Backfill(request)) else { panic!() };
         id
     }

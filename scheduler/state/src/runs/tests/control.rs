@@ -160,6 +160,7 @@ impl Fixture {
             max_parallel: 1,
             no_downstream: false,
             rerun: false,
+            params: [].into(),
         }))
         .unwrap();
     }

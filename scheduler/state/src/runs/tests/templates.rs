@@ -80,6 +80,8 @@ fn set_secret(tenant: &str) -> Command {
         ciphertext: Bytes(vec![1]),
         store: None,
         is_database: false,
+        shared: false,
+        source: None,
     }
 }
 

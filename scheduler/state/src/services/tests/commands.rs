@@ -53,6 +53,7 @@ fn commands_that_do_not_apply_are_rejected() {
         max_parallel: 1,
         no_downstream: false,
         rerun: false,
+        params: [].into(),
     };
     let cases = [
         (submit(web("v3", 1), Some(RequestId(1))), "is a service"),

@@ -9,6 +9,7 @@ use berth_types::model::{
     JobVersion, LatestJoin, Ledger, Materialization, NodeFacts, OpenDate, Outcome, OutcomeSpan, PendingJoin,
     RetiredValues, Secret, Semaphore, SpecRecord, Tenant, TriggerEvent, UsageCut,
 };
+use berth_types::model::{RunValues, StepNodes, Success, TenantVariable};
 use berth_types::time::business::BusinessCalendar;
 
 /// The size of a service's record, with the longest reason for a failed update.
@@ -118,6 +119,7 @@ impl Memory for Secret {
     fn memory(&self) -> u64 {
         let values = self.previous.iter().chain([&self.ciphertext]);
         512 + values.map(|value| value.0.len() as u64).sum::<u64>()
+            + self.source.as_ref().map_or(0, String::len) as u64
     }
 }
 
@@ -147,9 +149,34 @@ impl Memory for ControlAttempt {
                     + decision.as_ref().map_or(0, |decision| decision.by.len() + decision.comment.len())
             }
             ControlSubject::Date { awaited, .. } => 8 * awaited.times.len(),
+            ControlSubject::Message { subject, text, .. } => subject.len() + text.len(),
             ControlSubject::None | ControlSubject::Child { .. } => 0,
         };
         384 + (subject + self.ended.as_ref().map_or(0, |(reason, _)| reason.text().len())) as u64
+    }
+}
+
+impl Memory for TenantVariable {
+    fn memory(&self) -> u64 {
+        384 + (self.value.len() + self.by.len()) as u64
+    }
+}
+
+impl Memory for Success {
+    fn memory(&self) -> u64 {
+        384 + if self.outputs.is_empty() { 0 } else { 896 + footprint(&self.outputs) }
+    }
+}
+
+impl Memory for RunValues {
+    fn memory(&self) -> u64 {
+        768 + footprint(&self.variables) + self.previous.as_ref().map_or(0, |success| success.memory())
+    }
+}
+
+impl Memory for StepNodes {
+    fn memory(&self) -> u64 {
+        128 + footprint(self)
     }
 }
 

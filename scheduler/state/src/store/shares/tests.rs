@@ -70,6 +70,8 @@ fn new_secret(tenant: &str, number: u32) -> Command {
         ciphertext: Bytes(vec![0; 32]),
         store: None,
         is_database: false,
+        shared: false,
+        source: None,
     }
 }
 
@@ -244,6 +246,7 @@ fn backfill_of_a_full_tenant_waits_without_blocking_others() {
             max_parallel: 1,
             no_downstream: false,
             rerun: false,
+            params: [].into(),
         })
     };
     for tenant in ["evil", "good"] {

@@ -36,6 +36,7 @@ fn backfill(cluster: &mut Cluster, logical_dates: &[u64], max_parallel: u32) -> 
         max_parallel,
         no_downstream: false,
         rerun: false,
+        params: [].into(),
     }))
 }
 

@@ -15,6 +15,7 @@ use berth_types::job_spec::{
     Approval, ApprovalTimeout, Control, Events, JobSpec, JoinPolicy, Missed, NotificationTrigger, Notify,
     Overlap, ProgramSpec, TaskSpec, UpstreamJobs,
 };
+use berth_types::job_spec::{Count, Message, Trigger};
 use berth_types::model::{AuditEvent, JoinTerms, Packing, PoolSpec, Role, UserIds};
 use berth_types::time::business::BusinessCalendar;
 use berth_types::time::{Millis, Timestamp};
@@ -28,6 +29,9 @@ use crate::client::{limit, semaphore};
 use crate::runtime::random::Random;
 use crate::simulation::EPOCH;
 
+/// The name of a job, and of the variable that it uses.
+const SWEEP: &str = "sweep";
+
 /// Returns groups of commands, each of which depends on the earlier groups. All commands must be accepted.
 pub(super) fn stages(random: &mut Random) -> [Vec<Command>; 3] {
     let [mut first, mut second, mut third] = administration();
@@ -36,6 +40,9 @@ pub(super) fn stages(random: &mut Random) -> [Vec<Command>; 3] {
     second.push(Command::Accept(windows(RAW, FIRST_DAY)));
     third.extend([Command::Accept(windows(CLEAN, FIRST_DAY)), start(random, BROKEN)]);
 
+    if let Command::Submit(submit) = start(random, SWEEP) {
+        third.push(Command::Submit(Submit { spec: Some(Arc::new(sweep(random))), ..submit }));
+    }
     if let Command::Submit(submit) = start(random, LOST) {
         third.push(Command::Submit(Submit { as_of: Some(timestamp(FIRST_DAY)), ..submit }));
     }
@@ -92,6 +99,18 @@ fn downstream_jobs(random: &mut Random) -> [JobSpec; 4] {
     let input = format!("{}/{RAW}", tenant());
     let stranded = JobSpec { after: Some(after(LOST)), ..job(random, STRANDED) };
     [report, rollup, stranded, dataset(random, CLEAN, &[(input.as_str(), HOURS)])]
+}
+
+/// Returns a job that runs on every node with a variable and its previous success, and then sends a message.
+fn sweep(random: &mut Random) -> JobSpec {
+    let text = Template::parse("${vars.sweep} since ${previous.date:-never}").expect("the template is valid");
+    let env = vec![("WHAT".to_owned(), text.clone())];
+    let each = TaskSpec { count: Count::PerNode, env, ..task(random, FIRST_TASK, &[]) };
+
+    let mut tell = TaskSpec { trigger: Trigger::AllDone, ..test_task("tell", &[0]) };
+    let message = Message { channel: "ops".to_owned(), to: Vec::new(), subject: Template::default(), text };
+    make_control_task(&mut tell, Control::Message(message));
+    test_job(SWEEP, vec![each, tell])
 }
 
 /// Returns a task that succeeds eventually, even if faults end several of its attempts.
@@ -151,6 +170,8 @@ fn administration() -> [Vec<Command>; 3] {
                 ciphertext,
                 store: None,
                 is_database: false,
+                shared: false,
+                source: None,
             },
             Command::SetCalendar {
                 tenant: tenant(),
@@ -176,6 +197,8 @@ fn administration() -> [Vec<Command>; 3] {
             Command::RecordTokenUse(vec![TokenHash(1)]),
             Command::ReencryptSecrets(vec![reencrypted]),
             Command::ForgetSecretValues(Vec::new()),
+            Command::SetVariable { tenant: tenant(), name: name(), value: name(), shared: true },
+            Command::SetVariable { tenant: tenant(), name: SWEEP.to_owned(), value: name(), shared: false },
             Command::ChangeIdentity {
                 node: node(),
                 change: IdentityChange::Bind { binding: None, mask: UpdateMask::all() },
@@ -189,6 +212,7 @@ fn administration() -> [Vec<Command>; 3] {
             Command::DeleteSemaphore { tenant: tenant(), name: name() },
             Command::RevokeToken { tenant: tenant(), name: name(), keep_created: false },
             Command::DeleteSecret { tenant: tenant(), name: name() },
+            Command::DeleteVariable { tenant: tenant(), name: name() },
             Command::DeleteCalendar { tenant: tenant(), name: name() },
             Command::DeletePool { pool: name() },
             Command::DrainNode { node: node(), drain: None },

@@ -18,8 +18,13 @@ impl Site {
 
     /// Does what `berth job backfill` does, and returns the number of dates.
     fn backfill_from(&mut self, job: &str, from: &str, mode: Mode) -> usize {
-        let request =
-            Request { from: RequestedDate::parse(from).unwrap(), until: None, mode, no_downstream: false };
+        let request = Request {
+            from: RequestedDate::parse(from).unwrap(),
+            until: None,
+            mode,
+            no_downstream: false,
+            key: berth_types::model::ParamsKey::DEFAULTS,
+        };
         let handle = self.job(job);
         let selection =
             backfill::select(&self.cluster.state, &mut self.calendar, handle, request, self.cluster.now)
@@ -34,6 +39,7 @@ impl Site {
                 max_parallel: 50,
                 no_downstream: false,
                 rerun: mode == Mode::All,
+                params: [].into(),
             }));
         }
         selection.dates.len()

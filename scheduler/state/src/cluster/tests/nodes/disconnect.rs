@@ -190,6 +190,8 @@ fn task_with_a_connection_freezes_unless_that_is_to_a_database() {
             ciphertext: Bytes(vec![1]),
             store: None,
             is_database,
+            shared: false,
+            source: None,
         });
         let password = Template::parse("${connections.crm.password}").unwrap();
         let task = TaskSpec { env: vec![("PASSWORD".to_owned(), password)], ..with(None) };

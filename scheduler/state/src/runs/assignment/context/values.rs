@@ -4,10 +4,13 @@
 //! `${...}`. The values are returned unescaped, and lookups that can be expensive are charged to the
 //! rendering budget. Secrets are never resolved here, because only the node receives their values.
 
+use berth_types::id::RunHandle;
+use berth_types::job_spec::PreviousValue;
 use berth_types::job_spec::template::{Element, Variable};
 use berth_types::job_spec::{Count, json};
-use berth_types::model::{Run, RunCause};
+use berth_types::model::RunCause;
 use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::window::Grid;
 
@@ -28,11 +31,12 @@ impl LaunchContext<'_> {
             | Variable::RunDate
             | Variable::WindowStart
             | Variable::WindowEnd
-            | Variable::Window(_) => run_value(self.state, self.run, variable, self.format_date)?,
+            | Variable::Var(_)
+            | Variable::Window(_) => run_value(self.state, self.step.run, variable, self.format_date)?,
             Variable::RunDir => self.run_dir()?,
-            Variable::Date(_) => {
+            Variable::Date(_) | Variable::Previous(_) => {
                 self.budget.add_work(DATE_WORK)?;
-                run_value(self.state, self.run, variable, self.format_date)?
+                run_value(self.state, self.step.run, variable, self.format_date)?
             }
             Variable::FailedTasks => self.failed_tasks()?,
             Variable::TaskName => self.spec.name.clone(),
@@ -121,7 +125,7 @@ impl LaunchContext<'_> {
             Count::Param(name) => {
                 self.param_items(name)?.into_iter().nth(self.index as usize).ok_or_else(missing)
             }
-            Count::Single | Count::Fixed(_) => Err(missing()),
+            Count::Single | Count::Fixed(_) | Count::PerNode => Err(missing()),
         }
     }
 
@@ -140,12 +144,11 @@ impl LaunchContext<'_> {
             return Ok(value.clone());
         }
 
-        let params = &self.state.spec(self.run.spec).params;
-        let default = params.iter().find(|param| param.name == name).and_then(|param| param.default.as_ref());
         let missing = || Error::NoParam { name: name.to_owned() };
-
+        let param = self.state.spec(self.run.spec).param(name).ok_or_else(missing)?;
+        let default = param.default.as_ref().ok_or_else(missing)?;
         let mut len = 0;
-        default.ok_or_else(missing)?.render(|variable| {
+        let value = default.render(|variable| {
             let value = match variable {
                 // A default cannot reference another parameter, so the recursion terminates.
                 Variable::Param(_)
@@ -164,7 +167,16 @@ impl LaunchContext<'_> {
             len += value.len();
             self.budget.add_work(PIECE_WORK)?;
             if len > TEXT_BYTES_MAX { Err(Error::TextTooLong) } else { Ok(value) }
-        })
+        })?;
+
+        // A typed value is not escaped, so one that comes from outside the spec has to have its type.
+        if !default.variables().any(|variable| matches!(variable, Variable::Var(_) | Variable::Previous(_))) {
+            return Ok(value);
+        }
+        match param.mismatch(&value) {
+            Some(expected) => Err(Error::InvalidDefault { name: name.to_owned(), expected, value }),
+            None => Ok(param.normalize(&value)),
+        }
     }
 }
 
@@ -179,15 +191,17 @@ pub(super) fn to_line(variable: &Variable, value: String) -> Result<String, Erro
 /// Resolves a variable that has the same value for all tasks of a run.
 pub(in crate::runs) fn run_value(
     state: &State,
-    run: &Run,
+    handle: RunHandle,
     variable: &Variable,
     format_date: DateFormatter,
 ) -> Result<String, Error> {
+    let run = state.run(handle);
     let job = state.job(run.job);
-    let date = |expression: &DateExpression| {
-        format_date(run.timezone.as_ref().map_or("", |zone| zone), run.logical_date, expression)
+    let format = |time: Timestamp, expression: &DateExpression| {
+        format_date(run.timezone.as_ref().map_or("", |zone| zone), time, expression)
             .ok_or_else(|| Error::DateRange { expression: expression.to_string() })
     };
+    let date = |expression: &DateExpression| format(run.logical_date, expression);
     let format_window = |text: &dyn Fn(Grid<'_>, u32) -> String| {
         let window = run.target.as_ref().ok_or(Error::NoWindow)?.window;
         Ok(text(state.grid(window.dataset), window.number))
@@ -203,6 +217,23 @@ pub(in crate::runs) fn run_value(
         Variable::WindowStart => format_window(&|grid, number| grid.start(number).rfc3339()),
         Variable::WindowEnd => format_window(&|grid, number| grid.start(number + 1).rfc3339()),
         Variable::Window(format) => format_window(&|grid, number| grid.render(format, number)),
+        Variable::Var(name) => {
+            let value = state.run_values(handle).and_then(|values| values.variables.get(name));
+            value.cloned().ok_or_else(|| Error::NoVariable(state.describe_missing_variable(run, name)))
+        }
+        Variable::Previous(previous) => {
+            let success = state.run_values(handle).and_then(|values| values.previous.as_deref());
+            let value = match (&previous.value, success) {
+                (_, None) => None,
+                (PreviousValue::Date(expression), Some(success)) => {
+                    Some(format(success.logical_date, expression)?)
+                }
+                (PreviousValue::Output { task, key }, Some(success)) => {
+                    success.outputs.get(&(task.clone(), key.clone())).cloned()
+                }
+            };
+            Ok(value.unwrap_or_else(|| previous.default.clone()))
+        }
         _ => Err(Error::NotPlaced { variable: variable.to_string() }),
     }
 }

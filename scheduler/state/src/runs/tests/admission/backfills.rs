@@ -11,6 +11,7 @@
 
 use super::*;
 use crate::runs::tests::control::call;
+use berth_types::model::ParamsKey;
 
 /// The chain `load`, `report`, `mail`, in which each success triggers the next job for the same date.
 fn pipeline() -> [JobSpec; 3] {
@@ -32,7 +33,12 @@ fn date_that_a_child_run_has_covered_still_triggers_downstream_jobs() {
     jobs.backfill("load", 10..=11, 1, false);
     assert_eq!(jobs.drain("load"), [11]);
     assert_eq!(jobs.drain("report"), [10, 11]);
-    assert!(jobs.cluster.state.is_backfilled(jobs.handle("load"), Timestamp(10 * MINUTE), false));
+    assert!(jobs.cluster.state.is_backfilled(
+        jobs.handle("load"),
+        Timestamp(10 * MINUTE),
+        false,
+        ParamsKey::DEFAULTS
+    ));
 }
 
 #[test]

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 
+use berth_types::model::ParamsKey;
 use proptest::prelude::*;
 
 use super::facts::{TASK, parsed};
@@ -192,7 +193,12 @@ fn success_for_one_customer_does_not_hide_the_failure_for_another() {
 
         // Rerunning one customer upstream leaves work for a backfill of `c`.
         jobs.succeed_for("a", "y");
-        assert!(!jobs.cluster.state.is_backfilled(jobs.handle("c"), Timestamp(MINUTE), true));
+        assert!(!jobs.cluster.state.is_backfilled(
+            jobs.handle("c"),
+            Timestamp(MINUTE),
+            true,
+            ParamsKey::DEFAULTS
+        ));
         jobs.start("c", Some(1), false);
         assert!(jobs.running("c").is_empty(), "`a` has not run with its defaults");
     }
