@@ -31,11 +31,11 @@ pub fn reason_kind(reason: &EndReason) -> &'static str {
 pub fn notify(notify: &[Notify]) -> String {
     let format = |notify: &Notify| {
         let on: Vec<&str> = notify.on().map(trigger).collect();
-        if on.is_empty() {
-            notify.channel.clone()
-        } else {
-            format!("{} on {}", notify.channel, on.join(" and "))
+        let mut text = notify.channel.clone();
+        if !notify.to.is_empty() {
+            text = format!("{text} to {}", notify.to.join(" and "));
         }
+        if on.is_empty() { text } else { format!("{text} on {}", on.join(" and ")) }
     };
     if notify.is_empty() {
         "none".to_owned()
@@ -53,7 +53,8 @@ fn trigger(trigger: NotificationTrigger) -> &'static str {
 pub fn notification_trigger(notification: &NotificationView) -> &'static str {
     match notification.trigger {
         Some(_) => trigger(notification.trigger()),
-        None => "test",
+        None if notification.task.is_empty() => "test",
+        None => "message",
     }
 }
 

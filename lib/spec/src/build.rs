@@ -24,6 +24,7 @@ use berth_types::job_spec::{
     TaskRole, TaskSpec, UpstreamJobs, Wait,
 };
 use berth_types::resources::{CPU, MEMORY, NamedResources};
+use berth_types::time::window::Size;
 
 use crate::check::Graph;
 use crate::fields::{
@@ -60,7 +61,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
 
     let concurrency = fields.concurrency.value().copied();
     let depends_on_past = fields.depends_on_past.value()?.0;
-    let needs_every_date = data.is_some() || depends_on_past;
+    let needs_every_date = data.as_ref().is_some_and(|data| data.size != Size::Whole) || depends_on_past;
     let schedule = match fields.schedule.valid() {
         Some(at) => Some(schedule(&at.value.0, concurrency, needs_every_date)?),
         None => None,
@@ -224,6 +225,7 @@ fn task(
             stop_grace: fields.stop_grace.value()?.0,
             network: fields.network.value().map(|network| network.0),
             stop: fields.stop_options(),
+            api: fields.api.value().map(|role| role.0),
         },
         on_disconnect: fields.on_disconnect.value().map(|shape| shape.0),
         constraints: match fields.constraints.value() {
@@ -247,6 +249,7 @@ fn task_count(fields: &TaskFields, graph: &Graph, positions: &[u16]) -> Option<C
     let count = match fields.count.value() {
         None => Count::Single,
         Some(CountShape::Fixed(count)) => Count::Fixed(*count),
+        Some(CountShape::PerNode) => Count::PerNode,
         Some(CountShape::Each(values)) => Count::Each(values.clone()),
         Some(CountShape::Param(name)) => Count::Param(name.clone()),
         Some(CountShape::LengthOf { task, key }) => {
@@ -342,6 +345,9 @@ fn program(fields: &TaskFields) -> Option<ProgramSpec> {
     }
     if let Some(approval) = fields.approval.value() {
         return Some(ProgramSpec::Control(Control::Approval(approval.build()?)));
+    }
+    if let Some(message) = fields.notify.value() {
+        return Some(ProgramSpec::Control(Control::Message(message.0.clone())));
     }
     if let Some(job) = fields.job.value() {
         return Some(ProgramSpec::Control(Control::Job(job.build()?)));

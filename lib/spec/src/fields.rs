@@ -23,6 +23,7 @@ use crate::shape::schedule::{
     Expression, Interval, RunCount, ScheduleShape, Upstream,
 };
 use crate::shape::service::ServiceList;
+use crate::shape::template::TemplateText;
 use crate::shape::tenancy::{TenancyShape, TenantParams};
 use crate::shape::text::{
     DialectWord, DstWord, Flag, FreeText, JoinWord, MissedWord, Name, OccasionWord, OverlapWord, ParamType,
@@ -32,7 +33,7 @@ use crate::shape::value::{Literal, ParamDefault};
 use crate::shape::{integer, millis};
 
 pub(crate) use builtin::{ConditionFields, RemoteFields, SqlFields, WaitFields};
-pub(crate) use control::{ApprovalFields, AwaitedRunFields, ChildJobFields};
+pub(crate) use control::{ApprovalFields, AwaitedRunFields, ChildJobFields, MessageFields, recipients};
 pub(crate) use data::{EventsFields, InputFields, OutputFields, WindowFields};
 pub(crate) use defaults::DefaultsFields;
 pub(crate) use duckdb::DuckDbFields;
@@ -110,12 +111,13 @@ object! {
         /// Datasets that a run writes, in the same format as `inputs`.
         /// This field is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional outputs: OneOrMore<OutputShape>, aka "output", aka "writes", aka "outlets";
-        /// Time partition that one run materializes: `minute`, `hour`, `day` or `month`. Inferred from the
-        /// URIs in `outputs` by default.
+        /// Time partition that one run materializes: `minute`, `hour`, `day` or `month`, or `none` if each run
+        /// replaces all of the data. Inferred from the URIs by default.
         /// This field is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional window: WindowShape, aka "partition", aka "partitions";
-        /// What to do when an input of an already materialized time window is rewritten. `mark` (default)
-        /// marks the window stale until it is repaired. `rebuild` rebuilds it automatically.
+        /// What to do when an input of an already materialized time window is rewritten. `mark` marks the
+        /// window stale until it is repaired. `rebuild` rebuilds it automatically. The default is `mark`, except for a job
+        /// without time windows that only its inputs start.
         /// This field is unstable: a later version may change or remove it, with an upgrade step in the changelog.
         optional on_stale: StaleWord, aka "stale", aka "rebuild";
         /// Named parameters that can be set when a run is started. Available as `${params.NAME}` in templates
@@ -292,7 +294,10 @@ object! {
     /// A notification channel and its triggers.
     NotifyFields, "notify" {
         /// Channel name, as defined with `berth channel set` or in the servers' channels file.
-        required channel: Name, aka "to", aka "name", aka "email";
+        required channel: Name, aka "name";
+        /// Email recipients, instead of the channel's own. They must be in one of the channel's `domains`, and can use
+        /// `${vars.NAME}` and `${tenant}`.
+        optional to: OneOrMore<TemplateText>, aka "recipients", aka "email";
         /// Notification triggers. `failed`: a run failed after a success. `recovered`: a run succeeded after
         /// a failure. `late`: a run has not finished by its `deadline`, or the job is stalled.
         /// `never_started`: no task has started by the deadline.
@@ -348,6 +353,7 @@ pub(crate) fn layouts() -> Vec<Layout> {
         SqlFields::LAYOUT,
         DuckDbFields::LAYOUT,
         ApprovalFields::LAYOUT,
+        MessageFields::LAYOUT,
         ChildJobFields::LAYOUT,
         AwaitedRunFields::LAYOUT,
         FileFields::LAYOUT,

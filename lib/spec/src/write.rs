@@ -16,6 +16,7 @@ mod tenancy;
 use berth_types::job_spec::{
     Deadline, Events, JobKind, JobSpec, Metadata, Notify, Param, Permits, UpstreamJobs, UpstreamResult,
 };
+use berth_types::time::window::Size;
 
 use crate::shape::amount::MEMORY_UNITS;
 use crate::shape::job::API_VERSION;
@@ -79,7 +80,7 @@ fn job_fields(job: &JobSpec) -> Map {
     };
 
     // These jobs have a different default for `catch_up`, so the value is written explicitly.
-    let needs_catch_up = data.is_some() || *depends_on_past;
+    let needs_catch_up = data.as_ref().is_some_and(|data| data.size != Size::Whole) || *depends_on_past;
     let params = params.iter().filter(|param| events.is_none() || **param != Events::param());
     let deadline = deadline.map(|Deadline { after, cancel }| {
         Map::new().field("after", plain(after)).field("cancel", plain(cancel))
@@ -127,11 +128,13 @@ fn param(Param { name, kind, default, description, options }: &Param) -> (&Strin
     (name, fields)
 }
 
-fn channel(Notify { channel, on }: &Notify) -> Node {
-    if on.is_empty() {
+fn channel(Notify { channel, on, to }: &Notify) -> Node {
+    if on.is_empty() && to.is_empty() {
         return quoted(channel);
     }
-    Map::new().field("channel", quoted(channel)).field("on", list(on, |on| plain(on.as_str()))).into()
+
+    let rule = Map::new().field("channel", quoted(channel)).non_empty("to", list(to, quoted));
+    rule.non_empty("on", list(on, |on| plain(on.as_str()))).into()
 }
 
 fn permits(permits: &Permits) -> Map {

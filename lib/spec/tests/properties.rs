@@ -77,7 +77,9 @@ impl Rng {
 
     fn template(&mut self) -> Template {
         let plain = self.text().replace("${", "$");
-        let variable = ["", "${run.id}", "${task.index}", "$${literal}"][self.index(4)];
+        let variable =
+            ["", "${run.id}", "${task.index}", "$${literal}", "${vars.x}", "${previous.date:-a: b}"]
+                [self.index(6)];
         Template::parse(&format!("x{plain}{variable}")).unwrap()
     }
 
@@ -136,7 +138,13 @@ fn random_job(rng: &mut Rng) -> JobSpec {
 fn notify(rng: &mut Rng) -> Vec<Notify> {
     let on = [vec![], vec![NotificationTrigger::Recovered], NotificationTrigger::ALL.to_vec()];
     let channels = ["ops", "1", "null"].into_iter().take(rng.index(4));
-    channels.map(|name| Notify { channel: name.to_owned(), on: on[rng.index(3)].clone() }).collect()
+    channels
+        .map(|name| Notify {
+            channel: name.to_owned(),
+            on: on[rng.index(3)].clone(),
+            to: vec![Template::parse("a@x.org, ${vars.team}").unwrap(); rng.index(2)],
+        })
+        .collect()
 }
 
 fn random_schedule(rng: &mut Rng) -> Schedule {
@@ -280,6 +288,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
             stop_grace: rng.millis(min_stop_grace, 3_600_000),
             network: rng.maybe(|rng| Network::ALL[rng.index(3)]),
             stop: if has_command { stop } else { StopOptions::default() },
+            api: None,
         },
         constraints: rng
             .maybe(|rng| {
@@ -632,7 +641,7 @@ fn schema_describes_fields_and_defaults() {
     assert_eq!(schema["properties"]["priority"]["default"], 50);
     assert_eq!(task["properties"]["stop_grace"]["default"], "10s");
     assert_eq!(task["properties"]["resources"]["properties"]["cpu"]["default"], "100m");
-    let kinds_of_task = 13;
+    let kinds_of_task = 14;
     assert_eq!(task["oneOf"].as_array().unwrap().len(), kinds_of_task);
     assert_eq!(schema["additionalProperties"], false);
     insta::assert_snapshot!("schema", serde_json::to_string_pretty(&whole).unwrap());

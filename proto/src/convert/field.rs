@@ -140,7 +140,7 @@ choice!(Protocol: Tcp, Http);
 choice!(Role: Viewer, Submitter, Admin, Operator, Node, Server);
 choice!(Roll: Skip, Next, Previous);
 choice!(RolloutState: Rolling, Canary, Done, Reverting, Reverted, Paused);
-choice!(Size as WindowSize: Minute, Hour, Day, Month);
+choice!(Size as WindowSize: Minute = Minute, Hour = Hour, Day = Day, Month = Month, Whole = None);
 choice!(SkipReason: Overlap, CatchUp, Full, Superseded, Upstream, Paused, AlreadySucceeded,
     Condition, ExitCode, Timeout, NoItems, Promotion, NotApproved, Dismissed, NotTriggered);
 choice!(StopScope: All, Main);

@@ -6,7 +6,7 @@ mod data;
 mod file;
 mod option_tree;
 mod params;
-mod program;
+pub(super) mod program;
 mod schedule;
 mod service;
 mod task;
@@ -59,7 +59,8 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
     link_groups(&mut tasks);
 
     let has_schedule = spec.schedule.is_some();
-    let needs_every_date = spec.data.is_some() || spec.depends_on_past;
+    let needs_every_date =
+        spec.data.as_ref().is_some_and(|data| data.size() != v1::WindowSize::None) || spec.depends_on_past;
     let has_overlap =
         spec.schedule.as_ref().is_some_and(|schedule| schedule.overlap() != v1::Overlap::Unspecified);
     let spec = JobSpec {

@@ -1,5 +1,6 @@
 //! Conversions of notification settings.
 
+use super::job_spec::program::parse_templates;
 use berth_types::job_spec::{NotificationTrigger, Notify, rules};
 use berth_types::name::NameKind;
 
@@ -21,6 +22,7 @@ pub fn to_proto(list: &[Notify]) -> Vec<v1::Notify> {
     let convert = |notify: &Notify| v1::Notify {
         channel: notify.channel.clone(),
         on: notify.on.iter().map(|trigger| trigger.to_proto()).collect(),
+        to: notify.to.iter().map(ToString::to_string).collect(),
     };
     list.iter().map(convert).collect()
 }
@@ -35,5 +37,5 @@ pub fn check_channel(channel: &str, field: &str) -> Result<(), Error> {
 
 fn item_from_proto(notify: v1::Notify) -> Result<Notify, Error> {
     let on = convert_each(notify.on, "on", |trigger| NotificationTrigger::from_proto(trigger, ""))?;
-    Ok(Notify { channel: notify.channel, on })
+    Ok(Notify { channel: notify.channel, on, to: parse_templates(notify.to, "to")? })
 }

@@ -114,6 +114,7 @@ pub fn wait_to_proto(wait: &WaitReason) -> v1::WaitReason {
         WaitReason::MaxParallel { .. } => message(Kind::MaxParallel, wait.to_string()),
         WaitReason::Semaphore { what } => message(Kind::Semaphore, what.clone()),
         WaitReason::Approval { what } => message(Kind::Approval, what.clone()),
+        WaitReason::Delivery { what } => message(Kind::Delivery, what.clone()),
         WaitReason::ChildRun { what } => message(Kind::ChildRun, what.clone()),
         WaitReason::Placement { what: detail } => message(Kind::Placement, detail.clone()),
         WaitReason::Retry { at, after, message: note } => {

@@ -110,6 +110,7 @@ pub fn from_rejection(rejection: &Rejection) -> ErrorDetail {
         Rejection::UnknownCalendar { .. } => ErrorCode::UnknownCalendar,
         Rejection::UnknownVolume { .. } => ErrorCode::UnknownVolume,
         Rejection::UnknownSemaphore(_) => ErrorCode::UnknownSemaphore,
+        Rejection::UnknownVariable(_) => ErrorCode::UnknownVariable,
         Rejection::UnknownToken(_) => ErrorCode::UnknownToken,
         Rejection::UnknownPool(_) => ErrorCode::UnknownPool,
         Rejection::UnknownSecret(_) => ErrorCode::UnknownSecret,
@@ -160,6 +161,7 @@ fn codes(error: ErrorCode) -> (Code, Grpc) {
         | ErrorCode::UnknownBlob
         | ErrorCode::UnknownVolume
         | ErrorCode::UnknownSemaphore
+        | ErrorCode::UnknownVariable
         | ErrorCode::UnknownFile
         | ErrorCode::UnknownToken
         | ErrorCode::UnknownPool

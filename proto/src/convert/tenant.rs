@@ -24,9 +24,28 @@ const MEMORY_MAX: u64 = 10u64.pow(18);
 const MASKS_BYTES_MAX: usize = 1 << 20;
 
 pub fn contents_to_proto(contents: &TenantContents) -> v1::TenantContents {
-    let TenantContents { jobs, active_runs, finished_runs, volumes, secrets, tokens, blobs, blob_bytes } =
-        *contents;
-    v1::TenantContents { jobs, active_runs, finished_runs, volumes, secrets, tokens, blobs, blob_bytes }
+    let TenantContents {
+        jobs,
+        active_runs,
+        finished_runs,
+        volumes,
+        secrets,
+        variables,
+        tokens,
+        blobs,
+        blob_bytes,
+    } = *contents;
+    v1::TenantContents {
+        jobs,
+        active_runs,
+        finished_runs,
+        volumes,
+        secrets,
+        variables,
+        tokens,
+        blobs,
+        blob_bytes,
+    }
 }
 
 /// Converts the updates of one request, with defaults for unset fields. The state machine checks the merged

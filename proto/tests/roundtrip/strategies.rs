@@ -215,6 +215,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                     stop_grace,
                     network: Some(Network::None),
                     stop: Default::default(),
+                    api: None,
                 },
                 on_disconnect,
                 constraints: constraints(index),
@@ -443,8 +444,12 @@ pub(crate) fn notify() -> impl Strategy<Value = Vec<Notify>> {
     let on = || {
         proptest::sample::subsequence(NotificationTrigger::ALL.to_vec(), 0..=NotificationTrigger::ALL.len())
     };
-    btree_map(name(), on(), 0..4)
-        .prop_map(|named| named.into_iter().map(|(channel, on)| Notify { channel, on }).collect())
+    btree_map(name(), on(), 0..4).prop_map(|named| {
+        named
+            .into_iter()
+            .map(|(channel, on)| Notify { to: vec![Template::literal("a@x.org"); on.len() % 2], channel, on })
+            .collect()
+    })
 }
 
 pub(crate) fn facts() -> impl Strategy<Value = NodeFacts> {
@@ -669,6 +674,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                         stop_grace,
                         network: Some(Network::None),
                         stop: Default::default(),
+                        api: None,
                     },
                     disconnect_timeout,
                     labels,
@@ -680,6 +686,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                     files: user.map(|_| sample_file()).into_iter().collect(),
                     security: user.map(|_| security()).unwrap_or_default(),
                     resources: user.map(|user| ("gpu".to_owned(), user.into())).into_iter().collect(),
+                    has_references: false,
                 },
             );
     let intent = prop_oneof![

@@ -77,7 +77,7 @@ fn tenant_fields_are_independent() {
         ("max_queued", |spec| spec.max_queued = Some(5)),
         ("submissions_per_second", |spec| spec.submissions_per_second = Some(6)),
         ("memory_overcommit", |spec| spec.memory_overcommit = Some(true)),
-        ("notify", |spec| spec.notify = vec![v1::Notify { channel: "ops".into(), on: Vec::new() }]),
+        ("notify", |spec| spec.notify = vec![v1::Notify { channel: "ops".into(), ..v1::Notify::default() }]),
     ];
     check_fields(&acme(), setters, convert_tenant, TenantInTree::with_update);
 }

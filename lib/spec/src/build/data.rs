@@ -17,6 +17,7 @@ use berth_types::job_spec::{
     Condition, Count, DATA_ITEMS_MAX, Data, Events, Input, JobSpec, Output, ProgramSpec, Queue, Uri, Wait,
     scope_of, scopes_of,
 };
+use berth_types::time::window::Size;
 
 use crate::build::implicit_tasks::Conditional;
 use crate::code::Code;
@@ -27,8 +28,7 @@ use crate::reader::{Reader, Slot};
 use crate::shape::collection::OneOrMore;
 use crate::syntax::source::Span;
 
-/// Returns the job's inputs, outputs and time window. Returns `None` if the job has no windows or their size
-/// cannot be inferred.
+/// Returns the job's inputs, outputs and time window. Returns `None` if the job declares none of them.
 pub(crate) fn declared(job: &JobFields) -> Option<Data> {
     let outputs = all_outputs(job);
     let inputs = all_inputs(job, &outputs);
@@ -37,12 +37,18 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
     let size = window
         .map(|window| window.size)
         .or_else(|| outputs.iter().filter_map(|output| output.uri.size()).max())
-        .or_else(|| inputs.iter().filter_map(|input| input.uri.size()).max())?;
+        .or_else(|| inputs.iter().filter_map(|input| input.uri.size()).max())
+        .or_else(|| (!inputs.is_empty() || !outputs.is_empty()).then_some(Size::Whole))?;
 
     let schedule_zone = || Some(job.schedule.value()?.0.timezone.value()?.0.clone());
     let timezone = window.and_then(|window| window.timezone.clone()).or_else(schedule_zone);
     let timezone = timezone.filter(|zone| size.has_zone() && zone != "UTC").unwrap_or_default();
-    let rebuilds = job.on_stale.value().is_some_and(|word| word.0 == "rebuild");
+
+    // Nothing else would ever bring such a table up to date.
+    let has_trigger =
+        job.schedule.value().is_some() || job.after.value().is_some() || job.events.value().is_some();
+    let follows_inputs = size == Size::Whole && !inputs.is_empty() && !has_trigger;
+    let rebuilds = job.on_stale.value().map_or(follows_inputs, |word| word.0 == "rebuild");
     Some(Data { size, timezone, inputs, outputs, rebuilds })
 }
 
@@ -185,10 +191,7 @@ pub(crate) fn check(fields: &JobFields, job: &JobSpec, reader: &mut Reader<'_>) 
     let declaration = job_level.into_iter().chain(task_level).flatten().next();
 
     let data_error = if declaration.is_some() && job.data.is_none() {
-        Some(
-            "cannot infer the window size; add `${window:%Y/%m/%d}` to a URI, or set `window: day`"
-                .to_owned(),
-        )
+        Some("`on_stale` requires `inputs` or `outputs`".to_owned())
     } else {
         job.data_error()
     };

@@ -82,7 +82,7 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
             // that is skipped. An `if` that is evaluated for each item of an array has to stay on the array.
             ready.after = std::mem::take(&mut task.after);
             ready.trigger = std::mem::take(&mut task.trigger);
-            if !task.flow.is_per_item() {
+            if !task.is_per_item() {
                 ready.flow.condition = task.flow.condition.take();
             }
             task.after.push(next_index(&all));
@@ -154,7 +154,7 @@ fn postcondition_task(task: &TaskSpec, position: u16, names: &mut BTreeSet<Strin
 
     // By default, a task runs only if all its dependencies succeeded. If some items of an array are skipped,
     // the postconditions must still be checked for the sake of the others.
-    let can_skip_items = task.flow.is_per_item() || !task.flow.skip_exit_codes.is_empty();
+    let can_skip_items = task.is_per_item() || !task.flow.skip_exit_codes.is_empty();
     if task.count != Count::Single && can_skip_items {
         check.trigger = Trigger::NoneFailedMinOneSuccess;
     }

@@ -46,7 +46,9 @@ impl Services {
         let at = Spanned { value: (), span: root.span, key: root.span, path: String::new() };
         let mut job = JobFields::from_map(&map, reader);
         job.tasks = Slot::Valid(at.with(TaskList { tasks: Vec::new(), roles: Vec::new(), complete: true }));
-        job.services = Slot::Valid(at.with(ServiceList(vec![at.with(ServiceEntry::from_map(&map, reader))])));
+        // The document's `notify` is that of a job, and not the executor.
+        let entry = ServiceEntry::from_map(&map.without("notify"), reader);
+        job.services = Slot::Valid(at.with(ServiceList(vec![at.with(entry)])));
 
         let fields = ServiceFields::from_map(&map, reader);
         let recycle = fields.recycle.value().map(|recycle| Recycle {

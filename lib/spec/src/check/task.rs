@@ -137,6 +137,7 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
         present(&fields.sql, "sql"),
         present(&fields.duckdb, "duckdb"),
         present(&fields.approval, "approval"),
+        present(&fields.notify, "notify"),
         present(&fields.job, "job"),
         present(&fields.fake, "fake"),
     ]

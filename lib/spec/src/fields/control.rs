@@ -1,5 +1,9 @@
 //! Field definitions for the tasks that run on no node.
 
+use crate::reader::Slot;
+use crate::shape::collection::OneOrMore;
+use berth_types::job_spec::Message;
+use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Approval, ChildJob};
 
 use crate::reader::object::object;
@@ -27,6 +31,35 @@ impl ApprovalFields {
             on_timeout: self.on_timeout.value()?.0,
         })
     }
+}
+
+object! {
+    /// Sends a message through a channel, and succeeds once it has been delivered. Variables are expanded, and stay text.
+    MessageFields, "message" {
+        /// Channel name, as defined with `berth channel set` or in the servers' channels file.
+        required channel: Name, aka "name";
+        /// Email recipients, instead of the channel's own. They must be in one of the channel's `domains`.
+        optional to: OneOrMore<TemplateText>, with Variables, aka "recipients", aka "email";
+        /// Subject or title. By default, it names the job and the task.
+        optional subject: TemplateText, with Variables, aka "title";
+        /// The message, as plain text.
+        required text: TemplateText, with Variables, aka "message", aka "body", aka "html_content";
+    }
+}
+
+impl MessageFields {
+    pub(crate) fn build(&self) -> Option<Message> {
+        Some(Message {
+            channel: self.channel.value()?.0.clone(),
+            to: recipients(&self.to),
+            subject: self.subject.value().map(|subject| subject.0.clone()).unwrap_or_default(),
+            text: self.text.value()?.0.clone(),
+        })
+    }
+}
+
+pub(crate) fn recipients(to: &Slot<OneOrMore<TemplateText>>) -> Vec<Template> {
+    to.value().into_iter().flat_map(|list| &list.0).map(|address| address.value.0.clone()).collect()
 }
 
 object! {

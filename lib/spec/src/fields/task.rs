@@ -1,5 +1,7 @@
 //! Field definitions for tasks, resource requests and retries.
 
+use crate::shape::control::MessageShape;
+use crate::shape::text::ApiRoleWord;
 use berth_types::job_spec::{Boundary, StopOptions};
 use berth_types::time::Millis;
 
@@ -71,8 +73,8 @@ object! {
         optional setup: Flag, aka "is_setup", aka "as_setup";
         /// Exit codes with which the task ends as skipped instead of failed.
         optional skip_exit_codes: OneOrMore<integer!(RETRY_EXIT_CODE)>, aka "skip_on_exit_code";
-        /// Makes the task an array of this many indexes, which `${task.index}` tells apart. Accepts a number, or an
-        /// integer parameter (`"${params.n}"`).
+        /// Makes the task an array of this many indexes, which `${task.index}` tells apart. Accepts a number, an
+        /// integer parameter (`"${params.n}"`), or `per_node` for one index on each ready node that meets the `constraints`.
         optional count: CountShape, in RunService, aka "parallelism", aka "replicas", aka "instances",
             aka "array", aka "completions";
         /// Makes the task an array with one index per value, which is available as `${task.value}`. Accepts a list
@@ -112,6 +114,8 @@ object! {
         executor duckdb: DuckDbFields;
         /// Waits until a user approves or rejects the task. It runs on no node and holds no resources.
         executor approval: ApprovalFields, aka "suspend", aka "manual", aka "approve", aka "gate";
+        /// Sends a message through a channel. It runs on no node and holds no resources.
+        executor notify: MessageShape, aka "email", aka "slack", aka "send";
         /// Runs another job of the tenant and waits for it. The task runs on no node and holds no resources.
         executor job: ChildJobFields, aka "trigger_dag_id", aka "templateref", aka "workflow", aka "uses";
         /// Simulates work, for testing. Runs only on nodes that enable this executor.
@@ -146,6 +150,9 @@ object! {
         /// `none` disables networking. `host` shares the node's network, if the node's policy allows it. On
         /// nodes whose agent does not run as root, `exec` tasks use the node's network by default.
         optional network: NetworkWord, in Service, aka "net", aka "network_mode", aka "networking";
+        /// Lets an `exec`, `python` or `container` task call Berth's API, as a `viewer` or a `submitter` of its own tenant.
+        /// The CLI and the SDKs need no setup there. The token ends with the attempt.
+        optional api: ApiRoleWord, in Service, aka "identity", aka "service_account";
         /// Behavior while the node is disconnected from the servers. `{ stop_after: 10m }` stops the task
         /// after this duration, and reschedules it once it is guaranteed to have stopped. `keep_running` lets
         /// it run, and reschedules it only if its host is confirmed dead. `replace` reschedules it

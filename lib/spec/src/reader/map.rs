@@ -38,6 +38,13 @@ impl<'n> CheckedMap<'n> {
     pub(crate) fn get(&self, name: &str) -> Option<&'n Node> {
         self.fields.get(name).map(|entry| &*entry.value)
     }
+
+    /// Returns the map without one of its fields.
+    pub(crate) fn without(&self, name: &str) -> CheckedMap<'n> {
+        let mut fields = self.fields.clone();
+        fields.remove(name);
+        CheckedMap { fields, rest: self.rest.clone(), ..*self }
+    }
 }
 
 impl Reader<'_> {

@@ -57,7 +57,7 @@ const IN_JOB: &Synonyms = &[
 ];
 
 /// The fields of a job that are often put in a task by mistake.
-const JOB_WIDE_FIELDS: [&str; 7] = ["schedule", "params", "priority", "notify", "owner", "labels", "tenant"];
+const JOB_WIDE_FIELDS: [&str; 6] = ["schedule", "params", "priority", "owner", "labels", "tenant"];
 
 /// The maps that can hold a task's fields.
 const TASKS: [&str; 4] = [

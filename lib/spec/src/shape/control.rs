@@ -1,6 +1,8 @@
 //! The semaphores of a task or a job, and the parameters of a child job.
 
+use crate::fields::MessageFields;
 use berth_types::job_spec::AwaitedRun;
+use berth_types::job_spec::Message;
 use berth_types::job_spec::Permits;
 use serde_json::{Value, json};
 
@@ -78,5 +80,27 @@ impl Shape for AwaitedRunShape {
 
     fn schema() -> Value {
         json!({ "oneOf": [Name::schema(), AwaitedRunFields::schema()] })
+    }
+}
+
+/// A task's `notify`, which is easily mistaken for the job's.
+#[derive(Debug)]
+pub(crate) struct MessageShape(pub(crate) Message);
+
+impl Shape for MessageShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if !matches!(node.value, tree::Value::Map(_)) || node.get("on").is_some() {
+            let error = reader.invalid_value(
+                node.span,
+                "a task's `notify` sends a message, and needs `channel` and `text`",
+            );
+            return reader
+                .reject(error.help("to be told about failures, move `notify` to the top level of the job"));
+        }
+        MessageFields::read(node, reader)?.build().map(MessageShape)
+    }
+
+    fn schema() -> Value {
+        MessageFields::schema()
     }
 }

@@ -32,7 +32,7 @@ impl Shape for UriText {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let uri = Uri(read_location(node, reader)?);
         let text = uri.to_string();
-        let has_braces = uri.format("", "").contains('{');
+        let has_braces = uri.0.pieces().iter().filter_map(Piece::text).any(|text| text.contains('{'));
         let braces = || {
             has_braces.then(|| "contains braces that are not a variable; use `${window:%Y/%m/%d}`".to_owned())
         };

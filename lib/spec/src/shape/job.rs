@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::fields::recipients;
 use berth_types::job_spec::{CHANNELS_MAX, Notify, PARAMS_MAX, TASKS_MAX, TaskRole};
 use serde_json::{Value, json};
 
@@ -260,8 +261,11 @@ impl Shape for NotifyList {
         }
 
         for (index, channel) in channels.iter().enumerate() {
-            let name = &channel.value.0.channel;
-            if channels[..index].iter().any(|earlier| earlier.value.0.channel == *name) {
+            let Notify { channel: name, to, .. } = &channel.value.0;
+            if channels[..index]
+                .iter()
+                .any(|earlier| earlier.value.0.channel == *name && earlier.value.0.to == *to)
+            {
                 let message = format!("duplicate channel {}", quote(name));
                 let help = "list the channel once, with all of its triggers in `on`";
                 return reader.reject(reader.invalid_value(channel.span, message).help(help));
@@ -295,7 +299,7 @@ impl Shape for Channel {
 
         let triggers = fields.on.value().map_or(&[][..], Vec::as_slice);
         let on = triggers.iter().map(|word| word.value.0).collect();
-        Some(Channel(Notify { channel: fields.channel.value()?.0.clone(), on }))
+        Some(Channel(Notify { channel: fields.channel.value()?.0.clone(), on, to: recipients(&fields.to) }))
     }
 
     fn schema() -> Value {

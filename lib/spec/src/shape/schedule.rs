@@ -345,9 +345,14 @@ impl Shape for AfterShape {
             }
         };
 
-        if shape.jobs.is_empty() {
+        // The list is also empty if each of its entries was invalid, which has been reported.
+        if matches!(node.get("jobs").map_or(&node.value, |jobs| &jobs.value), tree::Value::List(items) if items.is_empty())
+        {
             return reader
                 .reject(reader.invalid_value(node.span, "`after` is empty").help("remove it, or add a job"));
+        }
+        if shape.jobs.is_empty() {
+            return None;
         }
         Some(shape)
     }
@@ -366,6 +371,15 @@ impl Shape for Upstream {
 
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let text = reader.string(node, "a name")?;
+        if let Some((tenant, _)) = text.split_once('/') {
+            let error = reader.invalid_value(node.span, "`after` can name only jobs of the same tenant");
+            let help = format!(
+                "to wait for another tenant's job, list one of its `outputs` here as `inputs: [{{ uri: URI, from: {} }}]`; \
+                 that job must have your tenant among the output's `readers`",
+                crate::escape(tenant)
+            );
+            return reader.reject(error.help(help));
+        }
         Some(Upstream(if text.contains('.') { text.to_owned() } else { Name::read(node, reader)?.0 }))
     }
 

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_types::job_spec::PER_NODE;
 use berth_types::job_spec::template::{Element, Piece, Template, Variable};
 use berth_types::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, COUNT_MAX, Constraint, FailureKind, SHARES_MAX, Spread,
@@ -30,11 +31,15 @@ pub(crate) enum CountShape {
     /// A fixed number of tasks.
     Fixed(u32),
     /// One task per value of an upstream output.
-    LengthOf { task: String, key: String },
+    LengthOf {
+        task: String,
+        key: String,
+    },
     /// One task per listed value.
     Each(Vec<String>),
     /// The value of an integer parameter, or one task per item of a list parameter.
     Param(String),
+    PerNode,
 }
 
 const OUTPUT_SYNTAX: &str = "\"${tasks.NAME.outputs.KEY}\"";
@@ -74,6 +79,10 @@ impl Shape for ForEachShape {
 
 impl Shape for CountShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if node.scalar().is_some_and(|scalar| scalar.text == PER_NODE) {
+            return Some(CountShape::PerNode);
+        }
+
         let text = node.scalar().map(|scalar| &scalar.text).filter(|text| text.contains("${"));
         if let Some(text) = text
             && let [Piece::Variable(Variable::Param(name))] = template::parse(text, node, reader)?.pieces()
@@ -82,7 +91,8 @@ impl Shape for CountShape {
         }
 
         if text.is_some() || matches!(node.value, tree::Value::List(_)) {
-            let error = reader.invalid_value(node.span, "`count` takes a number or an integer parameter");
+            let error =
+                reader.invalid_value(node.span, "`count` takes a number, an integer parameter or `per_node`");
             return reader.reject(error.help("for one index per value, use `for_each`"));
         }
 
@@ -110,6 +120,7 @@ impl Shape for CountShape {
     fn schema() -> Value {
         json!({ "anyOf": [
             { "type": "integer", "minimum": 1, "maximum": COUNT_MAX },
+            { "const": PER_NODE },
             { "type": "string", "pattern": "^\\$\\{params\\.[^.]+\\}$" },
         ] })
     }

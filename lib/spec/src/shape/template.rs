@@ -2,6 +2,7 @@
 
 use berth_types::job_spec::CONNECTION_FIELDS;
 use berth_types::job_spec::template::{self, PLAIN_VARIABLES, Template};
+use berth_types::name::VARIABLE_NAME_RULE;
 use berth_types::time::date_math::DateExpression;
 use serde_json::{Value, json};
 
@@ -176,7 +177,8 @@ fn undefined_variable(name: &str, span: Span) -> Diagnostic {
     let known = PLAIN_VARIABLES.iter().map(|(name, _)| *name);
     let mut diagnostic = Diagnostic::new(Code::Variable, span, format!("undefined variable {}", quote(name)))
         .why(format!(
-            "available variables: {}, and `tasks.NAME.outputs.KEY` for upstream tasks; `raw:NAME` substitutes one as code",
+            "available variables: {}, `params.NAME`, `vars.NAME`, and `tasks.NAME.outputs.KEY` for upstream tasks; `raw:NAME` \
+             substitutes one as code",
             list(known.clone())
         ));
 
@@ -190,6 +192,15 @@ fn undefined_variable(name: &str, span: Span) -> Diagnostic {
     } else if name.starts_with("connections.") {
         diagnostic = diagnostic
             .help(format!("use `connections.NAME.FIELD`, with a field such as {}", list(CONNECTION_FIELDS)));
+    } else if name.starts_with("previous") || name.starts_with("run.prev") {
+        diagnostic = diagnostic.help(
+            "use `previous.date`, `previous.logical_date` or `previous.tasks.NAME.outputs.KEY`, followed by `:-` and the \
+             text for the first run, as in `${previous.date:-2020-01-01}`",
+        );
+    } else if ["var.", "vars.", "variables.", "env."].iter().any(|prefix| name.starts_with(prefix)) {
+        diagnostic = diagnostic.help(format!(
+            "use `vars.NAME` for a variable of the tenant, whose name has {VARIABLE_NAME_RULE}"
+        ));
     } else if name.starts_with("tasks.") {
         diagnostic = diagnostic
             .help("use `tasks.NAME.outputs.KEY`, or append `[0]` or `[index]` to select one of its values");

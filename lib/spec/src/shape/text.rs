@@ -2,6 +2,7 @@
 
 use std::convert::identity;
 
+use berth_types::job_spec::RuntimeOptions;
 use berth_types::job_spec::{
     Approval, ApprovalTimeout, Dst, FULL_NAME_MAX, JoinPolicy, Missed, Network, NotificationTrigger, Overlap,
     ParamKind, Protocol, Remote, StopScope, StopSignal, Trigger, UpstreamResult, is_full_name,
@@ -153,6 +154,7 @@ word!(DistinctWord(&'static str), ["node"], identity);
 word!(RemoteKindWord(&'static str), Remote::KINDS, identity);
 word!(OnTimeoutWord(&'static str), ["fail", "run", "skip"], identity);
 word!(ApproverWord(Role), Approval::ROLES, Role::as_str);
+word!(ApiRoleWord(Role), RuntimeOptions::API_ROLES, Role::as_str);
 word!(ApprovalTimeoutWord(ApprovalTimeout), ApprovalTimeout::ALL, ApprovalTimeout::as_str);
 
 /// Returns the keyword for a trigger rule. `None` is written as `always`, meaning that the task does not wait

@@ -1,6 +1,7 @@
 //! Serializes windows, inputs, outputs and event triggers.
 
 use berth_types::job_spec::{Data, Events, Input, Output};
+use berth_types::time::window::Size;
 
 use super::node::{Map, Node, list, plain, quoted};
 
@@ -9,7 +10,12 @@ pub(super) fn fields(data: Option<&Data>) -> Map {
         .optional("window", data.map(window))
         .non_empty("inputs", list(data.iter().flat_map(|data| &data.inputs), input))
         .non_empty("outputs", list(data.iter().flat_map(|data| &data.outputs), output))
-        .optional("on_stale", data.is_some_and(|data| data.rebuilds).then(|| plain("rebuild")))
+        .optional("on_stale", data.and_then(on_stale))
+}
+
+/// The default for a table depends on the job's triggers, so its value is always written.
+fn on_stale(data: &Data) -> Option<Node> {
+    if data.rebuilds { Some(plain("rebuild")) } else { (data.size == Size::Whole).then(|| plain("mark")) }
 }
 
 fn window(Data { size, timezone, inputs: _, outputs: _, rebuilds: _ }: &Data) -> Node {

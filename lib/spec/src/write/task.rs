@@ -4,6 +4,7 @@
 //! methods `optional`, `non_empty` and `flag` omit a field that is `None`, empty or false. Structs are
 //! destructured without `..`, so that a new field does not compile until it is written here.
 
+use berth_types::job_spec::Message;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     Approval, AwaitedRun, ChildJob, Container, Control, FakeProgram, FileContent, OnDisconnect, PackageIndex,
@@ -68,6 +69,7 @@ pub(super) fn fields(task: &TaskSpec, members: Vec<Map>, purpose: Purpose) -> Ma
         .optional("stop_signal", signal.map(|signal| plain(signal.as_str())))
         .optional("stop_scope", (scope != StopScope::default()).then(|| plain(scope.as_str())))
         .optional("network", runtime.network.map(|network| plain(network.as_str())))
+        .optional("api", runtime.api.map(plain))
         .optional("on_disconnect", on_disconnect.map(disconnect_policy))
         .non_empty("constraints", list(constraints, quoted))
         .non_empty("volumes", list(volumes, volume))
@@ -96,6 +98,7 @@ fn executor(program: &ProgramSpec, container: &Container, members: Vec<Map>) -> 
         ProgramSpec::Control(Control::Await(AwaitedRun { job, date })) => {
             ("wait_for_run", Map::new().field("job", quoted(job)).optional("date", date.as_ref().map(quoted)))
         }
+        ProgramSpec::Control(Control::Message(content)) => ("notify", message(content)),
         ProgramSpec::Control(Control::Job(child)) => ("job", child_job(child)),
         ProgramSpec::Control(Control::Delay(delay)) => return ("delay", plain(delay)),
         ProgramSpec::Control(Control::Group(_)) => return ("tasks", Node::BlockList(members)),
@@ -154,6 +157,14 @@ fn approval(Approval { message, role, on_timeout }: &Approval) -> Map {
         .non_empty("message", quoted(message))
         .field("role", plain(role))
         .field("on_timeout", plain(on_timeout.as_str()))
+}
+
+fn message(Message { channel, to, subject, text }: &Message) -> Map {
+    Map::new()
+        .field("channel", quoted(channel))
+        .non_empty("to", list(to, quoted))
+        .non_empty("subject", quoted(subject))
+        .field("text", quoted(text))
 }
 
 fn child_job(ChildJob { name, params, outputs_from, detached }: &ChildJob) -> Map {

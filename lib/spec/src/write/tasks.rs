@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_types::job_spec::PER_NODE;
 use berth_types::job_spec::{
     ControlFlow, Count, JobSpec, ParamKind, ProgramSpec, TaskRole, TaskSpec, Trigger, local_name,
     resolve_name, scope_of,
@@ -32,7 +33,7 @@ pub(crate) fn count_field(job: &JobSpec, count: &Count) -> &'static str {
         Count::Param(name) if job.param(name).is_some_and(|param| param.kind == ParamKind::List) => {
             "for_each"
         }
-        Count::Single | Count::Fixed(_) | Count::Param(_) => "count",
+        Count::Single | Count::Fixed(_) | Count::Param(_) | Count::PerNode => "count",
     }
 }
 
@@ -167,6 +168,7 @@ impl<'a> Tasks<'a> {
         Some(match &task.count {
             Count::Single => return None,
             Count::Fixed(count) => plain(count),
+            Count::PerNode => plain(PER_NODE),
             Count::Param(name) => quoted(format_args!("${{params.{name}}}")),
             Count::Each(values) => list(values, literal),
             Count::LengthOf { task: source, key } => {

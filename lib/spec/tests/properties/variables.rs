@@ -73,7 +73,7 @@ const STRINGS: &[(&str, Strings)] = &[
         ("{wait,preconditions,postconditions}{,.for}.connection", Closed("a@")),
         ("{tasks,duckdb.inputs.*,duckdb.output}.{*,<key>}", Nested),
         ("after after.jobs", Refused("`${run")),
-        ("allow_failure apiVersion cleanup_timeout concurrency connections count deadline delay distinct
+        ("allow_failure api apiVersion cleanup_timeout concurrency connections count deadline delay distinct
           drain_timeout for_each gang_timeout if inputs kind name network notify on_disconnect on_stale outputs
           queue_timeout replicas semaphores stop_grace stop_scope stop_signal tenant timeout trigger_rule
           wait_for_run window after.{join,on} approval.{on_timeout,role} concurrency.{limit,overlap}
@@ -106,6 +106,9 @@ const STRINGS: &[(&str, Strings)] = &[
         ("schedule.timezone", Closed("UTC@")),
         ("schedule.except.cron", Closed("0 2 1 1 *@")),
         ("schedule.except.iso", Closed("R/2026-01-31T02:00:00/P1M@")),
+    ]),
+    (r#"{"notify": {"channel": "a", "text": "a"}}"#, &[
+        ("notify.{subject,text,to}", Template("a@")),
     ]),
     (r#"{"connections": {"a": "A"}}"#, &[
         ("connections.{*,<key>}", Closed("a@")),

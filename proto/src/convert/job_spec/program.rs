@@ -1,6 +1,7 @@
 //! Conversions of the executor-specific parts of a task.
 
 use berth_types::job_spec::AwaitedRun;
+use berth_types::job_spec::Message;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     Approval, ApprovalTimeout, Boundary, ChildJob, Condition, ConditionKind, Container, Control, FakeProgram,
@@ -44,6 +45,12 @@ pub(super) fn from_proto(program: Program) -> Result<ProgramSpec, Error> {
             on_timeout: ApprovalTimeout::from_optional(approval.on_timeout, "approval.on_timeout")?
                 .unwrap_or_default(),
         })),
+        Program::Notify(message) => ProgramSpec::Control(Control::Message(Message {
+            channel: message.channel,
+            to: parse_templates(message.to, "notify.to")?,
+            subject: parse_template(&message.subject, "notify.subject")?,
+            text: parse_template(&message.text, "notify.text")?,
+        })),
         Program::Job(job) => ProgramSpec::Control(Control::Job(ChildJob {
             name: job.name,
             params: settings_from_proto(job.params, "job.params")?,
@@ -63,7 +70,7 @@ pub(super) fn from_proto(program: Program) -> Result<ProgramSpec, Error> {
     })
 }
 
-fn parse_templates(texts: Vec<String>, field: &str) -> Result<Vec<Template>, Error> {
+pub(in crate::convert) fn parse_templates(texts: Vec<String>, field: &str) -> Result<Vec<Template>, Error> {
     convert_each(texts, field, |text| parse_template(&text, ""))
 }
 
@@ -259,6 +266,12 @@ fn control_to_proto(control: &Control) -> Program {
             message: approval.message.to_string(),
             role: approval.role.to_proto(),
             on_timeout: approval.on_timeout.to_proto(),
+        }),
+        Control::Message(message) => Program::Notify(v1::NotifyProgram {
+            channel: message.channel.clone(),
+            to: message.to.iter().map(ToString::to_string).collect(),
+            subject: message.subject.to_string(),
+            text: message.text.to_string(),
         }),
         Control::Job(job) => Program::Job(v1::JobProgram {
             name: job.name.clone(),

@@ -9,6 +9,7 @@ use berth_types::job_spec::{
     OnDisconnect, PlacementOptions, Predicate, ProgramSpec, Retry, RuntimeOptions, SecurityOptions, Spread,
     StopOptions, StopScope, StopSignal, TaskRole, TaskSpec, Trigger, VolumeMount, Wait, delay_bounds,
 };
+use berth_types::model::Role;
 use berth_types::resources::MEMORY;
 
 use super::{file, program, service};
@@ -33,6 +34,7 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
         | v1::task_spec::Program::Sql(_)
         | v1::task_spec::Program::Python(_)
         | v1::task_spec::Program::Approval(_)
+        | v1::task_spec::Program::Notify(_)
         | v1::task_spec::Program::Job(_)
         | v1::task_spec::Program::WaitForRun(_)
         | v1::task_spec::Program::Delay(_)
@@ -70,6 +72,7 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
             stop_grace: optional_duration(task.stop_grace, "stop_grace")?
                 .unwrap_or(RuntimeOptions::STOP_GRACE),
             network: Network::from_optional(task.network, "network")?,
+            api: Role::from_optional(task.api, "api")?,
             stop: StopOptions {
                 signal: StopSignal::from_optional(task.stop_signal, "stop_signal")?,
                 scope: StopScope::from_optional(task.stop_scope, "stop_scope")?.unwrap_or_default(),
@@ -177,6 +180,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         stop_grace: Some(duration_to_proto(task.runtime.stop_grace)),
         stop_signal: task.runtime.stop.signal.map_or(0, StopSignal::to_proto),
         stop_scope: task.runtime.stop.scope.to_proto(),
+        api: task.runtime.api.map_or(0, ProtoEnum::to_proto),
         network: task.runtime.network.map_or(0, Network::to_proto),
         on_disconnect: task.on_disconnect.map(disconnect_to_proto),
         constraints: task.constraints.iter().map(Constraint::to_string).collect(),
@@ -230,6 +234,7 @@ fn count_from_proto(count: v1::task_spec::Count) -> Result<Count, Error> {
     Ok(match count {
         v1::task_spec::Count::Single(v1::Single {}) => Count::Single,
         v1::task_spec::Count::Fixed(count) => Count::Fixed(count),
+        v1::task_spec::Count::PerNode(v1::PerNode {}) => Count::PerNode,
         v1::task_spec::Count::CountParam(name) => Count::Param(name),
         v1::task_spec::Count::Each(v1::Values { values }) => Count::Each(values),
         v1::task_spec::Count::LengthOf(v1::LengthOf { task, key }) => {
@@ -242,6 +247,7 @@ fn count_to_proto(count: &Count) -> v1::task_spec::Count {
     match count {
         Count::Single => v1::task_spec::Count::Single(v1::Single {}),
         Count::Fixed(count) => v1::task_spec::Count::Fixed(*count),
+        Count::PerNode => v1::task_spec::Count::PerNode(v1::PerNode {}),
         Count::Param(name) => v1::task_spec::Count::CountParam(name.clone()),
         Count::Each(values) => v1::task_spec::Count::Each(v1::Values { values: values.clone() }),
         Count::LengthOf { task, key } => {
