@@ -10,9 +10,11 @@
 //! instance. The servers send a *route* for each service, with its addresses and instances. `sync` applies
 //! the routes to all three parts whenever they change, and once a second.
 //!
-//! The proxy runs only while there are routes. A task is *announced* to it only if the task's tenant has
+//! The proxy runs while there are routes. A task is *announced* to it only if the task's tenant has
 //! some. Other tasks are merely recorded, and are announced later if their tenant creates a service while
 //! they run.
+//!
+//! A task with `api` needs the proxy even without routes, because the proxy relays its connections to the servers.
 
 mod checks;
 mod error;
@@ -29,11 +31,12 @@ use std::time::{Duration, Instant};
 
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_daemon::telemetry;
+use berth_executors::api_access::relay_addresses;
 use berth_executors::discovery::{Endpoint, Registry, TaskNetwork};
 use berth_executors::executor::{BoxError, Launch};
 use berth_executors::networks::Firewall;
 use berth_executors::networks::services::{link_container, unlink_containers};
-use berth_proxy::{AttemptId, Client, Counters, PortGrant, TaskHealth};
+use berth_proxy::{ApiRelay, AttemptId, Client, Counters, PortGrant, TaskHealth};
 use berth_shim::fault;
 use berth_shim::process::Process;
 use berth_types::assignment::{Discovery, VirtualIp};
@@ -44,6 +47,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::locks::Location;
+use crate::servers::is_local;
 use checks::Findings;
 use error::{Error, NotRunning};
 use host_ports::HostPorts;
@@ -122,6 +126,8 @@ struct State {
     needed_at: Option<Instant>,
     /// The servers that the agent knows, which the proxy calls for locks.
     servers: Vec<String>,
+    /// Where tasks with `api` reach the servers, directly or through the proxy.
+    client_addresses: Vec<String>,
     peer_address: Option<SocketAddr>,
     /// Why the proxy is not running although it should be.
     start_error: Option<NotRunning>,
@@ -141,6 +147,8 @@ struct Task {
     service: Option<Arc<ServiceTask>>,
     /// `None` in the host's network, and for a container that has not been linked.
     address: Option<Ipv4Addr>,
+    /// Whether the proxy relays its connections to the servers.
+    needs_relay: bool,
     /// Whether the proxy may know the task.
     is_announced: bool,
 }
@@ -148,13 +156,15 @@ struct Task {
 impl ServiceNetwork {
     pub fn new(config: Config) -> Arc<ServiceNetwork> {
         let proxy = ProxyProcess::new(config.clone());
+        let servers = config.servers.clone();
+        let client_addresses = servers.iter().filter(|server| !is_local(server)).cloned().collect();
         Arc::new(ServiceNetwork {
             client: proxy.client(),
             received: watch::Sender::new(None),
             proxy: Mutex::new(proxy),
             hosts: Mutex::new(HostsFiles::new(&config.data_dir)),
             host_ports: HostPorts::default(),
-            state: Mutex::new(State { servers: config.servers.clone(), ..State::default() }),
+            state: Mutex::new(State { servers, client_addresses, ..State::default() }),
             config,
         })
     }
@@ -217,8 +227,10 @@ impl ServiceNetwork {
         self.received.send_modify(|_| ());
     }
 
-    pub(crate) fn set_servers(&self, servers: Vec<String>) {
-        lock(&self.state).servers = servers;
+    pub(crate) fn set_servers(&self, servers: Vec<String>, client_addresses: &[String]) {
+        let mut state = lock(&self.state);
+        state.servers = servers;
+        client_addresses.clone_into(&mut state.client_addresses);
     }
 
     /// Applies the latest routes. Returns the error, if any, and logs it unless it repeats the last one.
@@ -248,7 +260,7 @@ impl ServiceNetwork {
         if let Some(routes) = routes {
             state.tenants = routes.tenants();
         }
-        if !state.tenants.is_empty() {
+        if !state.tenants.is_empty() || state.tasks.values().any(|task| task.needs_relay) {
             state.needed_at = Some(Instant::now());
         }
 
@@ -274,7 +286,7 @@ impl ServiceNetwork {
         }
 
         // Each update is tried even if another one fails.
-        let tasks = lock(&self.state).tasks.values().filter_map(Task::for_proxy).collect();
+        let tasks = lock(&self.state).tasks_for_proxy();
         let tasks_set = proxy.set_tasks(tasks);
         let servers = lock(&self.state).servers.clone();
         let routes_set = routes.map_or(Ok(()), |routes| proxy.set_routes(routes));
@@ -295,21 +307,31 @@ impl ServiceNetwork {
             }
             lock(&self.hosts).acquire(name, &task.scope, HostsFile::Container(hosts))?;
         }
-        Ok(task.for_proxy())
+        Ok(task.for_proxy(&lock(&self.state).client_addresses))
     }
 
-    fn connect(&self, name: &str) -> Result<(), Error> {
+    fn connect(&self, name: &str, needs_relay: bool) -> Result<(), Error> {
         let mut proxy = lock(&self.proxy);
+        if needs_relay {
+            lock(&self.state).needed_at = Some(Instant::now());
+            proxy.ensure_running()?;
+        }
+
         let Some(task) = self.announce(name)? else { return Ok(()) };
         proxy.add_task(task)
     }
 
-    /// Returns true if the routes are recent enough to contain the names that an attempt expects.
+    /// Returns true if the routes are recent enough to contain the names that an attempt expects, and if the servers'
+    /// addresses are known in case it has `api`.
     pub(crate) fn has_names_for(&self, launch: &Launch) -> bool {
         // A restart of a crashed service never waits. Its first process has already waited for the routes,
         // and the restart must work even if the servers are down.
         if launch.restarts > 0 {
             return true;
+        }
+
+        if launch.has_api() && lock(&self.state).client_addresses.is_empty() {
+            return false;
         }
 
         let Some(discovery) = &launch.params.discovery else { return true };
@@ -424,6 +446,10 @@ impl Registry for ServiceNetwork {
         self.host_ports.reserve(name, ports)
     }
 
+    fn server_addresses(&self) -> Vec<String> {
+        lock(&self.state).client_addresses.clone()
+    }
+
     fn attach(&self, launch: &Launch, endpoint: Endpoint) -> Result<Option<PathBuf>, BoxError> {
         let name = &launch.name;
         let scope = Scope::of(launch);
@@ -435,6 +461,7 @@ impl Registry for ServiceNetwork {
 
         let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);
         let instance_dir = (virtual_ip.is_some() && scope.run.is_none()).then(|| launch.dir.clone());
+        let needs_relay = launch.has_api() && endpoint.network != TaskNetwork::Host;
         let task = Task {
             attempt: launch.attempt,
             restarts: launch.restarts,
@@ -445,6 +472,7 @@ impl Registry for ServiceNetwork {
             endpoint,
             service: launch.params.service.clone(),
             address,
+            needs_relay,
             is_announced: false,
         };
 
@@ -453,13 +481,13 @@ impl Registry for ServiceNetwork {
         state.tasks.insert(name.clone(), task);
         drop(state);
 
-        let connected = if has_routes { self.connect(name) } else { Ok(()) };
+        let connected = if has_routes || needs_relay { self.connect(name, needs_relay) } else { Ok(()) };
         let hosts_file = hosts?;
         let Err(error) = connected else { return Ok(hosts_file) };
 
-        // An instance must be reachable under its name. Most other tasks do not depend on services, so they also
-        // run on a host that cannot connect them.
-        if virtual_ip.is_some() || fault::is_node_error(&error) {
+        // An instance must be reachable under its name, and a task with `api` must reach the servers. Most other tasks
+        // do not depend on the proxy, so they also run on a host that cannot connect them.
+        if virtual_ip.is_some() || needs_relay || fault::is_node_error(&error) {
             return Err(error.into());
         }
         tracing::warn!(attempt = name, %error, "cannot connect a task to services");
@@ -488,10 +516,16 @@ impl State {
         Some(task.clone())
     }
 
-    /// Returns the names of the tasks that started before their tenant had routes.
+    /// Returns the names of the tasks that started before their tenant had routes, or were recovered without a proxy.
     fn unannounced_tasks(&self) -> Vec<String> {
-        let is_missing = |task: &Task| !task.is_announced && self.tenants.contains(&task.scope.tenant);
+        let is_missing = |task: &Task| {
+            !task.is_announced && (task.needs_relay || self.tenants.contains(&task.scope.tenant))
+        };
         self.tasks.iter().filter(|(_, task)| is_missing(task)).map(|(name, _)| name.clone()).collect()
+    }
+
+    fn tasks_for_proxy(&self) -> Vec<berth_proxy::Task> {
+        self.tasks.values().filter_map(|task| task.for_proxy(&self.client_addresses)).collect()
     }
 
     fn task(&self, attempt: AttemptHandle) -> Option<&Task> {
@@ -500,7 +534,7 @@ impl State {
 }
 
 impl Task {
-    fn for_proxy(&self) -> Option<berth_proxy::Task> {
+    fn for_proxy(&self, servers: &[String]) -> Option<berth_proxy::Task> {
         // The proxy assumes that a task without an address listens on the host's loopback interface. A
         // container that has no address yet must be left out, or its traffic would go to the host's ports.
         let is_reachable = self.address.is_some() || self.endpoint.network == TaskNetwork::Host;
@@ -529,6 +563,9 @@ impl Task {
                 .filter_map(|port| self.endpoint.ports.get(&port.name).copied())
                 .collect(),
             context: serde_json::to_value(location).unwrap_or_default(),
+            api: self
+                .needs_relay
+                .then(|| ApiRelay { addresses: relay_addresses().into(), servers: servers.to_vec() }),
         })
     }
 }

@@ -317,6 +317,11 @@ impl Supervisor {
         self.session.servers()
     }
 
+    /// Returns the TCP addresses at which clients reach the servers, with the standbys last.
+    pub fn client_addresses(&self) -> &[String] {
+        self.session.client_addresses()
+    }
+
     /// Returns the addresses that the cluster last advertised, with the standbys last.
     pub fn advertised_servers(&self) -> &[String] {
         self.session.advertised_servers()

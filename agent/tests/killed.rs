@@ -261,6 +261,7 @@ fn assignment(attempt: u64, dir: &Path) -> Assignment {
     let launch = Launch {
         env: vec![("PATH".into(), "/usr/bin:/bin".into())],
         runtime: RuntimeOptions {
+            api: None,
             timeout: None,
             stop_grace: Millis(100),
             network: None,

@@ -18,11 +18,18 @@ pub(crate) enum Error {
     PortInUse(u16),
     #[error("cannot find a free port: {0}")]
     NoFreePort(#[source] io::Error),
+    #[error("cannot provide `api`: the agent does not know a TCP address of any server")]
+    NoServers,
+    #[error(
+        "cannot provide `api`: the servers listen only on loopback, which this container cannot reach; set \
+         `network: host`, or run the agent as root"
+    )]
+    ServersOnLoopback,
     #[error("{0}")]
     Registry(#[source] BoxError),
 }
 
-/// The agent's record of the tasks on this node. Calls block only for tenants that have services.
+/// The agent's record of the tasks on this node. Calls block only for tenants that have services, and for tasks with `api`.
 pub trait Registry: fmt::Debug + Send + Sync {
     /// Reserves ports of the host for the attempt with this name, until it is detached.
     ///
@@ -30,11 +37,15 @@ pub trait Registry: fmt::Debug + Send + Sync {
     /// Returns a port that another attempt has reserved, or on which a program listens.
     fn reserve_host_ports(&self, name: &str, ports: &[u16]) -> Result<(), u16>;
 
+    /// Returns the TCP addresses at which clients reach the servers.
+    fn server_addresses(&self) -> Vec<String>;
+
     /// Adds a task before its command starts, and again after the agent has restarted. Returns the file that a
     /// task in a [`TaskNetwork::Private`] should see as `/etc/hosts`.
     ///
     /// # Errors
-    /// Fails if the task has a name, but could not be reached under it.
+    /// Fails if the task has a name, but could not be reached under it, or if it has `api` but could not reach
+    /// the servers.
     fn attach(&self, launch: &Launch, endpoint: Endpoint) -> Result<Option<PathBuf>, BoxError>;
 
     /// Removes the attempt with this name. Its address must not go to another task until this call has returned.

@@ -17,6 +17,7 @@
     allow(clippy::disallowed_methods, reason = "a test may take an I/O error for a missing file")
 )]
 
+pub mod api_access;
 pub mod cgroups;
 mod cleanup;
 mod container;

@@ -29,7 +29,7 @@ use crate::source::{Addresses, Source};
 use crate::table::{Protocol, Task};
 use crate::target::{Destination, Scope, Target};
 use crate::upstream::Upstream;
-use crate::{http, socket};
+use crate::{api_relay, http, socket};
 
 /// How long a connection waits for its route, which can reach the node after the task has started.
 const ROUTE_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -59,6 +59,10 @@ pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: Soc
             let _permit = permit;
             serving.await;
         });
+    }
+
+    if let Some(servers) = task.api.as_ref().and_then(|relay| relay.servers_for(to)) {
+        return api_relay::accept(proxy, stream, task, servers);
     }
 
     let Err(mut stream) = dispatch(proxy, stream, &task, from, to) else { return };

@@ -16,6 +16,7 @@
 
 #![forbid(unsafe_code)]
 
+mod api_relay;
 mod backend;
 mod balancer;
 mod builtin;
@@ -45,4 +46,6 @@ pub use control::{Client, Counters, ServiceCounters, Status, TaskCounters};
 pub use server::{Error, Server, remove_saved_table, saved_table};
 pub use shared::ReadSerial;
 pub use source::Addresses;
-pub use table::{AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table, Task, TaskHealth};
+pub use table::{
+    ApiRelay, AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table, Task, TaskHealth,
+};

@@ -54,6 +54,10 @@ impl Gauge {
     }
 }
 
+/// How many connections a tenant may have to the servers. They come from the agent's own address, so this is half of what
+/// a server keeps open without authentication.
+const API_CONNECTIONS_MAX: u64 = 512;
+
 /// Each origin has its own limit, so that a flood on a published port does not cut a tenant off from its database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Origin {
@@ -62,6 +66,8 @@ pub(crate) enum Origin {
     Published,
     /// From a task to the built-in service.
     Builtin,
+    /// From a task to the servers.
+    Api,
 }
 
 /// What a connection leads to.
@@ -194,7 +200,9 @@ impl Limits {
             // Anyone can connect to the published ports of all tenants, so they never get the last third.
             Origin::Published => held(origin) + self.total / 3,
             // The last sixteenth is left to the built-in service.
-            Origin::Task | Origin::Peer => held(Origin::Task) + held(Origin::Peer) + self.total / 16,
+            Origin::Task | Origin::Peer | Origin::Api => {
+                held(Origin::Task) + held(Origin::Peer) + held(Origin::Api) + self.total / 16
+            }
             Origin::Builtin => held(origin),
         };
 
@@ -202,9 +210,10 @@ impl Limits {
         // half of the difference is usable. `room` is what the tenant may add under both this rule and its
         // fixed limit.
         let shared_room = free.saturating_sub(must_stay_free).div_ceil(2);
-        let room = berth_shares::room(tenant, counts(origin), |held| {
-            shared_room.min(self.per_tenant.saturating_sub(held))
-        });
+        let limit =
+            if origin == Origin::Api { self.per_tenant.min(API_CONNECTIONS_MAX) } else { self.per_tenant };
+        let room =
+            berth_shares::room(tenant, counts(origin), |held| shared_room.min(limit.saturating_sub(held)));
 
         let usage = open.entry((tenant.to_owned(), origin)).or_default();
         let is_full = |share: &Share| {

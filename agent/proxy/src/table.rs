@@ -4,7 +4,7 @@
 //! The operator's grants go by the name alone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
@@ -158,6 +158,20 @@ pub struct Task {
     /// What the [`Builtin`](crate::Builtin) service must know about it. The proxy does not interpret this.
     #[serde(rename = "context")]
     pub context: serde_json::Value,
+    /// Set if it may connect to the servers.
+    #[serde(rename = "api", default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<ApiRelay>,
+}
+
+/// How a task reaches the servers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApiRelay {
+    /// What the task dials. Each address prefers another server, so that a client can leave one that has no leader.
+    #[serde(rename = "addresses")]
+    pub addresses: Vec<SocketAddrV4>,
+    /// The servers' client addresses, as `host:port`.
+    #[serde(rename = "servers")]
+    pub servers: Vec<String>,
 }
 
 /// What the node's checks have shown about a process. It applies at once, with or without the servers.

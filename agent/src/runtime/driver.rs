@@ -285,7 +285,8 @@ impl Driver {
             }
             Output::Contact(contact) => {
                 if let Some(network) = &self.deps.config.network {
-                    network.set_servers(self.deps.supervisor.servers());
+                    network
+                        .set_servers(self.deps.supervisor.servers(), self.deps.supervisor.client_addresses());
                 }
                 return self.deps.contact.write(&contact);
             }

@@ -287,6 +287,11 @@ impl Session {
         self.dialing.addresses()
     }
 
+    /// Returns the TCP addresses at which clients reach the servers, with the standbys last.
+    pub fn client_addresses(&self) -> &[String] {
+        self.dialing.client_addresses()
+    }
+
     /// Returns the addresses that the cluster last advertised, with the standbys last.
     pub fn advertised_servers(&self) -> &[String] {
         self.dialing.advertised()

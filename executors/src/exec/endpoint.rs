@@ -11,6 +11,7 @@ use berth_shim::record::{LaunchSpec, SandboxSpec};
 use berth_types::job_spec::Network;
 
 use super::Host;
+use crate::api_access::Route;
 use crate::discovery::{Endpoint, Error, TaskNetwork};
 use crate::executor::Launch;
 use crate::networks;
@@ -26,6 +27,14 @@ pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Res
         let variable = port.env_name();
         spec.environment.retain(|(name, _)| *name != variable);
         spec.environment.push((variable, ports[&port.name].to_string()));
+    }
+
+    let is_private = spec.sandbox.as_ref().is_some_and(|sandbox| sandbox.network.is_some());
+    let route = if is_private { Route::Relay } else { Route::Host };
+    if let Some((variable, servers)) = launch.server_variable(host.config.registry.as_deref(), route)? {
+        // A container's image may set it too.
+        spec.environment.retain(|(name, _)| *name != variable);
+        spec.environment.push((variable, servers));
     }
 
     if let Some(endpoint) = endpoint(launch, spec)

@@ -219,6 +219,7 @@ impl Node {
             ports: [("http".into(), PORT)].into(),
             proxy_protocol: Default::default(),
             context: Default::default(),
+            api: None,
         };
         self.client.add_task(task.clone()).unwrap();
         task

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "the harness fails the test by panicking")]
 
+mod api_relay;
 mod availability;
 mod conformance;
 mod forwarding;

@@ -26,6 +26,8 @@ pub struct ServerSelector {
     configured: usize,
     /// Those of `servers` that the cluster advertises. Only these are saved, so that removed servers are forgotten.
     advertised: Vec<String>,
+    /// Where clients reach the servers, even if this agent uses a Unix socket.
+    client_addresses: Vec<String>,
     /// Those of `servers` that belong to the standby site.
     standbys: Vec<String>,
     next: usize,
@@ -43,6 +45,7 @@ impl ServerSelector {
     pub fn new(servers: Vec<String>, seed: u64) -> ServerSelector {
         let configured = servers.len();
         ServerSelector {
+            client_addresses: servers.iter().filter(|server| !is_local(server)).cloned().collect(),
             servers,
             configured,
             advertised: Vec::new(),
@@ -58,10 +61,16 @@ impl ServerSelector {
 
     /// Replaces the list of server addresses that the cluster advertises.
     pub fn update(&mut self, advertised: Vec<ServerAddress>) {
+        if advertised.is_empty() {
+            return;
+        }
+
+        let site = |standby| advertised.iter().filter(move |server| server.standby == standby);
+        self.client_addresses = site(false).chain(site(true)).map(|server| server.address.clone()).collect();
+
         // An agent that only uses Unix sockets is authenticated by its Unix user, so it cannot use remote
         // servers.
-        let is_local = self.servers[..self.configured].iter().all(|server| server.starts_with("unix:"));
-        if advertised.is_empty() || is_local {
+        if self.servers[..self.configured].iter().all(|server| is_local(server)) {
             return;
         }
 
@@ -84,6 +93,11 @@ impl ServerSelector {
     /// Returns the addresses that the cluster last advertised, with the standbys last.
     pub fn advertised(&self) -> &[String] {
         &self.advertised
+    }
+
+    /// Returns the TCP addresses at which clients reach the servers, with the standbys last.
+    pub fn client_addresses(&self) -> &[String] {
+        &self.client_addresses
     }
 
     /// Returns all servers, with the standbys last.
@@ -161,6 +175,11 @@ impl ServerSelector {
     }
 }
 
+/// Returns true for the address of a Unix socket.
+fn is_local(address: &str) -> bool {
+    address.starts_with("unix:")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -208,6 +227,16 @@ mod tests {
             assert_eq!(dialing.on_failure(None, Millis(1000)), Millis(0));
             assert_eq!(dialing.next_address(), expected);
         }
+    }
+
+    #[test]
+    fn agent_on_a_socket_learns_the_addresses_for_clients_but_does_not_dial_them() {
+        let mut dialing = ServerSelector::new(vec!["unix:/s".into()], 1);
+        assert!(dialing.client_addresses().is_empty());
+
+        dialing.update([advertised(&["standby"], true), advertised(&["a"], false)].concat());
+        assert_eq!(dialing.client_addresses(), ["a", "standby"]);
+        assert_eq!(dialing.addresses(), ["unix:/s"]);
     }
 
     #[test]

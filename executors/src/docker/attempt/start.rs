@@ -293,7 +293,8 @@ impl Attempt {
         if network != "host" {
             container::ports::publish(ports, &mut body);
         }
-        let endpoint = EndpointPlan::new(&self.launch, network, &mut body).map_err(Error::PlanEndpoint)?;
+        let endpoint = EndpointPlan::new(config.registry.as_deref(), &self.launch, network, &mut body)
+            .map_err(Error::PlanEndpoint)?;
         if let Some(home) = self.home {
             body.labels.get_or_insert_default().extend(orphans::labels(home));
         }

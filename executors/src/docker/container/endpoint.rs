@@ -18,6 +18,7 @@ use berth_shim::process::Process;
 use bollard::models::{ContainerCreateBody, PortBinding};
 
 use super::init;
+use crate::api_access::Route;
 use crate::discovery::{self, Endpoint, Registry, TaskNetwork};
 use crate::docker::engine;
 use crate::executor::Launch;
@@ -55,8 +56,9 @@ pub(crate) struct RunningContainer {
 }
 
 impl EndpointPlan {
-    /// Adds the hostname and the service's ports to a container in the engine's `network`.
+    /// Adds the hostname, the service's ports and the servers' addresses to a container in the engine's `network`.
     pub(crate) fn new(
+        registry: Option<&dyn Registry>,
         launch: &Launch,
         network: &str,
         body: &mut ContainerCreateBody,
@@ -72,6 +74,15 @@ impl EndpointPlan {
         env.extend(launch.service_ports().map(|port| format!("{}={}", port.env_name(), port.port)));
 
         let mut plan = EndpointPlan { is_private: is_bridged && is_root, ports: launch.declared_ports() };
+        let route = if plan.is_private {
+            Route::Relay
+        } else if is_bridged {
+            Route::Bridge
+        } else {
+            Route::Host
+        };
+        env.extend(launch.server_variable(registry, route)?.map(|(name, value)| format!("{name}={value}")));
+
         if plan.is_gated(launch) {
             env.push(init::gate_variable());
             body.hostname = launch.instance_name().map(|name| name.hostname.clone());
@@ -100,7 +111,7 @@ impl EndpointPlan {
 
     /// Returns true if the container's init holds the command back until [`EndpointPlan::attach`] has run.
     fn is_gated(&self, launch: &Launch) -> bool {
-        self.is_private && launch.params.discovery.is_some()
+        self.is_private && (launch.params.discovery.is_some() || launch.has_api())
     }
 
     /// Records whether the container is gated, for an agent that restarts before [`EndpointPlan::attach`] has finished.
@@ -122,7 +133,9 @@ impl EndpointPlan {
             Some(RunningContainer { init: Process { pid, start_ticks }, hosts }) => {
                 Some(TaskNetwork::Container { pid, start_ticks, hosts })
             }
-            None if launch.instance_name().is_some() => return Err(Error::InvisibleProcess),
+            None if launch.instance_name().is_some() || launch.has_api() => {
+                return Err(Error::InvisibleProcess);
+            }
             None => None,
         };
 

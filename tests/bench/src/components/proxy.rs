@@ -206,6 +206,7 @@ fn publish(nodes: &[Node], port: u16) -> Result<()> {
         ports,
         proxy_protocol: Default::default(),
         context: Default::default(),
+        api: None,
     })?;
 
     let mut table = Table::default();
