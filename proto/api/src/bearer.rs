@@ -23,6 +23,8 @@ pub const TENANT_HEADER: &str = "berth-tenant";
 pub const SCHEME: &str = "Bearer ";
 /// Prefix of every token, so that users and secret scanners can recognize one.
 pub const PREFIX: &str = "berth_";
+/// Prefix of the token of an attempt whose task has `api`.
+pub const TASK_PREFIX: &str = "berth_task_";
 
 /// Separates the secret from the pinned CA fingerprint. Only the secret authenticates.
 const FINGERPRINT_SEPARATOR: char = '.';

@@ -214,24 +214,23 @@ impl Authenticator {
 
 /// Returns the caller that has the token with this hash. Requests and open streams are both checked here.
 pub(crate) fn check_token(log: &Log, hash: TokenHash) -> Result<Caller, AuthError> {
-    let view = log.latest();
-    let token = find_valid_token(log, &view.state, hash)?;
-    Ok(Caller { token: Some(hash), ..caller_from_token(&view.state, token) })
-}
-
-/// Looks up a token in `state`, which must be the latest.
-fn find_valid_token<'a>(log: &Log, state: &'a State, hash: TokenHash) -> Result<&'a Token, AuthError> {
     if !log.is_fresher_than(STATE_AGE_MAX) {
         return Err(AuthError::CutOff);
     }
 
     // An erasure may take several log entries to remove its tenant's tokens.
+    let state = &log.latest().state;
     let is_orphaned = |token: &Token| token.tenant.is_some_and(|tenant| state.tenant(tenant).is_deleted());
-    match state.tables().tokens().get(&hash) {
+    let caller = match state.tables().tokens().get(&hash) {
         Some(token) if is_orphaned(token) || log.is_token_expired(state, token) => {
-            Err(AuthError::InvalidToken)
+            return Err(AuthError::InvalidToken);
         }
-        Some(token) => Ok(token),
+        Some(token) => Some(caller_from_token(state, token)),
+        None => caller_from_task_token(state, hash),
+    };
+
+    match caller {
+        Some(caller) => Ok(Caller { token: Some(hash), ..caller }),
         None if log.is_leader() => Err(AuthError::InvalidToken),
         None => Err(AuthError::StaleState),
     }
@@ -261,6 +260,13 @@ fn caller_from_certificate(identity: Identity, headers: &HeaderMap) -> Caller {
 fn caller_from_token(state: &State, token: &Token) -> Caller {
     let subject = token.user.clone().unwrap_or_else(|| state.token_name(token.tenant, &token.name));
     Caller::new(subject, Scope::of(state, token.tenant), token.role)
+}
+
+/// Returns the live attempt that has this token. Its rights depend on its task alone, not on who applied the job.
+fn caller_from_task_token(state: &State, hash: TokenHash) -> Option<Caller> {
+    let (step, role) = state.task_with_token(hash)?;
+    let subject = format!("task {} of run {}", state.task_spec(step).name, state.run(step.run).id);
+    Some(Caller::new(subject, Scope::of(state, Some(state.tenant_of_step(step))), role))
 }
 
 fn operator(subject: String) -> Caller {

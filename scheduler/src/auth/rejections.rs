@@ -209,7 +209,9 @@ impl Report {
         // Since the rejection, the tenant may have been deleted and its name reused. If that is possible,
         // record the event without a tenant, so that the name's new owner does not see it.
         let mut tenant = tenant.unwrap_or_default();
-        let is_token_gone = token.is_some_and(|hash| state.tables().tokens().get(&hash).is_none());
+        let is_token_gone = token.is_some_and(|hash| {
+            state.tables().tokens().get(&hash).is_none() && state.task_with_token(hash).is_none()
+        });
         if is_token_gone && state.last_deleted(&tenant).is_some() {
             tenant.clear();
         }

@@ -51,7 +51,7 @@ impl SecureCluster {
     }
 }
 
-async fn wait_until_closed<T>(stream: &mut Streaming<T>) {
+pub(crate) async fn wait_until_closed<T>(stream: &mut Streaming<T>) {
     let drained = async { while let Ok(Some(_)) = stream.message().await {} };
     tokio::time::timeout(DEADLINE, drained).await.expect("the stream is closed");
 }

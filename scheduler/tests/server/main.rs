@@ -17,4 +17,5 @@ mod leader_proxy;
 mod one_server;
 mod operations;
 mod poison;
+mod task_tokens;
 mod three_servers;

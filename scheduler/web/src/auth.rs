@@ -23,7 +23,7 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
 use berth_client::{Client, RetryMode, SsoRedirect};
 use berth_listener::{Connection, Source};
-use berth_proto::bearer::TENANT_HEADER;
+use berth_proto::bearer::{TASK_PREFIX, TENANT_HEADER};
 use berth_proto::v1::{EmitReply, EmitSignedRequest, ListTenantsRequest};
 use prost::Message;
 use serde::Deserialize;
@@ -224,6 +224,11 @@ impl Authenticator {
     }
 
     async fn create_session(&self, token: &str, request: &RequestInfo) -> Result<Secrets, ApiError> {
+        if token.starts_with(TASK_PREFIX) {
+            let message = "cannot sign in with a task's token; use one from `berth token create`";
+            return Err(ApiError::new(StatusCode::UNAUTHORIZED, message));
+        }
+
         let identity = Identity::Token(token.to_owned());
         let caller = self.client(&identity, request)?.who_am_i().await?;
         let owner = sessions::Owner { tenant: caller.tenant, subject: caller.subject };

@@ -9,3 +9,4 @@ mod masking;
 mod no_sandbox;
 mod noisy_neighbor;
 mod ownership;
+mod task_api;

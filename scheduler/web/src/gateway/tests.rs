@@ -188,6 +188,13 @@ async fn a_session_requires_both_the_cookie_and_the_csrf_token() {
 }
 
 #[tokio::test]
+async fn token_of_a_task_cannot_sign_in() {
+    let body = json!({ "token": "berth_task_1" }).to_string();
+    let (status, message) = Fixture::new().await.error(anonymous("POST /v1/session"), body).await;
+    assert!(status == 401 && message.contains("a task's token"), "{status} {message}");
+}
+
+#[tokio::test]
 async fn bodies_have_size_limits() {
     let fixture = Fixture::new().await;
 
