@@ -48,7 +48,7 @@ use crate::failure::exit::Exit;
 use crate::host::host_name;
 use crate::join::{self, AgentToken};
 use crate::session::local_socket;
-use crate::view::node::HTTP_PROXY_ERROR_ATTRIBUTE;
+use crate::view::node::{CONNECT_ATTRIBUTE, HTTP_PROXY_ERROR_ATTRIBUTE};
 
 /// In-memory mount for task secrets, under the agent's data directory.
 const SECRETS: &str = "secrets";
@@ -289,6 +289,9 @@ fn node_attributes(config: &config::Agent, policy: &config::Policy) -> BTreeMap<
     attributes.extend(policy.attributes());
     if let Some(error) = check_proxies() {
         attributes.insert(HTTP_PROXY_ERROR_ATTRIBUTE.to_owned(), error);
+    }
+    if crate::transfer_program::lacks_connectors() {
+        attributes.insert(CONNECT_ATTRIBUTE.to_owned(), "missing".to_owned());
     }
     attributes
 }

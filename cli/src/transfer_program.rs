@@ -25,6 +25,13 @@ pub(crate) fn locate() -> Option<PathBuf> {
     berth_durable::is_file(&path).unwrap_or(true).then_some(path)
 }
 
+/// Returns true if `berth-transfer` is installed without `berth-connect` next to it.
+#[cfg(feature = "daemons")]
+pub(crate) fn lacks_connectors() -> bool {
+    let is_missing = |path: PathBuf| berth_durable::is_file(&path).is_ok_and(|exists| !exists);
+    locate().is_some_and(|program| is_missing(program.with_file_name("berth-connect")))
+}
+
 pub(crate) fn require() -> Result<PathBuf, Failure> {
     let help = if cfg!(feature = "daemons") {
         "run `cargo build --bin berth-transfer` with the same profile as berth"

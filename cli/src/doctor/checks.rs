@@ -25,7 +25,7 @@ use super::Finding;
 use super::survey::{CollectError, Survey};
 use crate::output::{labels, units};
 use crate::view;
-use crate::view::node::{HTTP_PROXY_ERROR_ATTRIBUTE, has_work, is_revoked};
+use crate::view::node::{CONNECT_ATTRIBUTE, HTTP_PROXY_ERROR_ATTRIBUTE, has_work, is_revoked};
 
 /// How long a notification is still reported after its delivery was abandoned, or reached only some recipients.
 const ABANDONED_WINDOW_MS: u64 = 24 * 3_600_000;
@@ -57,6 +57,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         firewalls(nodes, &mut findings);
         http_proxies(nodes, &mut findings);
         executors(nodes, &mut findings);
+        findings.extend(missing_connectors(nodes));
         findings.extend(nodes_for_nobody(nodes));
         findings.extend(work_without_executor(survey, nodes));
     }
@@ -448,6 +449,24 @@ fn http_proxies(nodes: &[NodeView], findings: &mut Vec<Finding>) {
     }
 }
 
+/// Reports the nodes without `berth-connect`. Like a missing `berth-transfer`, that is only a note.
+fn missing_connectors(nodes: &[NodeView]) -> Option<Finding> {
+    let lacks_program = |node: &&NodeView| {
+        node.facts.as_ref().is_some_and(|facts| facts.attributes.contains_key(CONNECT_ATTRIBUTE))
+    };
+    let lacking = nodes.iter().filter(|node| is_ready(node)).filter(lacks_program);
+    let names = format_names("node", lacking.map(|node| &node.name))?;
+
+    let text = format!(
+        "berth-connect is missing on {names}, so `duckdb` tasks and transfers that need a connector or Parquet fail there"
+    );
+    Some(Finding::note(
+        "connectors_missing",
+        text,
+        "install it next to the berth binary, and restart the agent",
+    ))
+}
+
 /// Returns true if the node has reported executors, and none of them accepts work.
 fn can_run_nothing(node: &NodeView) -> bool {
     let Some(facts) = &node.facts else { return false };
@@ -565,10 +584,16 @@ fn notifications(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
         notification.state() != NotificationState::Waiting
             && now_ms.saturating_sub(time::timestamp_ms(notification.time)) > ABANDONED_WINDOW_MS
     };
+    // A message that is no longer retried is reported as a failure of its task.
+    let is_reported = |notification: &NotificationView| {
+        let is_waiting_message =
+            !notification.task.is_empty() && notification.state() == NotificationState::Waiting;
+        notification.trigger.is_some() || is_waiting_message
+    };
     let failed = survey
         .failed_notifications
         .iter()
-        .filter(|notification| notification.trigger.is_some() && !is_old(notification));
+        .filter(|notification| is_reported(notification) && !is_old(notification));
     let (partly_delivered, failed): (Vec<_>, Vec<_>) =
         failed.partition(|notification| notification.state() == NotificationState::Delivered);
 

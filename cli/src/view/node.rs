@@ -13,6 +13,8 @@ use crate::output::{labels, units};
 
 /// The attribute with which an agent reports why its proxy variables are unusable.
 pub(crate) const HTTP_PROXY_ERROR_ATTRIBUTE: &str = "berth.http_proxy_error";
+/// The node attribute that is `missing` if `berth-connect` is not installed.
+pub(crate) const CONNECT_ATTRIBUTE: &str = "berth.connect";
 
 pub(crate) fn pool(node: &NodeView) -> &str {
     node.facts

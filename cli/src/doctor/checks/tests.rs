@@ -184,6 +184,7 @@ fn lost_node_is_a_problem_unless_drained() {
     assert_eq!(with(reporting("berth.occupied_ports", "443")), "port_occupied");
     assert_eq!(with(reporting("berth.saturated_ports", "443")), "port_saturated");
     assert_eq!(with(reporting("berth.firewall", "run `nft ...`")), "firewall_blocks_tasks");
+    assert_eq!(with(reporting("berth.connect", "missing")), "connectors_missing");
 
     let facts = NodeFacts { executors: vec![ExecutorStatus::default(); 3], ..NodeFacts::default() };
     assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "node_without_executor");

@@ -181,14 +181,27 @@ pub(crate) fn refuse_unconverted(spec: &TransferSpec) -> Result<(), Error> {
     let mut other = None;
     // The copy itself reports what cannot be listed.
     let entries = Filter::new(&spec.options)?.list(&*location::source(spec)?, &Report::default());
-    for found in entries.map_while(Result::ok).filter_map(|entry| format_of(&entry.path)) {
+    for entry in entries.map_while(Result::ok) {
+        let Some(found) = format_of(&entry.path) else { continue };
         if found == wanted {
             return Ok(());
         }
-        other = Some(found);
+        other = Some((found, entry.path));
     }
 
-    let Some(other) = other else { return Ok(()) };
+    let Some((other, path)) = other else { return Ok(()) };
+
+    // This destination may be the file in which a `duckdb` task stages an input, so only the source is mentioned.
+    if parquet::is_named(&spec.to) {
+        let uncompressed = compression::inner_name(&path).unwrap_or(&path);
+        let extension = &path[uncompressed.rfind('.').unwrap_or_default()..];
+        return Err(Error::invalid(format!(
+            "cannot convert the {other} files in {} to Parquet: the name of a directory does not give their format; \
+             add `include: \"*{extension}\"` next to `from`",
+            location::masked(&spec.from)
+        )));
+    }
+
     Err(Error::invalid(format!(
         "cannot copy {other} files to {}: they would not become {wanted}; to convert them from or to Parquet, name \
          their extension in `include`, and to copy them as they are, end the destination with `/`",

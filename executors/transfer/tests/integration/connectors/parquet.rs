@@ -310,10 +310,15 @@ fn directory_is_not_copied_under_the_name_of_another_format() -> Result<()> {
     {
         fixture.workspace.write(format!("{dir}/{file}"), "id\n1\n")?;
         let copy = |to: &str| fixture.copy(&format!("$DIR/{dir}/"), &format!("$DIR/{to}"), "");
-        copy(to)?.expect(exit::INVALID, "they would not become")?;
+        let advice =
+            if dir == "a" { r#"add `include: "*.csv"` next to `from`"# } else { "they would not become" };
+        copy(to)?.expect(exit::INVALID, advice)?;
         ensure!(!fixture.workspace.path(to).exists());
         copy(&format!("{to}/"))?.expect(exit::OK, "")?;
         copy(&format!("same-{dir}-{file}"))?.expect(exit::OK, "")?;
     }
+
+    fixture.copy("$DIR/a/", "$DIR/advised.parquet", "include *.csv")?.expect(exit::OK, "")?;
+    ensure!(std::fs::read(fixture.workspace.path("advised.parquet"))?.starts_with(b"PAR1"));
     Ok(())
 }
