@@ -22,7 +22,7 @@ use crate::fetch::hex_digest;
 use crate::ids::LargeIds;
 pub use crate::layout::LAYER_DIR;
 use crate::{launch, sandbox};
-pub use http::AddressRules;
+pub use berth_egress::AddressRules;
 pub use local::layout_tags;
 pub use manifest::own_architecture;
 pub use registry::{Credentials, Repository};

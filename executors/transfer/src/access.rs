@@ -7,9 +7,11 @@
 
 pub(crate) mod aws;
 mod credential;
+mod guard;
 mod providers;
 mod renewal;
 pub mod sdks;
+pub mod secret_stores;
 mod shared_key;
 pub(crate) mod tls;
 mod token_client;
@@ -58,15 +60,7 @@ impl Access {
         let auth = Auth::of(store, connection.settings()).map_err(Error::invalid)?;
         tracing::debug!(?store, provider = auth.name(), "selected the credential provider");
 
-        // An ambient provider takes its credentials from the host rather than from the connection.
-        if auth.is_ambient() && is_task() {
-            let message = format!(
-                "cannot use `auth={}` in a task: a node's identity belongs to no tenant; have it listed in \
-                 the node's policy, and set `--auth node --identity NAME` on the connection",
-                auth.name()
-            );
-            return Err(Error::new(Kind::AccessDenied, message));
-        }
+        check_not_ambient(auth, is_task())?;
 
         let credentials = if auth.is_renewable() || auth == Auth::Node {
             let connection = connection.clone();
@@ -149,10 +143,24 @@ pub fn fetch_token(text: &str) -> Result<String, Error> {
     let kind = connection.require("kind")?;
     connection::check_identity(kind, connection.settings()).map_err(Error::invalid)?;
 
-    let store = Store::from_scheme(kind).ok_or_else(|| Error::invalid(format!("unknown kind `{kind}`")))?;
+    let store = Store::from_kind(kind).ok_or_else(|| Error::invalid(format!("unknown kind `{kind}`")))?;
     let auth = Auth::of(store, connection.settings()).map_err(Error::invalid)?;
     let token = providers::fetch(auth, &connection)?;
     serde_json::to_string(&token).map_err(Error::invalid)
+}
+
+/// Keeps a tenant from using a provider that takes its credentials from the host rather than from the connection.
+fn check_not_ambient(auth: Auth, is_for_tenant: bool) -> Result<(), Error> {
+    if !(auth.is_ambient() && is_for_tenant) {
+        return Ok(());
+    }
+
+    let message = format!(
+        "cannot use `auth={}` in a task: a node's identity belongs to no tenant; have it listed in the node's policy, \
+         and set `--auth node --identity NAME` on the connection",
+        auth.name()
+    );
+    Err(Error::new(Kind::AccessDenied, message))
 }
 
 fn is_task() -> bool {

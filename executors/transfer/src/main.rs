@@ -5,8 +5,8 @@
 //! `key=value` lines, to the file that `BERTH_OUTPUT` names. The exit code of a failure is its error's
 //! `Kind`.
 //!
-//! Three flags select helper modes for cloud credentials instead: `--fetch-token`, `--with-connections` and
-//! `--serve-tokens`.
+//! Four flags select helper modes for credentials instead: `--fetch-token`, `--read-secrets`,
+//! `--with-connections` and `--serve-tokens`.
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
@@ -16,14 +16,14 @@ use std::process::{self, ExitCode};
 use std::thread;
 use std::time::Duration;
 
-use berth_transfer::access::sdks;
+use berth_transfer::access::{sdks, secret_stores};
 use berth_transfer::copy::{Plan, Summary};
 use berth_transfer::error::{Error, Kind};
 use berth_transfer::modes::backup::{Families, Generation, Trailer};
 use berth_transfer::modes::{Outcome, run};
 use berth_transfer::remote_job::{Finished, RemoteJob};
 use berth_transfer::report::Totals;
-use berth_transfer::spec::{TransferSpec, read_document};
+use berth_transfer::spec::{TransferSpec, inherited, read_document};
 use berth_transfer::sql::{Applied, Script};
 use berth_transfer::store::{Entries, Entry};
 use berth_transfer::task::{self, progress, shutdown};
@@ -40,6 +40,8 @@ const OUTPUT: &str = "BERTH_OUTPUT";
 const DELETE_SPEC_FLAG: &str = "--delete-spec";
 /// Makes this process obtain a token for a node identity. The agent passes it instead of a directory.
 const FETCH_TOKEN_FLAG: &str = "--fetch-token";
+/// Makes this process read secrets from another store. The agent passes it instead of a directory.
+const READ_SECRETS_FLAG: &str = "--read-secrets";
 /// Followed by a directory of connections and a command, makes this process execute that command with their credentials.
 const WITH_CONNECTIONS_FLAG: &str = "--with-connections";
 /// The message that explains why repeating a `rows.mode: append` transfer adds no rows.
@@ -65,11 +67,15 @@ impl Drop for DirGuard<'_> {
 }
 
 fn main() -> ExitCode {
-    // Handle these two modes before the signal handler is installed. That changes the signal mask, which the
+    // Handle these modes before the signal handler is installed. That changes the signal mask, which the
     // task's command would inherit.
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let failure = match arguments.as_slice() {
         [flag, dir, command @ ..] if flag == WITH_CONNECTIONS_FLAG => sdks::exec(dir.as_ref(), command).err(),
+        [flag] if flag == READ_SECRETS_FLAG => match read_secrets() {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(error) => Some(Error::from_disk("read secrets", &error)),
+        },
         [flag, dir] if flag == sdks::SERVE_FLAG => match sdks::serve(dir.as_ref()) {
             Ok(()) => return ExitCode::SUCCESS,
             Err(error) => Some(error),
@@ -118,7 +124,8 @@ fn main() -> ExitCode {
 
 /// Runs the task that is specified in `dir`, and reports how it ended.
 fn run_task(dir: &Path, is_interactive: bool) -> ExitCode {
-    let result = read_document(dir).and_then(|document| match document {
+    let document = read_document(dir).and_then(|document| inherited::load(dir).map(|()| document));
+    let result = document.and_then(|document| match document {
         Document::Transfer(task) => copy(task, dir),
         Document::Wait(task) => wait(task, dir),
         Document::Sql(task) => run_sql(task, dir),
@@ -164,6 +171,16 @@ fn fetch_token() -> ExitCode {
             ExitCode::from(error.kind as u8)
         }
     }
+}
+
+/// Reads a request and the node's address rules from stdin, and prints the answers, all as JSON.
+fn read_secrets() -> io::Result<()> {
+    secret_stores::drop_privileges()?;
+    // The parser's message could quote a credential.
+    let (request, rules) =
+        serde_json::from_reader(io::stdin().lock()).map_err(|_| io::ErrorKind::InvalidData)?;
+    let answers = serde_json::to_string(&secret_stores::read(&request, rules))?;
+    writeln!(io::stdout(), "{answers}")
 }
 
 /// Waits until the conditions are met. Like the other modes, returns a one-line summary

@@ -3,6 +3,7 @@
 
 mod connection;
 pub mod filter;
+pub mod inherited;
 pub mod location;
 
 use std::fmt::Debug;

@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod addresses;
 mod connector;
 mod proxies;
 mod resolver;
@@ -22,6 +23,7 @@ use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
 use ureq::typestate::AgentScope;
 use ureq::unversioned::transport::{Connector as _, RustlsConnector, TcpConnector};
 
+pub use crate::addresses::AddressRules;
 use crate::connector::ProxyConnector;
 pub use crate::proxies::Proxies;
 use crate::resolver::RoutingResolver;

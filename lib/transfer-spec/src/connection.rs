@@ -26,6 +26,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::{Error, Store, azure};
 
+/// Ends the name of the file with a connection that the task's tenant has inherited, and so must not read.
+pub const INHERITED_EXTENSION: &str = "inherited";
+
 /// A connection's settings by name, including `kind`. An empty value counts as unset.
 pub type Settings = BTreeMap<String, String>;
 
@@ -76,6 +79,22 @@ pub fn to_text(settings: &Settings, secret: &str, client_key: &str) -> Result<St
     Ok(format!("{head}\n{}\n{client_key}", secret.trim()))
 }
 
+/// Returns a connection's text with another secret, such as the value of its reference.
+///
+/// # Errors
+/// Returns an error if the secret does not match the settings.
+pub fn with_secret(text: &str, secret: &str) -> Result<String, Error> {
+    let (mut settings, rest) = parse(text);
+    let (_, client_key) = split_secret(&settings, rest);
+    settings.entry("kind".to_owned()).or_insert_with(|| "az".to_owned());
+    to_text(&settings, secret, client_key)
+}
+
+/// Returns the store that a connection with these settings reaches.
+pub fn store_of(settings: &Settings) -> Option<Store> {
+    Store::from_kind(get(settings, "kind").unwrap_or("az"))
+}
+
 /// Splits the text after a connection's settings into the secret and the private key of its client certificate.
 pub fn split_secret<'a>(settings: &Settings, text: &'a str) -> (&'a str, &'a str) {
     if get(settings, "client_cert").is_none() {
@@ -111,7 +130,7 @@ const fn pem_file(name: &'static str, help: &'static str) -> Setting {
 }
 
 /// Every setting except `kind`.
-pub const SETTINGS: [Setting; 19] = [
+pub const SETTINGS: [Setting; 22] = [
     text("account", "NAME", "Azure storage account, S3 access key ID, or user name"),
     text("endpoint", "URL", "URL of the service; HOST:PORT/DATABASE for databases, HOST:PORT for SFTP"),
     text("region", "REGION", "S3 region [default: us-east-1]"),
@@ -123,6 +142,7 @@ pub const SETTINGS: [Setting; 19] = [
         "MECHANISM",
         "Kafka's SASL mechanism: plain, scram-sha-256 or scram-sha-512 [default: plain]",
     ),
+    text("namespace", "PATH", "Vault namespace"),
     text("auth", "PROVIDER", "Where the credentials come from, such as anonymous or node [default: key]"),
     text("identity", "NAME", "Identity in the node's policy, for --auth node"),
     text("tenant_id", "ID", "Microsoft Entra tenant"),
@@ -130,6 +150,8 @@ pub const SETTINGS: [Setting; 19] = [
     text("role", "ARN", "AWS role to assume"),
     text("external_id", "ID", "External ID that the AWS role requires"),
     text("profile", "NAME", "Profile in the AWS credentials file [default: $AWS_PROFILE or default]"),
+    text("role_id", "ID", "Role ID, for Vault's --auth approle"),
+    text("auth_mount", "PATH", "Where Vault's AppRole method is mounted [default: approle]"),
     text("token_file", "PATH", "File that holds a federated token; it is read at every renewal"),
     text("authority", "URL", "Service that issues the tokens, if it is not the cloud's default"),
     text("tls", "MODE", "verify, require (encrypt without verifying), prefer or disable [default: verify]"),
@@ -159,6 +181,10 @@ pub enum Auth {
     /// Hadoop's simple authentication: a user name, which the cluster takes on trust.
     Simple,
     DelegationToken,
+    /// A Vault token.
+    Token,
+    /// Vault's AppRole method, which exchanges a role ID and a secret ID for a token.
+    AppRole,
 }
 
 /// A provider of cloud storage, whose stores accept the same credentials.
@@ -193,6 +219,8 @@ struct Provider {
 }
 
 const AZURE: &[Store] = &[Store::Azure, Store::AzureTable, Store::AzureQueue];
+/// The stores that accept the tokens of Microsoft Entra ID.
+const ENTRA: &[Store] = &[Store::Azure, Store::AzureTable, Store::AzureQueue, Store::KeyVault];
 const AWS: &[Store] = &[Store::S3];
 const GOOGLE: &[Store] = &[Store::Gcs];
 const CLOUDS: &[Store] = &[Store::Azure, Store::AzureTable, Store::AzureQueue, Store::S3, Store::Gcs];
@@ -208,7 +236,7 @@ const DATABASES: &[Store] = &[
 ];
 
 #[rustfmt::skip]
-const PROVIDERS: [Provider; 20] = {
+const PROVIDERS: [Provider; 23] = {
     const fn row(
         auth: Auth,
         name: &'static str,
@@ -223,9 +251,9 @@ const PROVIDERS: [Provider; 20] = {
         row(Auth::Key, "key", AWS, &["account"], &[]),
         row(Auth::Key, "key", DATABASES, &[], &["account"]),
         row(Auth::Key, "key", &[Store::Sftp, Store::SqlServer, Store::Oracle], &[], &[]),
-        row(Auth::ClientSecret, "client-secret", AZURE, &["tenant_id", "client_id"], &["authority"]),
-        row(Auth::WorkloadIdentity, "workload-identity", AZURE, &[], &["tenant_id", "client_id", "token_file", "authority"]),
-        row(Auth::ManagedIdentity, "managed-identity", AZURE, &[], &["client_id", "authority"]),
+        row(Auth::ClientSecret, "client-secret", ENTRA, &["tenant_id", "client_id"], &["authority"]),
+        row(Auth::WorkloadIdentity, "workload-identity", ENTRA, &[], &["tenant_id", "client_id", "token_file", "authority"]),
+        row(Auth::ManagedIdentity, "managed-identity", ENTRA, &[], &["client_id", "authority"]),
         row(Auth::Session, "session", AWS, &["account"], &[]),
         row(Auth::AssumeRole, "assume-role", AWS, &["account", "role"], &["external_id", "authority"]),
         row(Auth::WebIdentity, "web-identity", AWS, &[], &["role", "token_file", "authority"]),
@@ -236,6 +264,9 @@ const PROVIDERS: [Provider; 20] = {
         row(Auth::Metadata, "metadata", GOOGLE, &[], &["authority"]),
         row(Auth::Simple, "simple", &[Store::Hdfs], &["account"], &[]),
         row(Auth::DelegationToken, "delegation-token", &[Store::Hdfs], &[], &[]),
+        row(Auth::Token, "token", &[Store::Vault], &[], &[]),
+        row(Auth::AppRole, "approle", &[Store::Vault], &["role_id"], &["auth_mount"]),
+        row(Auth::Node, "node", &[Store::KeyVault], &["identity"], &[]),
         row(Auth::Node, "node", CLOUDS, &["identity"], &[]),
         row(Auth::Anonymous, "anonymous", CLOUDS, &[], &[]),
         row(Auth::Anonymous, "anonymous", DATABASES, &[], &[]),
@@ -257,6 +288,8 @@ fn store_settings(store: Store) -> &'static [&'static str] {
         Store::Mongodb | Store::Cassandra => &["endpoint", "tls", "ca", "client_cert"],
         Store::Kafka => &["endpoint", "sasl", "tls", "ca", "client_cert"],
         Store::Connector => &["program", "endpoint", "tls", "ca", "client_cert"],
+        Store::Vault => &["endpoint", "namespace", "tls", "ca", "client_cert"],
+        Store::KeyVault => &["endpoint", "tls", "ca"],
         Store::Sftp => &["account", "endpoint", "host_key"],
         Store::Disk | Store::Http | Store::Pipe => &[],
     }
@@ -302,6 +335,8 @@ impl Auth {
             Auth::AssumeRole => Some("secret access key"),
             Auth::ServiceAccount => Some("service account key (JSON)"),
             Auth::DelegationToken => Some("delegation token"),
+            Auth::Token => Some("token"),
+            Auth::AppRole => Some("secret ID"),
             Auth::Anonymous
             | Auth::Simple
             | Auth::Node
@@ -382,7 +417,7 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
             &["endpoint", "account"]
         }
         Store::Search | Store::Solr | Store::Mongodb | Store::Kafka => &["endpoint"],
-        Store::Hdfs | Store::Cassandra => &["endpoint"],
+        Store::Hdfs | Store::Cassandra | Store::Vault | Store::KeyVault => &["endpoint"],
         Store::Connector => &["program"],
         _ => &[],
     };
@@ -410,8 +445,11 @@ pub fn check_identity(kind: &str, settings: &Settings) -> Result<(), Error> {
     }
 
     let names = provider_names(store, Auth::is_ambient);
-    let remedy =
-        if names.is_empty() { "use kind az, s3 or gs".to_owned() } else { format!("use one of: {names}") };
+    let remedy = if names.is_empty() {
+        "use kind az, s3, gs or keyvault".to_owned()
+    } else {
+        format!("use one of: {names}")
+    };
     Err(Error::new("auth", format!("`auth={}` cannot be a node identity; {remedy}", auth.name())))
 }
 
@@ -453,17 +491,19 @@ fn get<'a>(settings: &'a Settings, name: &str) -> Option<&'a str> {
 }
 
 fn store(kind: &str) -> Result<Store, Error> {
-    Store::from_scheme(kind).ok_or_else(|| {
-        let kinds = Store::SCHEMES.map(|(scheme, _)| scheme).join(", ");
+    Store::from_kind(kind).ok_or_else(|| {
+        let kinds = Vec::from_iter(Store::kinds().map(|(kind, _)| kind)).join(", ");
         Error::new("kind", format!("unknown connection kind `{kind}`; use one of: {kinds}"))
     })
 }
 
 fn provider(store: Store, settings: &Settings) -> Result<&'static Provider, Error> {
-    // These two stores have no keys.
+    // These stores have no keys.
     let default = match store {
         Store::Gcs => Auth::ServiceAccount,
         Store::Hdfs => Auth::Simple,
+        Store::Vault => Auth::Token,
+        Store::KeyVault => Auth::ClientSecret,
         _ => Auth::Key,
     };
     let name = get(settings, "auth").unwrap_or(default.name());
@@ -574,8 +614,8 @@ fn check_http(store: Store, auth: Auth, endpoint: Option<&str>, settings: &Setti
     }
 
     // Unlike a signature, a bearer token can be replayed by anyone who sees it.
-    let is_bearer =
-        store != Store::S3 && (auth.is_renewable() || matches!(auth, Auth::Node | Auth::DelegationToken));
+    let is_token = auth.is_renewable() || matches!(auth, Auth::Node | Auth::DelegationToken);
+    let is_bearer = store.holds_secrets() || (store != Store::S3 && is_token);
     if is_bearer && get(settings, "tls").is_none() && plaintext.is_some_and(|url| !is_loopback(url)) {
         let message = "tokens would be sent in plaintext; use an https:// endpoint, or set `tls=disable`";
         return Err(Error::new("endpoint", message));

@@ -16,6 +16,7 @@ pub mod parquet;
 mod remote_job;
 pub mod plan;
 pub mod provenance;
+pub mod reference;
 pub mod rules;
 pub mod secrets;
 pub mod selection;

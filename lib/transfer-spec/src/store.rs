@@ -28,6 +28,10 @@ pub enum Store {
     Kafka,
     /// A store that a user's own connector reaches.
     Connector,
+    /// A Vault or an OpenBao server, which holds secrets and is not a location.
+    Vault,
+    /// Azure Key Vault, which holds secrets and is not a location.
+    KeyVault,
 }
 
 impl Store {
@@ -53,6 +57,23 @@ impl Store {
         ("connector", Store::Connector),
     ];
 
+    /// The stores that a [`Reference`](crate::reference::Reference) can name, by its scheme and the connection's `kind`.
+    pub const SECRET_STORES: [(&str, Store); 2] = [("vault", Store::Vault), ("keyvault", Store::KeyVault)];
+
+    /// Returns all kinds of connections.
+    pub fn kinds() -> impl Iterator<Item = (&'static str, Store)> {
+        Store::SCHEMES.into_iter().chain(Store::SECRET_STORES)
+    }
+
+    /// Returns the store that a connection of this kind reaches.
+    pub fn from_kind(kind: &str) -> Option<Store> {
+        Store::kinds().find(|(known, _)| *known == kind).map(|(_, store)| store)
+    }
+
+    pub fn holds_secrets(self) -> bool {
+        matches!(self, Store::Vault | Store::KeyVault)
+    }
+
     /// Returns the store of a location, or `None` if its URL scheme is unknown.
     pub fn of(location: &str) -> Option<Store> {
         if location.starts_with("pipe:") {
@@ -65,7 +86,7 @@ impl Store {
         }
     }
 
-    /// Returns the store that a connection of this kind reaches.
+    /// Returns the store of the locations with this URL scheme.
     pub fn from_scheme(scheme: &str) -> Option<Store> {
         Store::SCHEMES.iter().find(|(known, _)| *known == scheme).map(|(_, store)| *store)
     }
@@ -137,6 +158,8 @@ impl Store {
             Store::Cassandra => "Cassandra",
             Store::Kafka => "Kafka",
             Store::Connector => "a custom connector",
+            Store::Vault => "Vault",
+            Store::KeyVault => "Azure Key Vault",
         }
     }
 }

@@ -11,11 +11,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use berth_egress::{Guard, Proxies};
-use ipnet::IpNet;
+use berth_egress::{AddressRules, Guard, Proxies};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use serde::{Deserialize, Serialize};
 use ureq::http::header::{ACCEPT, AUTHORIZATION, LOCATION};
 use ureq::http::{Method, Request};
 use ureq::{Agent, Body};
@@ -33,40 +31,15 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const REDIRECTS_MAX: usize = 10;
 
-/// The addresses that a tenant may make a node connect to.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct AddressRules {
-    /// In CIDR notation.
-    pub denied_networks: Vec<String>,
-    pub denied_ports: Vec<u16>,
-    /// The hosts that are allowed whatever their addresses, as `HOST` for the default ports or as `HOST:PORT`.
-    pub listed: Vec<String>,
-}
+#[derive(Debug)]
+struct RegistryGuard(AddressRules);
 
-impl AddressRules {
-    /// Returns true if the address is denied for a host that is not listed.
-    pub fn denies(&self, address: SocketAddr) -> bool {
-        let ip = address.ip().to_canonical();
-        let contains = |network: &String| network.parse::<IpNet>().is_ok_and(|network| network.contains(&ip));
-        self.denied_ports.contains(&address.port()) || self.denied_networks.iter().any(contains)
-    }
-}
-
-impl Guard for AddressRules {
+impl Guard for RegistryGuard {
     fn check(&self, host: &str, addresses: &[SocketAddr]) -> io::Result<()> {
-        for address in addresses {
-            let name = format!("{host}:{}", address.port());
-            let has_default_port = matches!(address.port(), 80 | 443);
-            let is_listed =
-                self.listed.iter().any(|listed| *listed == name || (has_default_port && listed == host));
-            if !is_listed && self.denies(*address) {
-                return Err(io::Error::other(Failure::other(format!(
-                    "tasks on this node may not connect to {name}; an operator can add it to `registries` in the \
-                     node's policy"
-                ))));
-            }
-        }
-        Ok(())
+        let Some(name) = self.0.find_denied(host, addresses) else { return Ok(()) };
+        Err(io::Error::other(Failure::other(format!(
+            "tasks on this node may not connect to {name}; an operator can add it to `registries` in the node's policy"
+        ))))
     }
 }
 
@@ -88,7 +61,9 @@ impl HttpClient {
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .timeout_recv_response(Some(RESPONSE_TIMEOUT))
             .timeout_per_read(Some(READ_TIMEOUT));
-        Ok(HttpClient { agent: berth_egress::agent(config, Proxies::from_env(), Some(Box::new(rules))) })
+        Ok(HttpClient {
+            agent: berth_egress::agent(config, Proxies::from_env(), Some(Box::new(RegistryGuard(rules)))),
+        })
     }
 
     /// Sends a request and follows redirects. Only the origin of `first` gets the `authorization`. Returns the

@@ -14,7 +14,8 @@ use ureq::http::header::WWW_AUTHENTICATE;
 use ureq::http::{Method, StatusCode};
 use url::Url;
 
-use super::http::{AddressRules, HttpClient, Response, is_loopback};
+use super::AddressRules;
+use super::http::{HttpClient, Response, is_loopback};
 use super::manifest::{self, Documents, read_document, verified};
 use super::{Failure, FailureKind, Image, digest_of};
 

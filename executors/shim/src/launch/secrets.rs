@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::io;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::Error;
 use super::run_dir::chown_to;
@@ -79,10 +81,28 @@ impl SecretDir {
         let file = self.files().join(number.to_string());
 
         let text = self.values()?.substitute(parts)?;
-        let mode = if executable { 0o500 } else { 0o400 };
-        write(&file, text.as_bytes(), mode)?;
+        if parts
+            .iter()
+            .any(|part| matches!(part, Part::Secret(name) if crate::record::secrets::is_inherited(name)))
+        {
+            write_for_one_reader(&file, text.as_bytes())?;
+        } else {
+            write(&file, text.as_bytes(), if executable { 0o500 } else { 0o400 })?;
+        }
         chown_to(&file, user)
     }
+}
+
+/// Creates a FIFO that already holds `bytes`, so that they can be read only once; see fifo(7). The task could not
+/// delete a regular file, because its secrets are mounted read-only.
+fn write_for_one_reader(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    nix::unistd::mkfifo(path, nix::sys::stat::Mode::from_bits_truncate(0o600))?;
+    let mut fifo = fs::OpenOptions::new().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+    fifo.write_all(bytes)?;
+
+    // The content lasts only while the FIFO is open. This shim takes no further task, so it closes when the attempt ends.
+    std::mem::forget(fifo);
+    Ok(())
 }
 
 #[cfg(test)]

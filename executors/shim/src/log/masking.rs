@@ -24,6 +24,8 @@ use crate::record::{ExitRecord, LaunchSpec, Outcome, SecretDir, SecretValues};
 
 /// Replaces the outputs of a task that wrote a secret to them. The reason follows.
 pub const REJECTED_OUTPUT: &str = "berth-output-rejected: ";
+/// Starts the names of the values that came from another store, which the servers do not know and so cannot reject.
+pub const REFERENCED_PREFIX: &str = "referenced:";
 /// Replaces a part of a log that cannot be checked for secrets.
 const OMITTED_TEXT: &[u8] = b"[berth: output omitted, because the secrets to mask cannot be read]\n";
 /// The file in an attempt's secrets directory that has one token per line, newest first.
@@ -67,7 +69,12 @@ fn with_tokens(secrets: &SecretDir, tokens: &str) -> io::Result<Arc<Matcher>> {
 pub(crate) fn for_outputs(spec: &LaunchSpec, initial: &Arc<Matcher>) -> io::Result<Arc<Matcher>> {
     let Some(secrets) = &spec.secrets else { return Ok(Arc::clone(initial)) };
     match read_tokens(secrets)? {
-        tokens if spec.is_built_in => Ok(Arc::new(Matcher::new(tokens.unwrap_or_default().lines()))),
+        tokens if spec.is_built_in => {
+            let values = secrets.values()?.0;
+            let referenced = values.iter().filter(|(name, _)| name.starts_with(REFERENCED_PREFIX));
+            let referenced = referenced.map(|(_, value)| value.as_str());
+            Ok(Arc::new(Matcher::new(referenced.chain(tokens.unwrap_or_default().lines()))))
+        }
         Some(tokens) => with_tokens(secrets, &tokens),
         None => Ok(Arc::clone(initial)),
     }

@@ -37,6 +37,11 @@ impl Record for SecretValues {
 }
 
 impl SecretValues {
+    /// Returns true if one of the values is a connection of an ancestor, which the task's author must not read.
+    pub fn has_inherited(&self) -> bool {
+        self.0.iter().any(|(name, _)| is_inherited(name))
+    }
+
     /// Concatenates `parts`, with the value of each secret in its place.
     pub(crate) fn substitute(&self, parts: &[Part]) -> io::Result<String> {
         let mut text = String::new();
@@ -120,6 +125,10 @@ impl SecretDir {
     pub fn files(&self) -> PathBuf {
         self.0.join(FILES)
     }
+}
+
+pub(crate) fn is_inherited(name: &str) -> bool {
+    name.starts_with(&berth_types::assignment::inherited_secret_name(""))
 }
 
 pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {

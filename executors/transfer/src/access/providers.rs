@@ -47,7 +47,14 @@ pub(super) fn fetch(auth: Auth, connection: &Connection) -> Result<Token, Error>
         Auth::Profile => aws::read_profile(connection)?,
         Auth::ServiceAccount => request.service_account()?,
         Auth::Metadata => request.google_metadata()?,
-        Auth::Key | Auth::Anonymous | Auth::Session | Auth::Node | Auth::Simple | Auth::DelegationToken => {
+        Auth::Key
+        | Auth::Anonymous
+        | Auth::Session
+        | Auth::Node
+        | Auth::Simple
+        | Auth::DelegationToken
+        | Auth::Token
+        | Auth::AppRole => {
             return Err(request.client.error(Kind::Invalid, "this provider issues none"));
         }
     };

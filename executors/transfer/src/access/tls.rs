@@ -34,6 +34,11 @@ static SYSTEM_ROOTS: LazyLock<Certificates> = LazyLock::new(|| {
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
+/// Reads the host's certificate authorities now, rather than at the first request.
+pub(super) fn load_system_roots() {
+    LazyLock::force(&SYSTEM_ROOTS);
+}
+
 /// Validated TLS settings. The default verifies servers against the system's root certificates.
 #[derive(Debug, Clone)]
 pub(crate) struct Tls {
@@ -199,6 +204,9 @@ fn private_file(text: &str) -> io::Result<NamedTempFile> {
 /// Like [`handshake_error`], for the HTTP client, whose errors do not expose their source. It also explains the
 /// failures of a proxy that no retry can fix.
 pub(crate) fn http_error(server: &str, error: &ureq::Error) -> Option<Error> {
+    if let Some(denied) = super::guard::Denied::of(error) {
+        return Some(Error::new(Kind::AccessDenied, denied));
+    }
     if let Some(cause) = berth_egress::Error::of(error)
         && cause.is_permanent()
     {

@@ -9,6 +9,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use berth_egress::Proxies;
 use berth_transfer_spec::connection::Auth;
+use http::header::CONTENT_LENGTH;
+use http::request::Parts;
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use jiff::Timestamp;
@@ -20,6 +22,7 @@ use serde_json::Value;
 use ureq::Agent;
 
 use super::tls::{self, Tls};
+use super::{guard, secret_stores};
 use crate::error::{Error, Kind};
 use crate::http::is_transient;
 use crate::spec::Connection;
@@ -27,11 +30,15 @@ use crate::spec::Connection;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_SIZE: u64 = 1 << 20;
+/// The audience for which the library requests every Azure token, as it appears in a form or a query.
+const STORAGE_AUDIENCE: &str = "%2F%2Fstorage.azure.com";
 
 #[derive(Clone)]
 pub(super) struct TokenClient {
     agent: Agent,
     auth: Auth,
+    /// The host in the audience of an Azure token that is not for storage.
+    audience: Option<&'static str>,
     /// The body of the last response, or why there was no successful one.
     last: Arc<Mutex<Option<Result<String, Error>>>>,
 }
@@ -53,7 +60,28 @@ impl TokenClient {
 
         // A metadata service may be configured at any address. A proxy would answer with its own machine's identity.
         let proxies = if auth.uses_metadata_service() { Proxies::default() } else { Proxies::from_env() };
-        Ok(TokenClient { agent: berth_egress::agent(config, proxies, None), auth, last: Arc::default() })
+        let agent = berth_egress::agent(config, proxies, guard::of(connection));
+        Ok(TokenClient { agent, auth, audience: secret_stores::audience(connection), last: Arc::default() })
+    }
+
+    /// Makes a request of the library ask for this client's audience, which the library has no setting for. A managed
+    /// identity has it in the query, and the other providers in the form.
+    fn set_audience(&self, head: &mut Parts, body: &mut Vec<u8>) -> Result<(), Error> {
+        let Some(audience) = self.audience else { return Ok(()) };
+        let replace = |text: &str| {
+            text.contains(STORAGE_AUDIENCE)
+                .then(|| text.replace(STORAGE_AUDIENCE, &format!("%2F%2F{audience}")))
+        };
+
+        if let Some(form) = replace(&String::from_utf8_lossy(body)) {
+            *body = form.into_bytes();
+            head.headers.remove(CONTENT_LENGTH);
+            return Ok(());
+        }
+
+        let uri = replace(&head.uri.to_string()).and_then(|uri| uri.parse().ok());
+        head.uri = uri.ok_or_else(|| self.error(Kind::Invalid, "the request names no audience"))?;
+        Ok(())
     }
 
     /// Sends a request and returns the body of a successful response.
@@ -122,8 +150,10 @@ impl HttpConnector for TokenClient {
 #[async_trait]
 impl HttpService for TokenClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (head, body) = request.into_parts();
-        let body = body.collect().await?.to_bytes();
+        let (mut head, body) = request.into_parts();
+        let mut body = body.collect().await?.to_bytes().to_vec();
+        self.set_audience(&mut head, &mut body)
+            .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
 
         // Blocking is harmless, because the runtime exists for this one token.
         let response = self.send(Request::from_parts(head, &body[..]));

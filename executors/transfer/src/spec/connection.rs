@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use berth_egress::AddressRules;
 use berth_transfer_spec::connection::{self, Settings};
 use berth_transfer_spec::secrets;
 
@@ -20,6 +21,8 @@ pub struct Connection {
     client_key: String,
     /// The file in which the agent keeps the token for `auth=node`.
     token_path: Option<PathBuf>,
+    /// Set if this process runs outside a sandbox on behalf of a tenant.
+    pub(crate) address_rules: Option<AddressRules>,
 }
 
 impl std::fmt::Debug for Connection {
@@ -56,6 +59,10 @@ impl Connection {
     /// Like [`Connection::read`], but accepts any kind and does not check the settings.
     pub(crate) fn read_any(dir: &Path, name: &str) -> Result<Connection, Error> {
         secrets::check_connection_name(name)?;
+        if let Some(inherited) = super::inherited::get(name) {
+            return Ok(inherited);
+        }
+
         let text = fs::read_to_string(dir.join(format!("{name}.connection"))).map_err(|_| {
             Error::invalid(format!(
                 "connection `{name}` not found; create it with `berth connection set {name}`"
@@ -69,7 +76,7 @@ impl Connection {
         let (secret, client_key) = connection::split_secret(&settings, secret);
         let secret = secret.to_owned();
         let client_key = client_key.to_owned();
-        Connection { settings, secret, client_key, token_path: None }
+        Connection { settings, secret, client_key, token_path: None, address_rules: None }
     }
 
     pub(crate) fn settings(&self) -> &Settings {

@@ -300,6 +300,10 @@ pub(crate) fn check_connection(dir: &Path, name: &str) -> Result<(), Error> {
     let connection = Connection::read_any(dir, name)?;
     let options = Options { concurrency: 1, retry_timeout: CHECK_TIMEOUT, ..Options::default() };
     let scheme = connection.get("kind").unwrap_or(KINDS[0].scheme);
+    if berth_transfer_spec::Store::from_kind(scheme).is_some_and(berth_transfer_spec::Store::holds_secrets) {
+        return crate::access::secret_stores::check(&Connection::read(dir, name, scheme)?);
+    }
+
     let unknown = || Error::invalid(format!("this release does not support the store kind `{scheme}`"));
     let kind = Kind::from_scheme(scheme).ok_or_else(unknown)?;
 

@@ -39,6 +39,7 @@ fn shell(program: &str, options: &[&str], command: &str) -> Command {
 }
 
 pub(crate) fn start(mut shell: Command) -> Result<Child, Error> {
+    crate::spec::inherited::check_may_run_commands()?;
     shutdown::spawn_with_signals(&mut shell).map_err(|error| Error::from_disk("start a shell", &error))
 }
 

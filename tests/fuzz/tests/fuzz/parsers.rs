@@ -285,6 +285,17 @@ fn hostile_connections_are_safe() {
 }
 
 #[test]
+fn hostile_secret_references_are_safe() {
+    let valid = ["vault://corp/secret/app/db#password", "keyvault://corp/db/4387e9f3#user"];
+    check_parser(&valid, |text| {
+        let Ok(reference) = berth_transfer_spec::reference::Reference::parse(text) else { return false };
+        assert_eq!(reference.to_string(), text);
+        assert!(reference.path.split('/').all(|segment| segment != ".."));
+        true
+    });
+}
+
+#[test]
 fn hostile_transfers_are_safe() {
     let options = [
         "include=raw/{a,b}/**/[a-z]-1",

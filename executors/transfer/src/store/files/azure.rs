@@ -365,6 +365,11 @@ impl Source for Azure {
     }
 
     fn reference(&self, entry: &Entry) -> Result<Option<Reference>, Error> {
+        // The destination would receive the signature or the token, and its owner can see it in the logs.
+        if crate::spec::inherited::is_any_loaded() {
+            return Ok(None);
+        }
+
         self.reference_to(entry).map(Some)
     }
 }
