@@ -70,6 +70,7 @@ mod lost;
 mod python;
 mod read_grants;
 mod recovery;
+mod references;
 mod request;
 mod straggler;
 mod watcher;
@@ -163,6 +164,7 @@ struct Host {
     slots: Slots,
     launches: LaunchQueue,
     identities: Identities,
+    references: references::References,
     python: PythonTasks,
     /// The containers that have been launched and not yet removed.
     containers: Mutex<HashMap<AttemptHandle, LiveContainer>>,
@@ -285,6 +287,7 @@ impl ExecExecutor {
         let host = Arc::new(Host {
             python: PythonTasks::new(config.python.clone(), config.policy.search_path()),
             identities: Identities::new(&config.policy, config.transfer_program.clone()),
+            references: references::References::default(),
             config,
             isolation: Mutex::new(Arc::new(isolation)),
             recovered_networks: Mutex::default(),
@@ -538,7 +541,19 @@ impl Executor for ExecExecutor {
     }
 
     fn wait_for_tokens(&self, launch: &Launch) -> Option<BoxFuture<'static, ()>> {
-        identities::wait_for_tokens(&self.host, launch)
+        let tokens = identities::wait_for_tokens(&self.host, launch);
+        if !launch.params.has_references {
+            return tokens;
+        }
+
+        let host = Arc::clone(&self.host);
+        let launch = launch.clone();
+        Some(Box::pin(async move {
+            references::stage(&host, &launch).await;
+            if let Some(tokens) = tokens {
+                tokens.await;
+            }
+        }))
     }
 
     fn recover(&mut self, known: Vec<Launch>) -> io::Result<Vec<Recovered>> {

@@ -305,7 +305,7 @@ pub trait Executor: Send {
     }
 
     /// Returns a future to await before starting an attempt, if it may need a token of a node identity that has not
-    /// been fetched. If the token is still missing afterwards, the start fails with the cause.
+    /// been fetched, or a secret from another store. If that is still missing afterwards, the start fails with the cause.
     fn wait_for_tokens(&self, _launch: &Launch) -> Option<BoxFuture<'static, ()>> {
         None
     }

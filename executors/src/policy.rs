@@ -72,6 +72,9 @@ pub struct Policy {
     pub registries: Vec<RegistryGrant>,
     /// Denies every registry that is not in `registries`, including public ones.
     pub listed_registries_only: bool,
+    /// Vault servers that the node may ask for secrets even on a loopback or link-local address. Each entry is
+    /// `HOST:PORT`, or has that as its `name`, and `tenants`.
+    pub secret_stores: Vec<Grant<String>>,
     /// Host ports that containers may request, in the same format as `publish_ports`.
     pub static_ports: Vec<Grant<PortRange>>,
     /// Published ports of services that this node listens on. Each entry has a `port`, such as `443` or `"8000-8999"`,

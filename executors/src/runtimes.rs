@@ -233,6 +233,7 @@ impl Executor for Runtimes {
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {
+        self.config.sandbox.secrets.take_staged(attempt);
         self.take_prepared(attempt);
         self.remove_process(attempt);
         if self.services.remove(&attempt) {

@@ -9,7 +9,7 @@
 //! All tenants use the same tmpfs. So that one cannot fill it, each directory has a `Charge` that counts
 //! toward its tenant's share of the space.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::fs;
 use std::io;
@@ -51,12 +51,52 @@ pub trait SecretSource: fmt::Debug + Send + Sync {
     fn fetch_once(&self, attempt: AttemptHandle) -> Result<Vec<(String, String)>, SecretError> {
         self.fetch(attempt)
     }
+
+    /// Returns the attempt's secrets together with the references of its run, without retries. The other methods fail
+    /// if there are any. `is_restart` is true if the attempt has received its secrets before.
+    ///
+    /// # Errors
+    /// Returns an error if the servers rejected the request or are unreachable.
+    fn fetch_with_references(
+        &self,
+        attempt: AttemptHandle,
+        _is_restart: bool,
+    ) -> Result<Delivery, SecretError> {
+        Ok(Delivery { values: SecretValues(self.fetch_once(attempt)?), references: Vec::new() })
+    }
+}
+
+/// What the servers send for an attempt.
+#[derive(Debug, Default)]
+pub struct Delivery {
+    /// A reference's value or credential is empty in these.
+    pub values: SecretValues,
+    /// One that is not in `values` belongs to another task of the run, and is only masked.
+    pub references: Vec<SecretReference>,
+}
+
+/// A secret whose value is in another store.
+#[derive(Clone)]
+pub struct SecretReference {
+    pub name: String,
+    /// The tenant that owns the secret.
+    pub tenant: String,
+    /// Such as `vault://CONNECTION/PATH#FIELD`.
+    pub source: String,
+    /// The text of the connection that `source` names.
+    pub store: Arc<str>,
+}
+
+impl fmt::Debug for SecretReference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SecretReference").field("source", &self.source).finish_non_exhaustive()
+    }
 }
 
 /// Failure to provide an attempt's secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
-    /// The servers rejected the request.
+    /// The servers or another store rejected the request.
     #[error("{0}")]
     Refused(String),
     /// No server is currently reachable.
@@ -97,13 +137,15 @@ struct Store {
     /// The space that each tenant uses, or `None` until the tmpfs is first used. The lock also serializes
     /// mounting it.
     shares: Mutex<Option<Shares>>,
+    /// The results for attempts with references, from when those are resolved until the attempt starts.
+    staged: Mutex<HashMap<AttemptHandle, Result<SecretValues, SecretError>>>,
 }
 
 impl Secrets {
     /// Creates a secret store in `dir`, an empty directory owned by the agent. A root agent mounts a tmpfs
     /// there on first use.
     pub fn new(dir: PathBuf, source: Option<Arc<dyn SecretSource>>) -> Secrets {
-        Secrets(Arc::new(Store { dir, source, shares: Mutex::default() }))
+        Secrets(Arc::new(Store { dir, source, shares: Mutex::default(), staged: Mutex::default() }))
     }
 
     /// Fetches and stores an attempt's secrets. Returns `None` if it uses none. May block while waiting for a
@@ -112,7 +154,7 @@ impl Secrets {
         if !uses_secrets(&launch.params) {
             return Ok(None);
         }
-        let values = self.fetch(launch.attempt)?;
+        let values = self.take_staged(launch.attempt).unwrap_or_else(|| self.fetch(launch.attempt))?;
 
         // A service keeps a second copy, so that it can restart while the servers are unreachable.
         if launch.params.service.is_some() && self.saved(launch.attempt).as_ref() != Some(&values) {
@@ -155,8 +197,11 @@ impl Secrets {
 
     /// Fetches an attempt's secrets without storing them. May block while waiting for a server.
     pub(crate) fn fetch(&self, attempt: AttemptHandle) -> Result<SecretValues, SecretError> {
-        let offline = || SecretError::Unreachable("this agent has no server to connect to".to_owned());
-        let source = self.0.source.as_ref().ok_or_else(offline)?;
+        if let Some(staged) = self.0.staged().get(&attempt) {
+            return staged.clone();
+        }
+
+        let source = self.source()?;
         let Some(saved) = self.saved(attempt) else {
             return source.fetch(attempt).map(SecretValues);
         };
@@ -169,7 +214,22 @@ impl Secrets {
         }
     }
 
-    fn saved(&self, attempt: AttemptHandle) -> Option<SecretValues> {
+    pub(crate) fn source(&self) -> Result<Arc<dyn SecretSource>, SecretError> {
+        let offline = || SecretError::Unreachable("this agent has no server to connect to".to_owned());
+        self.0.source.clone().ok_or_else(offline)
+    }
+
+    /// Sets what an attempt gets in place of the servers' reply.
+    pub(crate) fn stage(&self, attempt: AttemptHandle, result: Result<SecretValues, SecretError>) {
+        self.0.staged().insert(attempt, result);
+    }
+
+    pub(crate) fn take_staged(&self, attempt: AttemptHandle) -> Option<Result<SecretValues, SecretError>> {
+        self.0.staged().remove(&attempt)
+    }
+
+    /// Returns the values that a service's attempt last started with.
+    pub(crate) fn saved(&self, attempt: AttemptHandle) -> Option<SecretValues> {
         // Without the saved values, a restart waits for the servers, like a first start.
         let dir = SecretDir(self.saved_dir(attempt)?);
         fault::retry_briefly(|| dir.values()).ok()
@@ -248,6 +308,10 @@ impl Secrets {
 }
 
 impl Store {
+    fn staged(&self) -> MutexGuard<'_, HashMap<AttemptHandle, Result<SecretValues, SecretError>>> {
+        self.staged.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn shares(&self) -> MutexGuard<'_, Option<Shares>> {
         self.shares.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -367,7 +431,8 @@ fn is_tmpfs(dir: &Path) -> io::Result<bool> {
 }
 
 pub(crate) fn uses_secrets(params: &LaunchParams) -> bool {
-    !params.secret_env.is_empty()
+    params.has_references
+        || !params.secret_env.is_empty()
         || matches!(&params.program, Program::Python { python, .. } if python.index_secret().is_some())
         || params.files.iter().any(|file| matches!(file.source, FileSource::SecretText(_)))
 }

@@ -25,6 +25,7 @@ use berth_shim::process::Pidfd;
 use berth_shim::progress::{PROGRESS_FILE, Tracker, Update};
 use berth_shim::record::{FileSource, FileSpec, LaunchSpec, Part};
 use berth_shim::record::{SecretDir, SecretValues};
+use berth_transfer_spec::Store;
 use berth_transfer_spec::connection::{self, Cloud, Settings, uses_node_identity};
 use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::CONNECTION_PREFIX;
@@ -59,6 +60,8 @@ const FAILURE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_FETCH_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// The file in an attempt's secrets directory that lists its [`TokenGrant`]s. Tasks cannot read it.
 const GRANTS_FILE: &str = "grants";
+/// The position of the file in a grant whose token is not written to one.
+const UNUSED_FILE: usize = 0;
 /// Holds a program's cloud connections and their tokens. It is outside the working directory, which tasks may archive.
 const CONNECTIONS_DIR: &str = "../connections";
 
@@ -78,10 +81,10 @@ struct TokenGrant {
 }
 
 impl TokenGrant {
-    fn new(launch: &Launch, settings: &Settings, file: usize) -> TokenGrant {
+    fn new(tenant: &str, settings: &Settings, file: usize) -> TokenGrant {
         let setting = |name: &str| settings.get(name).map(String::as_str);
         TokenGrant {
-            tenant: launch.params.labels.tenant.clone(),
+            tenant: tenant.to_owned(),
             identity: setting("identity").unwrap_or_default().to_owned(),
             kind: setting("kind").unwrap_or("az").to_owned(),
             file,
@@ -97,6 +100,10 @@ pub(super) enum Error {
     Unsupported { connection: String, reason: &'static str },
     #[error("cannot get a token for connection `{connection}`: {source}")]
     Token { connection: String, source: TokenError },
+    #[error(
+        "cannot use a shared connection on this node: it has no sandbox to hide the credential from the task"
+    )]
+    NoSandbox,
     #[error("cannot store a token of the node's identity: {0}")]
     Store(#[source] io::Error),
 }
@@ -192,6 +199,10 @@ impl Identities {
     pub(super) fn provide(&self, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), Error> {
         let Some(dir) = spec.secrets.clone() else { return Ok(()) };
         let values = dir.values().map_err(Error::ReadSecrets)?;
+        if values.has_inherited() && spec.sandbox.is_none() {
+            return Err(Error::NoSandbox);
+        }
+
         let files_dir = if launch.params.program == Program::Transfer {
             TRANSFER_DIR
         } else {
@@ -254,7 +265,7 @@ impl Identities {
                 continue;
             }
 
-            let grant = TokenGrant::new(launch, &settings, spec.files.len());
+            let grant = TokenGrant::new(&launch.params.labels.tenant, &settings, spec.files.len());
             let token = self
                 .token(&grant)
                 .map_err(|source| Error::Token { connection: connection.to_owned(), source })?;
@@ -279,6 +290,11 @@ impl Identities {
         dir.set_values(&values).map_err(Error::Store)?;
         let grants = serde_json::to_vec(&grants).map_err(|error| Error::Store(error.into()))?;
         dir.write_private(GRANTS_FILE, &grants).map_err(Error::Store)
+    }
+
+    /// Returns the current token for a tenant's connection with `auth=node`, for the agent's own use.
+    pub(super) fn token_for(&self, tenant: &str, settings: &Settings) -> Result<String, TokenError> {
+        self.token(&TokenGrant::new(tenant, settings, UNUSED_FILE))
     }
 
     /// Returns the current token for a grant, without blocking. This is the only place that checks who may use an identity.
@@ -410,7 +426,13 @@ fn cloud_connections<'a>(
         let settings = connection::parse(text).0;
         Some((name, settings))
     });
-    connections.filter(move |(name, settings)| Cloud::of(settings).is_some() && is_requested(name))
+    // Only the test of a connection to Key Vault needs its token.
+    let is_cloud = |settings: &Settings| {
+        Cloud::of(settings).is_some()
+            || (launch.params.program == Program::Transfer
+                && connection::store_of(settings) == Some(Store::KeyVault))
+    };
+    connections.filter(move |(name, settings)| is_cloud(settings) && is_requested(name))
 }
 
 /// See [`Executor::wait_for_tokens`](crate::executor::Executor::wait_for_tokens).
@@ -463,11 +485,9 @@ async fn look_up_grants(host: &Host, launch: &Launch) -> Vec<TokenGrant> {
         }
     };
 
-    // These grants only serve to wait for tokens, so no file is written.
-    let unused_file = 0;
     cloud_connections(launch, &values)
         .filter(|(_, settings)| uses_node_identity(settings))
-        .map(|(_, settings)| TokenGrant::new(launch, &settings, unused_file))
+        .map(|(_, settings)| TokenGrant::new(&launch.params.labels.tenant, &settings, UNUSED_FILE))
         .collect()
 }
 

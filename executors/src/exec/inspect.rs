@@ -18,6 +18,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::Host;
+use crate::executor::Kind;
 use crate::inspect::{AttemptRef, ExecChannels, ExecSpec, Frame, Inspector};
 
 /// Time allowed for the helper process to terminate the command.
@@ -35,8 +36,15 @@ impl Inspector for ExecInspector {
     ) -> BoxFuture<'static, ()> {
         let program = self.0.config.shim_program.clone();
         let dir = attempt.dir.to_owned();
+        // The servers deny this too, but they know only what the name of a connection means now.
+        let secrets = self.0.config.secrets.get(Kind::Exec, attempt.name);
+        let may_enter = secrets.is_ok_and(|values| !values.has_inherited());
         Box::pin(async move {
             let output = channels.output.clone();
+            if !may_enter {
+                let _ = output.send(Frame::Failed("the task may hold a shared connection".to_owned())).await;
+                return;
+            }
             if let Err(error) = run_exec(program, &dir, spec, channels).await {
                 // This fails only if the client has gone.
                 let _ = output.send(Frame::Failed(format!("exec session failed: {error}"))).await;

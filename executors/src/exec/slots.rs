@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use berth_shim::process::Pidfd;
 use berth_shim::record::{FileSpec, LaunchSpec};
 use berth_shim::supervisor::fork_server::ShimChannel;
+use berth_transfer_spec::connection::INHERITED_EXTENSION;
 use berth_types::id::RunId;
 use berth_types::job_spec::Network;
 
@@ -48,10 +49,14 @@ pub(super) struct SlotKey {
 
 impl SlotKey {
     /// Returns `None` for tasks that never share a slot: containers, and instances of services, whose network
-    /// address must not pass to another task.
+    /// address must not pass to another task. Nor does a task with a shared connection, which nothing that an earlier
+    /// task has left behind may observe.
     pub(super) fn of(launch: &Launch) -> Option<SlotKey> {
         let params = &launch.params;
-        if params.service.is_some() || launch.instance_name().is_some() {
+        let is_inherited =
+            |path: &str| std::path::Path::new(path).extension().is_some_and(|it| it == INHERITED_EXTENSION);
+        let has_shared_connection = params.files.iter().any(|file| is_inherited(&file.path));
+        if params.service.is_some() || launch.instance_name().is_some() || has_shared_connection {
             return None;
         }
         let preload = match &params.program {

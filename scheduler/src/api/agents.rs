@@ -16,6 +16,7 @@ mod locks;
 pub(super) mod masking;
 pub(super) mod routes;
 mod session;
+pub(super) mod task_token;
 
 use berth_daemon::tasks::OnFailure;
 use berth_proto::agent::agents_server::Agents;
@@ -24,7 +25,7 @@ use berth_proto::convert::report;
 use berth_proto::v1::ExecInput;
 use berth_state::State;
 use berth_state::assignment;
-use berth_types::assignment::{Assignment, Intent, escaped_secrets};
+use berth_types::assignment::{Assignment, Intent, escaped_secrets, inherited_secret_name};
 use berth_types::command::{Command, RecoveredAttempt, RecoveredAttempts};
 use berth_types::encoding::stored;
 use berth_types::id::{AttemptHandle, NodeEpoch};
@@ -50,6 +51,8 @@ const INPUT_QUEUE_MAX: usize = 16;
 /// Whether calls from agents may be answered from a stale view. Agents delete files and receive secrets based on
 /// the answers, so all reads are linearizable.
 const ALLOW_STALE: bool = false;
+/// The feature level from which an agent resolves references and protects shared connections.
+const REFERENCES_LEVEL: u32 = 2;
 
 /// An agent with a certificate may act only for the node that the certificate names.
 fn may_act_for(subject: Option<&Identity>, node: &str) -> bool {
@@ -206,12 +209,28 @@ impl Agents for Api {
             ));
         }
 
-        let tenant = &state.tenant(state.tenant_of_step(step)).name;
+        let node = state.node(state.attempt(AttemptHandle(request.attempt)).node);
         let vault = vault
             .as_ref()
             .ok_or_else(|| Status::failed_precondition("the cluster has no encryption key for secrets"))?;
-        let values = vault.task_values(state, tenant, state.task_spec(step));
+        let values = vault.task_values(state, step, node);
         let mut values = values.map_err(Status::failed_precondition)?;
+
+        let found = if state.has_secret_references(state.run(step.run)) {
+            vault.references(state, step).map_err(Status::failed_precondition)?
+        } else {
+            Default::default()
+        };
+
+        // An older agent would leave references empty and unmasked, and a shared credential readable.
+        let has_inherited = values.iter().any(|(name, _)| name.starts_with(&inherited_secret_name("")));
+        if (has_inherited || !found.references.is_empty()) && request.feature_level < REFERENCES_LEVEL {
+            return Err(Status::failed_precondition(format!(
+                "the agent of node `{}` supports neither shared connections nor secrets that are references; \
+                 upgrade it",
+                node.name
+            )));
+        }
 
         // The node reports why a launch spec cannot be built when it is told to stop.
         let assignment =
@@ -220,8 +239,9 @@ impl Agents for Api {
             values.extend(escaped_secrets(&launch, &values));
         }
 
+        values.extend(task_token::issue(&admitted, state, AttemptHandle(request.attempt)).await?);
         let secrets = values.into_iter().map(|(name, value)| agent::SecretValue { name, value }).collect();
-        Ok(Response::new(agent::SecretsReply { secrets }))
+        Ok(Response::new(agent::SecretsReply { secrets, references: found.references, stores: found.stores }))
     }
 
     async fn inputs(

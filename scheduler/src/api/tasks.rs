@@ -18,7 +18,9 @@ use berth_proto::v1::exec_input::Message as InputMessage;
 use berth_proto::v1::exec_output::Message as OutputMessage;
 use berth_proto::v1::tasks_server::Tasks;
 use berth_proto::v1::{self, ErrorCode, ExecInput, ExecOutput, FilePart};
+use berth_state::State;
 use berth_state::assignment;
+use berth_types::id::StepHandle;
 use berth_types::model::Run;
 use futures_util::StreamExt;
 use futures_util::stream::unfold;
@@ -203,8 +205,22 @@ impl Authorized<'_> {
         };
 
         let source = find_attempt(&view.state, &task, scope)?;
+        Self::check_connection_access(&view.state, source.step)?;
         let run = view.state.run(source.run).clone();
         Ok((source, run))
+    }
+
+    /// Denies access to the sandbox and the files of a task that uses a connection of another tenant.
+    fn check_connection_access(state: &State, step: StepHandle) -> Result<(), Status> {
+        let step = state.step(step);
+        let tenant = state.tenant_of_step(step);
+        let is_inherited =
+            |name: &String| state.secret_for(tenant, name).is_some_and(|(owner, _)| owner != tenant);
+        let Some(name) = state.task_spec(step).secrets().find(is_inherited) else { return Ok(()) };
+
+        let message =
+            format!("cannot access this task: it holds `{name}`, which another tenant shares; read its log");
+        Err(error_status(ErrorCode::Denied, message))
     }
 
     /// Denies access to a task's sandbox and files if they include an upload of a tenant that the caller

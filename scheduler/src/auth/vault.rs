@@ -8,10 +8,10 @@
 //! `Mask` replaces the current and former values of a run's secrets with asterisks. A node has already masked
 //! those of the task itself, but a task can also print another task's (`docs/design/observability.md#secret-masking`).
 
+mod delivery;
 mod matchers;
 pub(crate) mod retired;
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, Read};
@@ -20,12 +20,10 @@ use std::sync::{Arc, OnceLock};
 use berth_mask::{Matcher, Stream};
 use berth_state::{State, UsePeriod};
 use berth_tls::{Credentials, LiveKeys, SecretsKey};
-use berth_transfer_spec::connection::{self, fields};
-use berth_types::assignment::SECRET_BYTES_MAX;
+use berth_transfer_spec::connection;
 use berth_types::encoding::Bytes;
 use berth_types::id::{JobHandle, RunHandle, StepHandle, TenantHandle};
-use berth_types::job_spec::template::{Template, Variable};
-use berth_types::job_spec::{ProgramSpec, TaskSpec};
+use berth_types::job_spec::TaskSpec;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 
@@ -104,85 +102,13 @@ impl Vault {
             .collect()
     }
 
-    /// Returns what a node needs to start a task: its secrets, and the fields of connections that it uses.
-    ///
-    /// # Errors
-    /// Like [`Vault::values`], or if a connection does not have a field.
-    pub(crate) fn task_values(
-        &self,
-        state: &State,
-        tenant: &str,
-        task: &TaskSpec,
-    ) -> Result<Vec<(String, String)>, String> {
-        let mut values = BTreeMap::from_iter(self.values(state, tenant, task.secrets())?);
-
-        for variable in task.templates().flat_map(Template::variables) {
-            let Variable::Connection { field, .. } = variable else { continue };
-            let text = variable.stored_secret().and_then(|name| values.get(&name));
-            let text = text.map_or("", String::as_str);
-
-            let is_container = matches!(task.program, ProgramSpec::Container { .. });
-            if is_container
-                && field == "password"
-                && connection::uses_node_identity(&connection::parse(text).0)
-            {
-                return Err(format!(
-                    "cannot use `{variable}`: a container cannot use a node identity; use an `exec` or `python` task"
-                ));
-            }
-
-            let value =
-                fields::value(text, field).map_err(|error| format!("cannot use `{variable}`: {error}"))?;
-            values.extend(variable.delivered_secret().map(|name| (name, value)));
+    /// Decrypts one of a tenant's own secrets, unless it is a reference.
+    pub(crate) fn value(&self, state: &State, tenant: &str, name: &str) -> Option<String> {
+        let secret = state.tables().secrets().get(&(state.tenant_named(tenant)?, name.to_owned()))?;
+        if secret.source.is_some() {
+            return None;
         }
-
-        Ok(values.into_iter().collect())
-    }
-
-    /// Decrypts a tenant's secrets and returns `(name, value)` pairs.
-    ///
-    /// # Errors
-    /// Returns a message if a secret is missing, or if the values exceed [`SECRET_BYTES_MAX`] in total. A name
-    /// counts each time that it occurs, because the node copies its value for each use.
-    pub(crate) fn values(
-        &self,
-        state: &State,
-        tenant: &str,
-        names: impl Iterator<Item = String>,
-    ) -> Result<Vec<(String, String)>, String> {
-        let handle = state.tenant_named(tenant);
-        let value = |name: &str| {
-            let secret = state.tables().secrets().get(&(handle?, name.to_owned()))?;
-            self.decrypt(tenant, name, &secret.ciphertext)
-        };
-        let required = |name: &str| {
-            let missing = || {
-                format!("tenant `{tenant}` has no secret `{name}`; run `berth secret set {name}` to add it")
-            };
-            value(name).ok_or_else(missing)
-        };
-
-        let mut values = BTreeMap::new();
-        let mut bytes = 0;
-        for name in names {
-            let plaintext: &mut String = match values.entry(name) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => {
-                    let value = required(new.key())?;
-                    new.insert(value)
-                }
-            };
-
-            bytes += plaintext.len();
-            if bytes > SECRET_BYTES_MAX {
-                return Err(format!(
-                    "the task's secrets exceed {SECRET_BYTES_MAX} bytes in total, counting every use; use \
-                     fewer or smaller secrets"
-                ));
-            }
-        }
-
-        Ok(values.into_iter().collect())
+        self.decrypt(tenant, name, &secret.ciphertext)
     }
 }
 
@@ -355,7 +281,9 @@ mod tests {
     use std::iter;
 
     use berth_types::command::Command;
+    use berth_types::fixtures::test_task;
     use berth_types::id::EntryId;
+    use berth_types::job_spec::template::Template;
     use berth_types::time::Timestamp;
 
     use super::*;
@@ -407,11 +335,18 @@ mod tests {
             ciphertext,
             store: None,
             is_database: false,
+            shared: false,
+            source: None,
         };
         let mut state = State::new();
         let envelope = Request::from_leader(command).into_envelope(&state, 1, Timestamp(1));
         berth_state::apply::apply(&mut state, EntryId { term: 1, index: 1 }, envelope);
-        let values = |uses| vault.values(&state, "default", iter::repeat_n("a".to_owned(), uses));
+        let values = |uses| {
+            let mut task = test_task("t", &[]);
+            let variable = Template::parse("${secrets.a}").unwrap();
+            task.env = iter::repeat_n(("A".to_owned(), variable), uses).collect();
+            vault.decrypt_for_task(&state, state.tenant_named("default").unwrap(), &task, |_, _| Ok(()))
+        };
         assert_eq!(values(16).unwrap().len(), 1);
         assert!(values(17).unwrap_err().contains("counting every use"));
     }

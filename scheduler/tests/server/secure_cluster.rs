@@ -227,7 +227,8 @@ pub(crate) async fn call(caller: Caller, method: &str) -> Result<(), Status> {
 
 /// Fetches the value of an attempt's only secret.
 pub(crate) async fn secret_of(channel: Channel, attempt: u64) -> Result<String, Status> {
-    let reply = AgentsClient::new(channel).secrets(agent::SecretsRequest { attempt }).await?;
+    let reply =
+        AgentsClient::new(channel).secrets(agent::SecretsRequest { attempt, ..Default::default() }).await?;
     Ok(reply.into_inner().secrets.remove(0).value)
 }
 

@@ -18,6 +18,18 @@ use crate::client::pagination::{PAGE_SIZE_MAX, Pages};
 use crate::client::{Client, call};
 use crate::error::Error;
 
+/// How a secret is set. Each call replaces all of these.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SecretOptions {
+    /// Where nodes read the value, or a connection's credential, which is then left empty:
+    /// `vault://CONNECTION/PATH#FIELD` or `keyvault://CONNECTION/NAME[/VERSION][#FIELD]`.
+    pub source: Option<String>,
+    /// Lets the tenant's descendants use a connection or a channel, without being able to read it.
+    pub shared: bool,
+    /// Stops sharing even if jobs of descendants use it.
+    pub force: bool,
+}
+
 /// The identity and permissions of a new token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenOptions {
@@ -143,21 +155,48 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the name or value is rejected.
     pub async fn set_secret(&self, tenant: &str, name: &str, value: &str) -> Result<(), Error> {
+        self.set_secret_with(tenant, name, value, &SecretOptions::default()).await
+    }
+
+    /// Like [`Client::set_secret`], for a reference to another store or a shared connection.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if the name, the value or the reference is rejected.
+    pub async fn set_secret_with(
+        &self,
+        tenant: &str,
+        name: &str,
+        value: &str,
+        options: &SecretOptions,
+    ) -> Result<(), Error> {
         let key = IdempotencyKey::random();
         let request = SetSecretRequest {
             tenant: tenant.to_owned(),
             name: name.to_owned(),
             value: value.to_owned(),
             idempotency_key: key.wire(),
+            shared: options.shared,
+            source: options.source.clone().unwrap_or_default(),
+            force: options.force,
         };
         self.write(key, call!(SecretsClient::set, request)).await.map(drop)
     }
 
     /// Lists a tenant's secrets without their values, or all visible secrets if `tenant` is empty.
     pub async fn secrets(&self, tenant: &str) -> Result<Vec<SecretView>, Error> {
-        let pages = Pages::new(self, tenant.to_owned(), |client, tenant, page_token| async move {
+        self.list_secrets(tenant, false).await
+    }
+
+    /// Like [`Client::secrets`], and includes the connections and channels that the tenant inherits.
+    pub async fn secrets_with_inherited(&self, tenant: &str) -> Result<Vec<SecretView>, Error> {
+        self.list_secrets(tenant, !tenant.is_empty()).await
+    }
+
+    async fn list_secrets(&self, tenant: &str, inherited: bool) -> Result<Vec<SecretView>, Error> {
+        let pages = Pages::new(self, tenant.to_owned(), move |client, tenant, page_token| async move {
             let request = ListSecretsRequest {
                 tenant,
+                inherited,
                 page_size: PAGE_SIZE_MAX,
                 page_token,
                 stale_ok: client.stale_ok(),

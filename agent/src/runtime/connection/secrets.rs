@@ -1,12 +1,16 @@
 //! Fetches the secrets that attempts need, using the current session's connection.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use berth_executors::secrets::{SecretError, SecretSource};
-use berth_proto::agent::SecretsRequest;
+use berth_executors::secrets::{Delivery, SecretError, SecretReference, SecretSource};
 use berth_proto::agent::agents_client::AgentsClient;
+use berth_proto::agent::{SecretsReply, SecretsRequest};
+use berth_shim::record::SecretValues;
+use berth_transfer_spec::reference::Reference;
+use berth_types::encoding::level;
 use berth_types::id::AttemptHandle;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
@@ -44,21 +48,15 @@ impl SecretClient {
         self.has_session.store(false, Ordering::Relaxed);
     }
 
-    async fn request(
-        &self,
-        attempt: AttemptHandle,
-        refusals: &[Code],
-    ) -> Result<Vec<(String, String)>, SecretError> {
+    async fn request(&self, attempt: AttemptHandle, refusals: &[Code]) -> Result<Delivery, SecretError> {
         let unreachable = |reason: &str| SecretError::Unreachable(reason.to_owned());
         let channel = self.channel.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let channel = channel.ok_or_else(|| unreachable(NO_SESSION))?;
         let mut client = AgentsClient::new(channel);
-        match timeout(RESPONSE_TIMEOUT, client.secrets(SecretsRequest { attempt: attempt.0 })).await {
+        let request = SecretsRequest { attempt: attempt.0, feature_level: level::MAX_SUPPORTED };
+        match timeout(RESPONSE_TIMEOUT, client.secrets(request)).await {
             Err(_) => Err(unreachable("request timed out")),
-            Ok(Ok(reply)) => {
-                let secrets = reply.into_inner().secrets.into_iter();
-                Ok(secrets.map(|secret| (secret.name, secret.value)).collect())
-            }
+            Ok(Ok(reply)) => Ok(to_delivery(reply.into_inner())),
             Ok(Err(status)) if refusals.contains(&status.code()) => {
                 Err(SecretError::Refused(status.message().to_owned()))
             }
@@ -67,15 +65,51 @@ impl SecretClient {
     }
 }
 
+fn to_delivery(reply: SecretsReply) -> Delivery {
+    let SecretsReply { secrets, references, stores } = reply;
+    let stores: HashMap<(String, String), Arc<str>> =
+        stores.into_iter().map(|store| ((store.tenant, store.name), store.text.into())).collect();
+
+    // Without its connection, a reference is refused when it is read.
+    let references = references.into_iter().map(|sent| {
+        let connection = Reference::parse(&sent.source).map_or("", |reference| reference.connection);
+        let store = stores.get(&(sent.tenant.clone(), connection.to_owned())).cloned().unwrap_or_default();
+        SecretReference { name: sent.name, tenant: sent.tenant, source: sent.source, store }
+    });
+
+    let values = secrets.into_iter().map(|secret| (secret.name, secret.value));
+    Delivery { values: SecretValues(values.collect()), references: references.collect() }
+}
+
+/// Returns the values for an attempt that was assigned when its run had no references.
+fn without_references(delivery: Delivery) -> Result<Vec<(String, String)>, SecretError> {
+    if !delivery.references.is_empty() {
+        return Err(SecretError::Unreachable("a secret has just become a reference".to_owned()));
+    }
+    Ok(delivery.values.0)
+}
+
 impl SecretSource for SecretClient {
-    fn fetch_once(&self, attempt: AttemptHandle) -> Result<Vec<(String, String)>, SecretError> {
+    fn fetch_with_references(
+        &self,
+        attempt: AttemptHandle,
+        is_restart: bool,
+    ) -> Result<Delivery, SecretError> {
         if !self.has_session.load(Ordering::Relaxed) {
             return Err(SecretError::Unreachable(NO_SESSION.to_owned()));
         }
 
-        // The attempt has run before, so a server that denies it the secrets is not merely behind.
-        let refusals = [Code::FailedPrecondition, Code::NotFound, Code::PermissionDenied];
-        self.runtime.block_on(self.request(attempt, &refusals))
+        // If the attempt has run before, a server that denies it the secrets is not merely behind.
+        let refusals: &[Code] = if is_restart {
+            &[Code::FailedPrecondition, Code::NotFound, Code::PermissionDenied]
+        } else {
+            &[Code::FailedPrecondition]
+        };
+        self.runtime.block_on(self.request(attempt, refusals))
+    }
+
+    fn fetch_once(&self, attempt: AttemptHandle) -> Result<Vec<(String, String)>, SecretError> {
+        without_references(self.fetch_with_references(attempt, true)?)
     }
 
     fn fetch(&self, attempt: AttemptHandle) -> Result<Vec<(String, String)>, SecretError> {
@@ -88,7 +122,7 @@ impl SecretSource for SecretClient {
                 sleep(RETRY_DELAY).await;
                 result = self.request(attempt, &[Code::FailedPrecondition]).await;
             }
-            result
+            without_references(result?)
         })
     }
 }

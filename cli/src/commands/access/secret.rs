@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 use berth_client::api::SecretView;
-use berth_client::time;
+use berth_client::{SecretOptions, time};
 use berth_spec::escape;
 use berth_types::assignment::SECRET_VALUE_BYTES_MAX;
 use clap::Subcommand;
@@ -31,6 +31,9 @@ pub(crate) enum Secret {
         /// Store the exact bytes of this file, including its line ends
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
+        /// Have nodes read the value from another store: vault://CONNECTION/PATH#FIELD or keyvault://CONNECTION/NAME
+        #[arg(long, value_name = "REFERENCE", conflicts_with = "file")]
+        from: Option<String>,
         /// Tenant that owns the secret
         #[arg(long, env = "BERTH_TENANT", default_value = default_tenant())]
         tenant: String,
@@ -58,13 +61,17 @@ impl Secret {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
         match self {
-            Secret::Set { name, file, tenant } => {
+            Secret::Set { name, file, from, tenant } => {
                 let value = match file {
                     Some(file) => read_exact_value(&file)?,
+                    None if from.is_some() => String::new(),
                     None => read_secret("value: ")?,
                 };
-                client.set_secret(&tenant, &name, &value).await?;
-                if let Some(warning) = value_warning(&value) {
+                let options = SecretOptions { source: from, ..SecretOptions::default() };
+                client.set_secret_with(&tenant, &name, &value, &options).await?;
+                if options.source.is_none()
+                    && let Some(warning) = value_warning(&value)
+                {
                     session.output.warn(warning);
                 }
 
@@ -74,7 +81,7 @@ impl Secret {
             Secret::List { tenant } => {
                 let secrets = client.secrets(tenant.as_deref().unwrap_or_default()).await?;
                 let json = || json!({ "secrets": json::render_all(&secrets) });
-                session.output.data(|| table("SECRET", &secrets), json)
+                session.output.data(|| table(&secrets), json)
             }
             Secret::Delete { name, force, tenant } => {
                 client.delete_secret(&tenant, &name, force).await?;
@@ -148,8 +155,8 @@ fn too_large() -> Failure {
     Failure::new(Exit::InvalidSpec, None, message).help("check that this is the right file")
 }
 
-pub(super) fn table(heading: &'static str, secrets: &[SecretView]) -> String {
-    let mut table = Table::new([heading, "TENANT", "VERSION", "CHANGED", "BY"]).right([2]);
+fn table(secrets: &[SecretView]) -> String {
+    let mut table = Table::new(["SECRET", "TENANT", "VERSION", "CHANGED", "BY", "SOURCE"]).right([2]);
     for secret in secrets {
         table.row([
             secret.name.clone(),
@@ -157,6 +164,7 @@ pub(super) fn table(heading: &'static str, secrets: &[SecretView]) -> String {
             secret.version.to_string(),
             units::timestamp(time::timestamp_ms(secret.changed_at)),
             secret.by.clone(),
+            if secret.source.is_empty() { "-".to_owned() } else { secret.source.clone() },
         ]);
     }
     table.render()

@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_client::Error;
+use berth_client::{Error, SecretOptions};
 use berth_durable::write_private_file;
 use berth_spec::escape;
+use berth_transfer_spec::connection;
 use berth_transfer_spec::document::{Document, Subject, Wait};
 use berth_types::job_spec::CONNECTION_PREFIX;
 use berth_types::name::NameKind;
@@ -57,6 +58,17 @@ pub(crate) enum Connection {
         /// Private key of the client certificate, as PEM
         #[arg(long, value_name = "FILE")]
         client_key: Option<PathBuf>,
+        /// Have nodes read the key or password from another store: vault://CONNECTION/PATH#FIELD or
+        /// keyvault://CONNECTION/NAME; an empty value ends that
+        #[arg(long, value_name = "REFERENCE", conflicts_with = "local")]
+        from: Option<String>,
+        /// Let the tenant's descendants use the connection in transfers, SQL and waits, without being able to read it;
+        /// --shared=false ends that
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", conflicts_with = "local")]
+        shared: Option<bool>,
+        /// Stop sharing the connection even if jobs of descendants use it
+        #[arg(long, requires = "shared")]
+        force: bool,
         #[command(flatten)]
         owner: Owner,
     },
@@ -124,6 +136,10 @@ pub(crate) enum Kind {
     Kafka,
     /// A custom connector: connector://
     Connector,
+    /// Vault, for secrets that are references: vault://
+    Vault,
+    /// Azure Key Vault (preview, never run against the real service), for secrets that are references: keyvault://
+    Keyvault,
 }
 
 /// The owner of a connection: a tenant or the local user.
@@ -140,13 +156,19 @@ pub(crate) struct Owner {
 impl Connection {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         match self {
-            Connection::Set { name, kind, settings: flags, client_key, owner } => {
+            Connection::Set { name, kind, settings: flags, client_key, from, shared, force, owner } => {
                 let connections = info::list(session, &owner).await?;
-                let existing = connections.into_iter().find(|connection| connection.name == name);
-                let existing = existing.map(|existing| existing.settings).unwrap_or_default();
+                let existing =
+                    connections.into_iter().find(|it| it.name == name && it.inherited_from.is_none());
+                let existing = existing.unwrap_or_default();
                 let kind = kind.and_then(|kind| Some(kind.to_possible_value()?.get_name().to_owned()));
-                let settings = flags.apply(existing, kind)?;
-                let text = settings::connection_text(&settings, client_key.as_deref())?;
+                let settings = flags.apply(existing.settings, kind)?;
+
+                // Like a setting, a reference stays unless it is cleared or the new provider takes no secret.
+                let kept = existing.source.filter(|_| connection::needs_secret(&settings));
+                let source = from.or(kept).filter(|source| !source.is_empty());
+                let text = settings::connection_text(&settings, client_key.as_deref(), source.is_some())?;
+                let options = SecretOptions { source, shared: shared.unwrap_or(existing.shared), force };
 
                 // The connector warns too, but on a cluster that only reaches the task's log.
                 if let Some(kind @ ("mssql" | "oracle")) = settings.get("kind").map(String::as_str) {
@@ -156,7 +178,11 @@ impl Connection {
                     ));
                 }
 
-                store(session, &name, &text, &owner).await?;
+                if settings.get("kind").is_some_and(|kind| kind == "keyvault") {
+                    session.output.warn("Key Vault is a preview that has never run against the real service");
+                }
+
+                store(session, &name, &text, &options, &owner).await?;
 
                 let owner_name =
                     if owner.local { "this user".to_owned() } else { format!("tenant {}", owner.tenant) };
@@ -177,14 +203,20 @@ impl Connection {
 }
 
 /// Saves a connection in a private file of the local user, or as a secret of its tenant.
-async fn store(session: &Session, name: &str, text: &str, owner: &Owner) -> Result<(), Failure> {
+async fn store(
+    session: &Session,
+    name: &str,
+    text: &str,
+    options: &SecretOptions,
+    owner: &Owner,
+) -> Result<(), Failure> {
     if owner.local {
         let dir = local_dir()?;
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         write_private_file(&dir.join(name), text.as_bytes())?;
     } else {
         let secret_name = format!("{CONNECTION_PREFIX}{name}");
-        session.client()?.set_secret(&owner.tenant, &secret_name, text).await?;
+        session.client()?.set_secret_with(&owner.tenant, &secret_name, text, options).await?;
     }
     Ok(())
 }
@@ -192,7 +224,8 @@ async fn store(session: &Session, name: &str, text: &str, owner: &Owner) -> Resu
 async fn list(session: &Session, owner: &Owner) -> Result<Exit, Failure> {
     let connections = info::list(session, owner).await?;
     let table = || {
-        let mut table = Table::new(["CONNECTION", "KIND", "ACCOUNT", "ENDPOINT", "CHANGED", "BY"]);
+        let mut table =
+            Table::new(["CONNECTION", "KIND", "ACCOUNT", "ENDPOINT", "CHANGED", "BY", "SHARED", "SOURCE"]);
         for connection in &connections {
             table.row(connection.row());
         }

@@ -6,6 +6,8 @@
 
 mod service;
 
+use std::collections::BTreeMap;
+
 use berth_client::api::{
     BatchState, ErasureState, ErasureView, JobHealth, JobView, RunView, StepView, TaskState, TaskView,
     WaitingStep, WhyReply,
@@ -146,7 +148,8 @@ async fn explain_run(
         }
     }
 
-    let is_waiting = !why.steps.is_empty() || !disconnected.is_empty();
+    let starting = Box::pin(describe_starting(client, run, task, index)).await;
+    let is_waiting = !why.steps.is_empty() || !disconnected.is_empty() || !starting.is_empty();
     let state = if let Some(reason) = &run.reason {
         let stale = if run.stale { ", but is stale; repeat it with `berth run retry --from`" } else { "" };
         format!(" has finished: {}{stale}", escape(&labels::reason(Some(reason))))
@@ -170,14 +173,42 @@ async fn explain_run(
 
     let text = || {
         format!(
-            "{health}run {} of {}/{}{state}\n{decided}{job_waits}{disconnected}{}{warnings}",
+            "{health}run {} of {}/{}{state}\n{decided}{job_waits}{disconnected}{starting}{}{warnings}",
             labels::short_id(&run.id),
             run.tenant,
             run.job,
             view::why::why(&why, !health.is_empty())
         )
     };
-    session.output.data(text, || to_json(&why, &format!("{health}{job_waits}")))
+    let json = || {
+        let mut json = to_json(&why, &format!("{health}{job_waits}"));
+        if !starting.is_empty() {
+            json["starting"] = starting.lines().collect::<Vec<_>>().into();
+        }
+        json
+    };
+    session.output.data(text, json)
+}
+
+/// Returns a line for each step with a task that its node is still preparing, such as one that waits for a store of
+/// secrets. Only the node knows why. Request errors are ignored.
+async fn describe_starting(client: &Client, run: &RunView, task: Option<&str>, index: Option<u32>) -> String {
+    if run.reason.is_some() {
+        return String::new();
+    }
+
+    let mut lines = BTreeMap::new();
+    for usage in client.usage(Some(&run.id.as_str().into())).await.unwrap_or_default().tasks {
+        let is_selected =
+            task.is_none_or(|task| usage.task == task) && index.is_none_or(|index| usage.index == index);
+        let note = usage.progress.map(|progress| progress.note).unwrap_or_default();
+        if is_selected && usage.started_at.is_none() && !note.is_empty() {
+            let line =
+                format!("{}: starting on node {}: {}\n", usage.task, escape(&usage.node), escape(&note));
+            lines.entry(usage.task).or_insert(line);
+        }
+    }
+    lines.into_values().collect()
 }
 
 /// Returns a line that says why a step was skipped, or which failure it has tolerated.

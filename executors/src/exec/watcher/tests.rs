@@ -40,6 +40,7 @@ fn test_host() -> Host {
     };
     let isolation = Isolation::probe(&config);
     Host {
+        references: Default::default(),
         identities: crate::exec::Identities::new(&config.policy, None),
         python: crate::exec::PythonTasks::new(Default::default(), berth_shim::DEFAULT_PATH),
         config,

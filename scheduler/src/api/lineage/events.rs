@@ -37,14 +37,14 @@ impl Events for Api {
         let signed = SignedContent { id: &id, seconds: timestamp.parse().unwrap_or_default(), body: &body };
         let is_signed = |parts: &Subsystems| {
             let Some(vault) = &parts.vault else { return false };
-            let secret_names = std::iter::once(format!("events/{name}"));
-            let Ok(secrets) = vault.values(&parts.log.latest().state, &tenant, secret_names) else {
+            let Some(secret) = vault.value(&parts.log.latest().state, &tenant, &format!("events/{name}"))
+            else {
                 return false;
             };
 
             let now_s = parts.log.time().time.0 / 1000;
             let is_recent = now_s.abs_diff(signed.seconds) <= TIMESTAMP_TOLERANCE_S;
-            is_recent && secrets.iter().any(|(_, secret)| signed.verify(secret, &signature))
+            is_recent && signed.verify(&secret, &signature)
         };
 
         // Use one error for all failures, so that it does not reveal which tenants and secrets exist.

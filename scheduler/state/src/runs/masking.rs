@@ -52,7 +52,7 @@ impl State {
         let has_any = |(owner, _)| self.index.secret_references().get(owner) > 0;
         let is_reference =
             |name: String| self.secret_for(tenant, &name).is_some_and(|(_, it)| it.source.is_some());
-        self.index.quotas.path(tenant).any(has_any) && secrets_of(self.spec(run.spec)).any(is_reference)
+        self.index.quotas.path(tenant).any(has_any) && self.masked_secrets(run).into_iter().any(is_reference)
     }
 
     /// Returns the retired values that are masked in no run. This visits all runs of the tenants that have any.

@@ -34,7 +34,7 @@ function decode(base64) {
   }
 }
 
-function save({ tenant, name, secret, client_key, ...fields }) {
+function save({ tenant, name, secret, client_key, ...fields }, { shared = false, source = null } = {}) {
   const settings = Object.entries(fields).map(([field, text]) =>
     field.endsWith(PEM) ? [field.slice(0, -PEM.length), encode(text)] : [field, text.trim()],
   );
@@ -42,6 +42,9 @@ function save({ tenant, name, secret, client_key, ...fields }) {
     settings: Object.fromEntries(settings),
     secret,
     client_key,
+    shared,
+    // A provider without a secret has no field for one, and so ends the reference too.
+    source: source && secret === "" ? source : "",
   });
 }
 
@@ -55,7 +58,10 @@ function Setting({ setting: { name, description, pem }, value = "" }) {
   return html`<${Field} ...${field} label=${label(name)} hint=${html`<${Message} text=${description} />`} autocomplete="off" />`;
 }
 
-function Settings({ stored = { kind: "pg" } }) {
+function Settings({ stored = { kind: "pg" }, source = null }) {
+  const hint = source
+    ? `Leave it empty to keep reading it from ${source}.`
+    : "It is never shown again, and must be entered with every change.";
   const [choice, setChoice] = useState(/** @type {Record<string, string>} */ (stored));
   const form = ({ kinds, settings }) => {
     const kind = kinds.find(({ name }) => name === choice.kind) ?? kinds[0];
@@ -78,7 +84,7 @@ function Settings({ stored = { kind: "pg" } }) {
       ${
         provider.secret &&
         html`<${SecretField} label=${provider.name === "key" ? "Key or password" : capitalize(provider.secret)}
-          name="secret" hint="It is never shown again, and must be entered with every change." />`
+          name="secret" required=${!source} hint=${hint} />`
       }
       ${
         provider.settings.includes("tls") &&
@@ -101,8 +107,10 @@ const COLUMNS = [
   {
     name: "Actions",
     width: "8rem",
-    cell: ({ tenant, name, settings }) => html`<${Action} label="Update" title="Update ${qualified({ tenant, name })}"
-      perform=${(values) => save({ ...values, tenant, name })}><${Settings} stored=${settings} /><//>`,
+    cell: ({ tenant, name, settings, shared, source }) => html`<${Action} label="Update" title="Update ${qualified({ tenant, name })}"
+      perform=${(values) => save({ ...values, tenant, name }, { shared, source })}>
+      <${Settings} stored=${settings} source=${source} />
+    <//>`,
   },
 ];
 

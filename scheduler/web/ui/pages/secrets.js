@@ -15,7 +15,8 @@ import { html } from "../ui.js";
 
 const Value = () => html`<${SecretField} label="Value" name="value" hint="It is encrypted, and never shown again." />`;
 
-const save = ({ tenant, name, value }) => request("PUT", api(["secrets", tenant, name]), { value });
+const save = ({ tenant, name, value, shared = false }) =>
+  request("PUT", api(["secrets", tenant, name]), { value, shared });
 
 async function add(secret) {
   if (secret.name.startsWith(CONNECTION_PREFIX)) throw new Error("add connections on the Connections page");
@@ -26,6 +27,7 @@ async function add(secret) {
 const COLUMNS = [
   { ...NAME_COLUMN, width: "40%" },
   { name: "Version", width: "8rem", cell: (secret) => secret.version },
+  { name: "Source", cell: (secret) => secret.source ?? "–" },
   CHANGED_COLUMN,
   {
     name: "Actions",

@@ -67,10 +67,19 @@ impl SettingFlags {
     }
 }
 
-/// Returns the stored form of a connection, after reading its secret from the terminal or stdin.
-pub(super) fn connection_text(settings: &Settings, client_key: Option<&Path>) -> Result<String, Failure> {
+/// Returns the stored form of a connection, after reading its secret from the terminal or stdin unless that
+/// `is_reference`.
+pub(super) fn connection_text(
+    settings: &Settings,
+    client_key: Option<&Path>,
+    is_reference: bool,
+) -> Result<String, Failure> {
     let client_key = client_key.map(read_pem).transpose()?.unwrap_or_default();
     let to_text = |secret: &str| connection::to_text(settings, secret, &client_key);
+    if is_reference {
+        return to_text("").map_err(|error| Failure::usage(error.message));
+    }
+
     let is_azure_key = azure::secret_may_name_account(settings);
     let awaits_account = is_azure_key && !settings.contains_key("account");
 
