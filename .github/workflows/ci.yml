@@ -42,7 +42,7 @@ jobs:
         # A test of xtask checks that this list is complete.
         suite: [
           default, airflow, cgroup-v2, client, cluster, company, connectors, counts, databases, deploy, docker, docs, exhaustive, faults, hosts, images,
-          mongodb, mysql, packages, python, rehearsal, releases, remote, sdk-examples, search, service-examples, services, simulation, stores, sweep, systemd, upgrade, web
+          mongodb, mysql, packages, python, rehearsal, releases, remote, sdk-examples, search, service-examples, services, simulation, stores, sweep, systemd, upgrade, vault, web
         ]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1

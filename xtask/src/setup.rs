@@ -36,6 +36,7 @@ pub(crate) enum Prerequisite {
     Postgres,
     Patroni,
     Etcd,
+    Vault,
     MariaDb,
     /// The programs that back up and restore MariaDB.
     MariaDbClients,
@@ -84,6 +85,8 @@ pub(crate) enum Prerequisite {
     Haproxy,
     Nginx,
     Squid,
+    /// aiosmtpd, a mail server.
+    Smtp,
     /// Builds a Debian image on a host that cannot reach a registry.
     Mmdebstrap,
     /// Buildah, skopeo, umoci and crane.
@@ -216,6 +219,7 @@ impl Environment {
                 host.require(&[("squid", "squid"), ("openssl", "openssl"), ("python3", "python3")])?;
                 ("BERTH_TEST_SQUID", find("squid").context("cannot find squid")?)
             }
+            Smtp => ("BERTH_TEST_AIOSMTPD", aiosmtpd(host)?),
             Wrk => return host.require(&[("wrk", "wrk")]),
             Haproxy => return host.require(&[("haproxy", "haproxy")]),
             Strace => return host.require(&[("strace", "strace")]),
@@ -242,6 +246,7 @@ impl Environment {
                 let dir = packages::conda_named("oldest-python", &["python=3.9"])?;
                 ("BERTH_TEST_OLDEST_PYTHON", dir.join("bin/python"))
             }
+            Vault => ("BERTH_TEST_VAULT", packages::conda(host, &["vault=2.0"])?.join("bin/vault")),
             Etcd => ("BERTH_TEST_ETCD", packages::conda(host, &["etcd=3.4"])?.join("bin/etcd")),
             MariaDbClients => return host.require(&[("mariadb-dump", "mariadb-client")]),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
@@ -384,6 +389,14 @@ fn uv(host: &Host) -> Result<PathBuf> {
     let install = |dir: &Path| Venv::named("uv")?.install(&["--target", &dir.to_string_lossy(), UV]);
     let dir = packages::cached("uv", UV, install)?;
     Ok(dir.join("bin"))
+}
+
+/// Installs aiosmtpd, and returns the interpreter that has it.
+fn aiosmtpd(host: &Host) -> Result<PathBuf> {
+    Venv::require(host)?;
+    let venv = Venv::named("aiosmtpd")?;
+    venv.install(&["aiosmtpd==1.4.6"])?;
+    Ok(venv.bin_dir().join("python"))
 }
 
 /// Installs Patroni for the system's Python, and returns the directory to add to `PYTHONPATH`.

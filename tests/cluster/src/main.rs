@@ -16,6 +16,7 @@ mod harness;
 mod jobs;
 mod nodes;
 mod observability;
+mod secret_references;
 mod security;
 mod services;
 mod standby;

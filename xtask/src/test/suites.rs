@@ -359,6 +359,11 @@ pub(super) const SUITES: &[Suite] = &[
         ],
     },
     Suite {
+        name: "vault",
+        about: "secrets that are references, against Vault and a stand-in for Azure Key Vault",
+        steps: &[tests("vault", 3, &[Vault], "cluster", &["secret_references::"])],
+    },
+    Suite {
         name: "sweep",
         about: "fails every file system call of a node in turn, while jobs run and while the agent restarts",
         steps: &[tests("sweep", 60, &[ServiceTools, Uv], "cluster", &["faults::sweep::all_sites"]).serial()],
@@ -480,9 +485,10 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "company",
-        about: "a company's network: clients behind nginx, and a cluster that reaches the internet only through Squid",
+        about: "a company's network: clients behind nginx, a mail server, and a cluster that reaches the internet only through Squid",
         steps: &[
             tests("company: proxy", 2, &[Squid, Uv], "cluster", &["company::"]),
+            tests("company: mail", 2, &[Smtp], "cluster", &["jobs::messages::"]),
             custom("company: ingress", 2, &[Chromium, OidcProvider, Nginx], || {
                 node::test_web_ui("ingress.js")
             }),

@@ -12,6 +12,7 @@ use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use berth_test_support::{Capability, require_variable};
+use berth_types::assignment::TRANSFER_DIR;
 use ring::hmac;
 
 use super::transfers::{ACCOUNT, KEY, StoreServer};
@@ -269,5 +270,76 @@ fn bundled_connector_runs_in_the_sandbox_and_under_a_read_grant() {
         // The sum of 1 to 100.
         ensure!(database.query("SELECT sum(note::int) FROM restored")? == "5050");
         Ok(())
+    });
+}
+
+#[test]
+fn child_tenant_uses_a_shared_connection_and_cannot_read_it() {
+    if !Capability::Sandboxes.require() {
+        return;
+    }
+
+    with_cluster(0, async |cluster| {
+        let secure = SecureServer::start(cluster).await?;
+        let Some(database) = Database::start(cluster, &secure).await? else { return Ok(()) };
+        let _node = secure.node("a").await?;
+        check_output(&secure.local(&["tenant", "apply", "default--kid"])?, exit::OK, &[])?;
+        let run = |arguments: &[&str], task: &str| {
+            let common = "name: a, network: host, timeout: 20s, retry: { max_attempts: 1 }";
+            job(&secure, arguments, &format!("tenant: default--kid\ntasks: [{{ {common}, {task} }}]"))
+        };
+        let as_child =
+            |arguments: &[&str]| secure.local(&[arguments, &["--tenant", "default--kid"]].concat());
+
+        let insert = "sql: { connection: crm, run: [\"INSERT INTO orders VALUES ('from the child')\"] }";
+        check_output(&run(&["run", "--wait"], insert)?, exit::NOT_FOUND, &["has no connection `crm`"])?;
+        set_connection(&secure, "crm --shared", PASSWORD)?;
+        check_output(&run(&["run", "--wait"], insert)?, exit::OK, &[])?;
+        ensure!(database.query("TABLE orders")? == "from the child");
+        check_output(&as_child(&["connection", "test", "crm", "--host-network"])?, exit::OK, &[])?;
+
+        let listed = as_child(&["connection", "list"])?;
+        check_output(&listed, exit::OK, &["crm", "pg", "from default"])?;
+        ensure!(!String::from_utf8(listed.stdout)?.contains("ann"));
+
+        for task in [
+            "connections: [crm], exec: { command: [env] }",
+            "env: { A: '${secrets.connections/crm}' }, exec: { command: [env] }",
+            "transfer: { from: 'pipe:env', to: pg://crm/public.copy }",
+        ] {
+            check_output(&run(&["apply"], task)?, exit::NOT_FOUND, &["which tenant `default` shares"])?;
+        }
+
+        // An ordinary file at such a path is loaded, whereas the credential is gone by then.
+        let options = "rows: { mode: append }, csv: { header: false, columns: [note] }";
+        let load =
+            |path: &str| format!("transfer: {{ from: '{path}', to: pg://crm/public.orders, {options} }}");
+        let file = secure.dir.join("ordinary");
+        fs::write(&file, "ordinary\n")?;
+        check_output(&run(&["run", "--wait"], &load(&file.display().to_string()))?, exit::OK, &[])?;
+        for path in ["/berth/secrets/1".to_owned(), format!("{TRANSFER_DIR}/crm.inherited")] {
+            ensure!(!run(&["run", "--wait"], &load(&path))?.status.success(), "{path} was loaded");
+        }
+        ensure!(database.query("TABLE orders")? == "from the child\nordinary");
+
+        check_output(&run(&["apply"], insert)?, exit::OK, &[])?;
+        check_output(
+            &secure.local(&["connection", "delete", "crm"])?,
+            exit::CONFLICT,
+            &["default--kid/load"],
+        )?;
+        let unshared = set_connection(&secure, "crm --shared=false", PASSWORD);
+        ensure!(unshared.is_err_and(|error| error.to_string().contains("default--kid/load")));
+
+        check_output(
+            &run(&["run"], "sql: { connection: crm, run: ['SELECT pg_sleep(15)'] }")?,
+            exit::OK,
+            &[],
+        )?;
+        until("the denial", READY_TIMEOUT, async || {
+            let entered = secure.local(&["exec", "default--kid/load", "--", "true"])?;
+            check_output(&entered, exit::AUTH, &["which another tenant shares"]).map(Some)
+        })
+        .await
     });
 }
