@@ -48,13 +48,13 @@ pub fn display(name: &str, amount: u64) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Resources(
     /// Two entries are stored inline, because nearly all tasks request only CPU and memory.
-    SmallVec<[(ResourceHandle, u64); 2]>,
+    SmallVec<(ResourceHandle, u64), 2>,
 );
 
 canonical!(Resources(_));
 
 impl Resources {
-    pub const NONE: Resources = Resources(SmallVec::new_const());
+    pub const NONE: Resources = Resources(SmallVec::new());
 
     /// Returns the amount of a resource, or 0 if it is absent.
     #[inline]

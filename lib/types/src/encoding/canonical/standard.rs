@@ -91,7 +91,7 @@ impl<T: Canonical> Canonical for Vec<T> {
     }
 }
 
-impl<T: Canonical, const N: usize> Canonical for smallvec::SmallVec<[T; N]> {
+impl<T: Canonical, const N: usize> Canonical for smallvec::SmallVec<T, N> {
     fn digest(&self) -> u128 {
         list(self)
     }

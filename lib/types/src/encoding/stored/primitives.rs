@@ -169,7 +169,7 @@ impl<T: Stored> Stored for Vec<T> {
     }
 }
 
-impl<T: Stored, const N: usize> Stored for smallvec::SmallVec<[T; N]> {
+impl<T: Stored, const N: usize> Stored for smallvec::SmallVec<T, N> {
     fn write(&self, to: &mut Writer) {
         to.length(self.len());
         self.iter().for_each(|item| item.write(to));

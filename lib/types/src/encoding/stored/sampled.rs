@@ -137,7 +137,7 @@ impl<T: Sampled> Sampled for Vec<T> {
     }
 }
 
-impl<T: Sampled, const N: usize> Sampled for smallvec::SmallVec<[T; N]> {
+impl<T: Sampled, const N: usize> Sampled for smallvec::SmallVec<T, N> {
     fn sample(from: &mut Random) -> Self {
         from.list()
     }
