@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use berth_shim::fault::{self, if_available};
 use berth_shim::record::FailureSource;
 use berth_shim::record::{SecretDir, SecretValues};
+use berth_transfer_spec::connection::INHERITED_EXTENSION;
 use berth_types::assignment::{FileSource, Launch as LaunchParams};
 use berth_types::id::AttemptHandle;
 use nix::errno::Errno;
@@ -73,6 +74,15 @@ pub struct Delivery {
     pub values: SecretValues,
     /// One that is not in `values` belongs to another task of the run, and is only masked.
     pub references: Vec<SecretReference>,
+}
+
+impl crate::executor::Launch {
+    /// Returns true if the task uses a connection of an ancestor of its tenant.
+    pub(crate) fn has_shared_connection(&self) -> bool {
+        let is_inherited =
+            |path: &str| Path::new(path).extension().is_some_and(|it| it == INHERITED_EXTENSION);
+        self.params.files.iter().any(|file| is_inherited(&file.path))
+    }
 }
 
 /// A secret whose value is in another store.

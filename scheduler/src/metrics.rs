@@ -14,6 +14,7 @@ use berth_state::shares::SharedResource;
 use berth_state::{State, timers};
 use berth_types::encoding::level;
 use berth_types::id::NotificationHandle;
+use berth_types::model::NotificationEvent;
 use berth_types::model::{NodeState, NotificationState};
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Timestamp;
@@ -253,9 +254,12 @@ fn failed_notifications(state: &State, now: Timestamp) -> u64 {
         .range((NotificationState::Abandoned { at }, NotificationHandle(0))..);
     let notifications = undelivered.filter_map(|(_, handle)| state.tables().notifications().get(handle));
 
-    // Test notifications have no trigger.
-    let failed = notifications
-        .filter(|notification| !notification.error.is_empty() && notification.event.trigger().is_some());
+    // Tests and messages have no trigger. A message that is no longer retried is reported as a failure of its task.
+    let failed = notifications.filter(|notification| {
+        let is_waiting_message = matches!(notification.event, NotificationEvent::Message { .. })
+            && matches!(notification.state, NotificationState::Waiting { .. });
+        !notification.error.is_empty() && (notification.event.trigger().is_some() || is_waiting_message)
+    });
     count(failed.count())
 }
 

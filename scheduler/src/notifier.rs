@@ -28,7 +28,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-
 use berth_state::State;
 use berth_types::command::{Command, Delivery, DeliveryResult};
 use berth_types::id::{ClusterId, NotificationHandle};
@@ -50,7 +49,9 @@ use http_client::HttpRequest;
 pub use in_flight::InFlight;
 use message::{Letter, Message};
 
-pub(crate) use channels::{Error as FileError, channel_settings, check_keys, check_tenant_channel, operator_feature};
+pub(crate) use channels::{
+    Error as FileError, channel_settings, check_keys, check_tenant_channel, operator_feature,
+};
 pub(crate) use email::RecipientError;
 pub(crate) use http_client::{Error as HttpError, HttpClient};
 pub(crate) use in_flight::Sequence;
@@ -207,15 +208,23 @@ impl Notifier {
     ) -> Result<(), DeliveryError> {
         // An email channel checks them as it chooses them.
         if !matches!(channel, Channel::Email(_)) {
-            let refused = |error: RecipientError| DeliveryError::refused(error.describe(&notification.channel));
+            let refused =
+                |error: RecipientError| DeliveryError::refused(error.describe(&notification.channel));
             channel.check_recipients(&notification.to).map_err(refused)?;
         }
 
-        let (letter, mut found, epoch) = {
+        let (letter, retry, mut found, epoch) = {
             // Release the view before sending, because an old view pins a lot of memory.
             let state = &self.log.latest().state;
             let letter = self.find_letter(state, handle, &notification.event)?;
-            (letter, self.find_excerpt(state, &notification.event), state.tables().header.cluster_epoch)
+            let has_failed = matches!(notification.event, NotificationEvent::Failed { .. });
+            let retry = notification.event.run().filter(|_| has_failed).map(|run| state.retry_arguments(run));
+            (
+                letter,
+                retry,
+                self.find_excerpt(state, &notification.event),
+                state.tables().header.cluster_epoch,
+            )
         };
         if let Some((excerpt, mask)) = &mut found {
             excerpt.read_output(&self.hub, mask).await;
@@ -224,8 +233,15 @@ impl Notifier {
 
         // Include the epoch, because a restored cluster reuses notification numbers.
         let id = format!("{}-{epoch}-{handle}", self.cluster);
-        let content =
-            Message { id, cluster: self.cluster, notification, excerpt, letter, ui_url: self.ui_url.as_deref() };
+        let content = Message {
+            id,
+            cluster: self.cluster,
+            notification,
+            excerpt,
+            letter,
+            retry,
+            ui_url: self.ui_url.as_deref(),
+        };
 
         match channel {
             Channel::Webhook(webhook) => self.send_webhook(&webhook, &content).await?,
@@ -247,7 +263,8 @@ impl Notifier {
         event: &NotificationEvent,
     ) -> Result<Option<Letter>, DeliveryError> {
         let NotificationEvent::Message { run, task, .. } = *event else { return Ok(None) };
-        let Some(((subject, text), run)) = state.message_content(handle, task).zip(state.run_with_id(run)) else {
+        let Some(((subject, text), run)) = state.message_content(handle, task).zip(state.run_with_id(run))
+        else {
             return Err(DeliveryError::refused("its task has ended".to_owned()));
         };
 

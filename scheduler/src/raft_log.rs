@@ -503,10 +503,10 @@ impl Log {
             return Some(rejection);
         }
 
-        let Command::Submit(Submit { tenant, job, spec, .. }) = command else { return None };
+        let Command::Submit(Submit { tenant, job, spec, params, .. }) = command else { return None };
         match spec {
             Some(spec) => admission::check_spec(state, spec),
-            None => admission::check_start(state, tenant, job),
+            None => admission::check_start(state, tenant, job, params),
         }
     }
 

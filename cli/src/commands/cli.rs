@@ -12,7 +12,9 @@ use crate::commands::access::{audit, channel, context, login, secret, tenant, to
 use crate::commands::cluster::{node, operator, pool, ui};
 use crate::commands::daemon::{agent, config, dev, server};
 use crate::commands::data::{connection, cp, lineage, repair, transfer, volume};
-use crate::commands::jobs::{batch, calendar, event, explain, import, job, schedule, semaphore, service, variable};
+use crate::commands::jobs::{
+    batch, calendar, event, explain, import, job, schedule, semaphore, service, variable,
+};
 use crate::commands::runs::{exec, logs, notify, progress, queue, run, search, top, why};
 use crate::session::global::Global;
 

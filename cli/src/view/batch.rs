@@ -104,7 +104,8 @@ fn total(batch: &BatchView) -> String {
         return pluralize(batch.total, "date");
     }
 
-    let has_only_tables = batch.range.is_empty() && batch.jobs.iter().flat_map(|job| &job.ranges).all(is_whole);
+    let has_only_tables =
+        batch.range.is_empty() && batch.jobs.iter().flat_map(|job| &job.ranges).all(is_whole);
     pluralize(batch.total, if has_only_tables { "table" } else { "window" })
 }
 

@@ -9,10 +9,10 @@
 
 use std::collections::BTreeMap;
 
-use berth_client::api::{PreviousSuccess, RetryAdvice};
 use berth_client::api::{
     IndexMark, RunCause, RunRetries, RunState, RunView, StepState, StepView, WaitReason, wait_reason,
 };
+use berth_client::api::{PreviousSuccess, RetryAdvice};
 use berth_client::time;
 use berth_types::name::pluralize;
 
@@ -75,7 +75,8 @@ fn summary(run: &RunView, now_ms: u64) -> String {
     };
 
     let given = run.params.iter().map(|(name, value)| format!("{name}={value}"));
-    let derived = run.default_params.iter().map(|(name, value)| format!("{name}={} (default)", abbreviate(value)));
+    let derived =
+        run.default_params.iter().map(|(name, value)| format!("{name}={} (default)", abbreviate(value)));
     let params = Vec::from_iter(given.chain(derived));
     let stale = if run.stale { "a result that it has read has since been replaced or withdrawn" } else { "" };
     let created_ms = time::timestamp_ms(run.created_at);
@@ -138,7 +139,8 @@ fn previous(success: &PreviousSuccess) -> String {
 /// Names the node of each index of a step with `count: per_node`. Empty for any other step.
 fn nodes(step: &StepView) -> String {
     let shown = step.nodes.iter().take(NODES_SHOWN).enumerate();
-    let shown = Vec::from_iter(shown.map(|(index, node)| format!("{}[{index}] on {node}", step.name))).join(", ");
+    let shown =
+        Vec::from_iter(shown.map(|(index, node)| format!("{}[{index}] on {node}", step.name))).join(", ");
     match step.nodes.len().saturating_sub(NODES_SHOWN) {
         0 => shown,
         more => format!("{shown} and {more} more"),

@@ -41,6 +41,13 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
 
+    // The credential may be one that the task's author must not obtain (`docs/design/secrets.md#shared-connections`).
+    #[cfg(target_os = "linux")]
+    if let Err(error) = nix::sys::prctl::set_dumpable(false) {
+        eprintln!("berth-connect: cannot protect its memory: {error}");
+        return ExitCode::FAILURE;
+    }
+
     // The drivers enable two crypto providers, and rustls panics if it has to choose.
     #[cfg(any(feature = "cassandra", feature = "oracle"))]
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();

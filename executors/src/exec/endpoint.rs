@@ -42,7 +42,8 @@ pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Res
     {
         let hosts = registry.attach(launch, endpoint).map_err(Error::Registry)?;
         if let Some(sandbox) = &mut spec.sandbox {
-            sandbox.hosts = hosts;
+            // The name of one of the tenant's services could stand in for the host of a shared connection.
+            sandbox.hosts = hosts.filter(|_| !launch.has_shared_connection());
         }
     }
 

@@ -15,6 +15,8 @@ use berth_shim::log::masking::REFERENCED_PREFIX;
 use berth_shim::progress::{PROGRESS_FILE, Tracker, Update};
 use berth_shim::record::SecretValues;
 use berth_transfer_spec::reference::Answer;
+use berth_types::assignment::{TenantKey, inherited_secret_name};
+use berth_types::job_spec::CONNECTION_PREFIX;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -117,11 +119,12 @@ async fn resolve(host: &Host, launch: &Launch, is_restart: bool) -> Result<Secre
         let read = helper::read(host, owner, store, sources).await;
         answers.extend(references.into_iter().cloned().zip(read));
     }
-    complete(delivery, answers, &mut host.references.recent())
+    complete(&launch.params.labels.tenant_key(), delivery, answers, &mut host.references.recent())
 }
 
 /// Puts the stores' answers into the values that the servers have sent, and adds the values that are only masked.
 fn complete(
+    user: &TenantKey,
     delivery: Delivery,
     answers: Vec<(SecretReference, Answer)>,
     recent: &mut RecentValues,
@@ -132,22 +135,29 @@ fn complete(
 
     for (SecretReference { name, tenant, source, .. }, answer) in answers {
         let is_received = values.0.iter().any(|(received, _)| *received == name);
-        let refused = |cause: &str| Failure::Refused(format!("cannot read {source}: {cause}"));
+        // Where an ancestor keeps a credential is none of the task's business, and a cause may name the place.
+        let describe = |cause: &str| match name.strip_prefix(&inherited_secret_name(CONNECTION_PREFIX)) {
+            Some(shared) => format!(
+                "the credential of the shared connection `{shared}`; `berth connection test` in tenant `{tenant}` says why"
+            ),
+            None => format!("{source}: {cause}"),
+        };
+        let refused = |cause: &str| Failure::Refused(format!("cannot read {}", describe(cause)));
         match answer {
             Answer::Value(value) => {
                 if is_received {
                     values::insert(&mut values, &name, &value).map_err(|error| refused(&error.message))?;
                 }
-                recent.add(&tenant, &name, value);
+                recent.add(user, &name, value, Instant::now().into_std());
             }
             Answer::Refused(cause) if is_received => return Err(refused(&cause)),
             // Another task may have left the value in a file that this one prints.
-            Answer::Unavailable(cause) if is_received || recent.of(&tenant, &name).next().is_none() => {
-                outage.get_or_insert(format!("{source}: {cause}"));
+            Answer::Unavailable(cause) if is_received || recent.of(user, &name).next().is_none() => {
+                outage.get_or_insert_with(|| describe(&cause));
             }
             Answer::Refused(_) | Answer::Unavailable(_) => {}
         }
-        masked.extend(recent.of(&tenant, &name).map(str::to_owned));
+        masked.extend(recent.of(user, &name).map(str::to_owned));
     }
     if let Some(cause) = outage {
         return Err(Failure::Outage(cause));
@@ -160,6 +170,7 @@ fn complete(
 
 #[cfg(test)]
 mod tests {
+    use super::recent::tests::tenant;
     use super::*;
 
     /// Completes the secrets of a task that receives `own`, in a run that also has `other`.
@@ -172,7 +183,30 @@ mod tests {
         };
         let values = SecretValues(vec![("own".to_owned(), String::new())]);
         let answers = vec![(reference("other"), other), (reference("own"), own)];
-        complete(Delivery { values, references: Vec::new() }, answers, recent)
+        complete(&tenant("acme", 1), Delivery { values, references: Vec::new() }, answers, recent)
+    }
+
+    #[test]
+    fn a_child_does_not_learn_where_a_shared_credential_is() {
+        let name = inherited_secret_name("connections/crm");
+        for answer in [Answer::Refused, Answer::Unavailable].map(|kind| kind("vault.corp said no".to_owned()))
+        {
+            let (source, store) = ("vault://corp/kv/app#pw".to_owned(), "".into());
+            let reference = SecretReference { name: name.clone(), tenant: "acme".to_owned(), source, store };
+            let delivery = Delivery {
+                values: SecretValues(vec![(name.clone(), String::new())]),
+                references: Vec::new(),
+            };
+            let result = complete(
+                &tenant("acme--kid", 2),
+                delivery,
+                vec![(reference, answer)],
+                &mut RecentValues::default(),
+            );
+
+            let (Failure::Refused(text) | Failure::Outage(text)) = result.unwrap_err();
+            assert!(text.contains("`crm`") && !text.contains("corp"), "{text}");
+        }
     }
 
     fn value(text: &str) -> Answer {

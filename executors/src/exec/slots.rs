@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use berth_shim::process::Pidfd;
 use berth_shim::record::{FileSpec, LaunchSpec};
 use berth_shim::supervisor::fork_server::ShimChannel;
-use berth_transfer_spec::connection::INHERITED_EXTENSION;
+
 use berth_types::id::RunId;
 use berth_types::job_spec::Network;
 
@@ -53,10 +53,8 @@ impl SlotKey {
     /// task has left behind may observe.
     pub(super) fn of(launch: &Launch) -> Option<SlotKey> {
         let params = &launch.params;
-        let is_inherited =
-            |path: &str| std::path::Path::new(path).extension().is_some_and(|it| it == INHERITED_EXTENSION);
-        let has_shared_connection = params.files.iter().any(|file| is_inherited(&file.path));
-        if params.service.is_some() || launch.instance_name().is_some() || has_shared_connection {
+
+        if params.service.is_some() || launch.instance_name().is_some() || launch.has_shared_connection() {
             return None;
         }
         let preload = match &params.program {

@@ -130,7 +130,9 @@ fn summarize_task(spec: &JobSpec, task: &TaskSpec) -> spec_summary::Task {
         size: match &task.count {
             Some(Count::Fixed(size)) => Some(*size),
             Some(Count::Each(each)) => u32::try_from(each.values.len()).ok(),
-            None | Some(Count::Single(_) | Count::LengthOf(_) | Count::CountParam(_) | Count::PerNode(_)) => None,
+            None | Some(Count::Single(_) | Count::LengthOf(_) | Count::CountParam(_) | Count::PerNode(_)) => {
+                None
+            }
         },
     }
 }

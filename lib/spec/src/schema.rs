@@ -51,7 +51,7 @@ pub fn reference() -> String {
 }
 
 /// The template variables, and what each stands for.
-const VARIABLES: [(&str, &str); 28] = [
+const VARIABLES: [(&str, &str); 31] = [
     ("tenant", "The tenant's name."),
     ("job.name", "The job's name."),
     ("run.id", "The run's ID."),
@@ -76,6 +76,12 @@ const VARIABLES: [(&str, &str); 28] = [
     ("node.name", "The node that runs the attempt."),
     ("params.NAME", "A parameter."),
     ("params.NAME[*]", "The items of a list parameter, as separate arguments or lines."),
+    ("vars.NAME", "A [variable of the tenant](../guides/deploy.md), as it was when the run was created."),
+    (
+        "previous.date:-DEFAULT",
+        "The date of the job's [previous success](../guides/incremental.md), or the default. Likewise `previous.logical_date`.",
+    ),
+    ("previous.tasks.NAME.outputs.KEY:-DEFAULT", "An output of that run, or the default."),
     ("tasks.NAME.outputs.KEY", "The values of an upstream task's output, separated by spaces."),
     ("tasks.NAME.outputs.KEY[2]", "One of those values. `[index]` is the one for this task's own index."),
     ("tasks.NAME.outputs.KEY[*]", "All of those values, as separate arguments or lines."),

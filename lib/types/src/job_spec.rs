@@ -617,8 +617,9 @@ impl TaskSpec {
             Some("it works only in `transfer`, `sql` and `wait`, and its fields cannot be read")
         } else if runs_commands {
             Some("the task must not run a command; run it in a task of its own")
-        } else if !self.files.is_empty() || !self.security.is_default() {
-            Some("the task must not have `files` or `security`")
+        } else if !self.files.is_empty() || !self.volumes.is_empty() || !self.security.is_default() {
+            // A volume could be mounted over the program's libraries or its trusted certificates.
+            Some("the task must not have `files`, `volumes` or `security`; pass data on in `${run.dir}`")
         } else {
             None
         }

@@ -22,6 +22,7 @@ use berth_daemon::tasks::Tasks;
 use berth_proto::agent::ServerAddress;
 use berth_proto::bearer::TENANT_HEADER;
 use berth_proto::v1::ErrorCode;
+use berth_state::State;
 use berth_tls::Credentials;
 use berth_types::command::Command;
 use berth_types::command::reply::Reply;
@@ -48,7 +49,7 @@ use crate::leader::runner::Connections;
 use crate::leader::runner::renewals::Renewals;
 use crate::logs::TaskLogs;
 use crate::logs::hub::LogHub;
-use crate::notifier::ChannelsInSpecs;
+use crate::notifier::{ChannelsInSpecs, Preflight};
 use crate::raft_log::views::View;
 use crate::raft_log::{Deadlines, Log, run_logging};
 use crate::standby::LagMonitor;
@@ -235,6 +236,11 @@ impl Authorized<'_> {
             or join it with `--join`",
             )),
         }
+    }
+
+    /// Prepares to check notifications against the tenants' channels and this server's file.
+    pub(super) fn preflight<'a>(&'a self, state: &'a State) -> Preflight<'a> {
+        Preflight::new(state, self.server.vault.as_deref(), self.server.channels.as_deref())
     }
 
     /// Returns all tenants visible to the caller, regardless of which one the request names.

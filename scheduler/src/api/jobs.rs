@@ -21,6 +21,7 @@ mod versions;
 
 use std::sync::Arc;
 
+use super::agents::task_token;
 use berth_proto::convert::status::from_invalid;
 use berth_proto::convert::{job_spec, optional_timestamp};
 use berth_proto::v1::jobs_server::Jobs;
@@ -172,11 +173,8 @@ impl Jobs for Api {
             violations.extend(admission::data::violations(&view.state, &spec, resolved_data));
         }
 
-        if spec.notify.iter().any(|rules| !rules.is_empty()) {
-            let warnings = notifier::spec_warnings(&view.state, &spec, admitted.server.channels.as_deref());
-            violations.extend(
-                warnings.into_iter().map(|(index, reason)| admission::unknown_channel(index, reason)),
-            );
+        if notifier::channels_of(&spec).next().is_some() {
+            violations.extend(admission::channels::violations(&mut admitted.preflight(&view.state), &spec));
         }
 
         Ok(Response::new(v1::ValidateReply { violations, changes, as_of_index }))
@@ -351,6 +349,18 @@ async fn submit(
         return Err(failed(&error));
     }
 
+    if spec.iter().flat_map(|spec| &spec.tasks).any(|task| task.runtime.api.is_some()) {
+        task_token::check_cluster(admitted.server, &admitted.server.log.latest().state)
+            .map_err(|cause| error_status(ErrorCode::Invalid, format!("cannot use `api`: {cause}")))?;
+    }
+
+    if let Some(spec) = spec.as_ref().filter(|spec| notifier::channels_of(spec).next().is_some()) {
+        let view = admitted.read(false).await?;
+        if let Some(error) = admission::channels::check_spec(&mut admitted.preflight(&view.state), spec) {
+            return Err(failed(&error));
+        }
+    }
+
     // The previous release would fail such a task in `apply`, and so disagree with this one.
     let mut sources = spec.iter().flat_map(|spec| &spec.tasks).flat_map(TaskSpec::sources);
     if sources.any(Template::has_secret) && admitted.server.log.latest().state.is_at_level_1() {
@@ -366,10 +376,8 @@ async fn submit(
         let tenant = view.state.tenant_named(&request.tenant);
         let job = tenant.and_then(|tenant| view.state.job_named(tenant, &request.job));
         let registered = job.map(|job| &**view.state.spec(view.state.job(job).spec));
-        for param in spec.as_ref().or(registered).into_iter().flat_map(|spec| &spec.params) {
-            if let Some(value) = params.get_mut(&param.name) {
-                *value = param.normalize(value);
-            }
+        if let Some(spec) = spec.as_ref().or(registered) {
+            normalize_params(spec, &mut params);
         }
     }
 
@@ -465,4 +473,13 @@ pub(super) fn find_deleted_job(state: &State, scope: &Scope, job: &str) -> Optio
     let deleted = jobs.filter(|(_, known)| known.deleted && known.tenant == owner && known.name == job);
 
     deleted.map(|(handle, _)| handle).max()
+}
+
+/// Gives the values of a run's parameters the spelling that every program reads alike.
+pub(super) fn normalize_params(spec: &JobSpec, params: &mut Values) {
+    for param in &spec.params {
+        if let Some(value) = params.get_mut(&param.name) {
+            *value = param.normalize(value);
+        }
+    }
 }

@@ -41,7 +41,8 @@ impl Tenants for Api {
             let exists = view.state.tenant_named(&tenant.spec.name).is_some();
             if mask.covers("notify")
                 && is_visible(if exists { &tenant.spec.name } else { &tenant.parent })
-                && let Some(error) = admission::channels::check_tenant(&mut admitted.preflight(&view.state), tenant)
+                && let Some(error) =
+                    admission::channels::check_tenant(&mut admitted.preflight(&view.state), tenant)
             {
                 return Err(failed(&error));
             }

@@ -119,8 +119,13 @@ pub(crate) fn level_for(state: &State, attempt: &Attempt) -> u32 {
     if agent >= cluster {
         return cluster;
     }
-    let task = state.task_spec(state.step(state.task(attempt.task).step));
-    level::required_for(task).map_or(agent, |needed| needed.max(agent))
+
+    // An agent that ignored the references of a run would leave their values unmasked.
+    let step = state.step(state.task(attempt.task).step);
+    if state.has_secret_references(state.run(step.run)) {
+        return cluster;
+    }
+    level::required_for(state.task_spec(step)).map_or(agent, |needed| needed.max(agent))
 }
 
 #[cfg(test)]

@@ -545,8 +545,13 @@ fn a_job(
     on_disconnect: Option<OnDisconnect>,
     start: Option<RequestId>,
 ) -> Command {
-    let handling =
-        RuntimeOptions { timeout: None, stop_grace: Millis(0), network: None, stop: Default::default() };
+    let handling = RuntimeOptions {
+        timeout: None,
+        stop_grace: Millis(0),
+        network: None,
+        stop: Default::default(),
+        api: None,
+    };
     let task = TaskSpec { runtime: handling, on_disconnect, resources: [].into(), ..test_task("tick", &[]) };
     let spec = JobSpec { schedule, ..fixtures::test_job(name, vec![task]) };
     let tenant = spec.tenant.clone();

@@ -182,15 +182,16 @@ pub(super) struct TenantChannel<'a> {
 impl<'a> TenantChannel<'a> {
     /// Finds the channel that a tenant has or inherits under this name.
     pub(super) fn find(state: &'a State, tenant: &str, name: &'a str) -> Option<TenantChannel<'a>> {
-        let (owner, secret) = state.secret_for(state.tenant_named(tenant)?, &format!("{CHANNEL_PREFIX}{name}"))?;
+        let (owner, secret) =
+            state.secret_for(state.tenant_named(tenant)?, &format!("{CHANNEL_PREFIX}{name}"))?;
         Some(TenantChannel { owner, name, secret })
     }
 
     /// Finds the channel that a new child of `parent` would inherit under this name.
     pub(super) fn find_below(state: &'a State, parent: &str, name: &'a str) -> Option<TenantChannel<'a>> {
         let ancestors = state.index().quotas.path(state.tenant_named(parent)?);
-        let mut found =
-            ancestors.filter_map(|(ancestor, _)| TenantChannel::find(state, &state.tenant(ancestor).name, name));
+        let mut found = ancestors
+            .filter_map(|(ancestor, _)| TenantChannel::find(state, &state.tenant(ancestor).name, name));
         found.find(|channel| channel.secret.shared)
     }
 
@@ -207,7 +208,9 @@ impl<'a> TenantChannel<'a> {
 /// Returns those settings of a tenant's channel that everyone who can use it may see: `kind` and `domains`.
 pub(crate) fn channel_settings(definition: &str) -> BTreeMap<String, String> {
     let settings = match parse_definition(definition) {
-        Ok(Channel::Email(mail)) => vec![("kind", "email".to_owned()), ("domains", mail.audience.domains().join(","))],
+        Ok(Channel::Email(mail)) => {
+            vec![("kind", "email".to_owned()), ("domains", mail.audience.domains().join(","))]
+        }
         Ok(Channel::Webhook(_)) => vec![("kind", "webhook".to_owned())],
         Ok(Channel::PagerDuty(_)) => vec![("kind", "pagerduty".to_owned())],
         Err(_) => Vec::new(),

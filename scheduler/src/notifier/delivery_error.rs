@@ -60,9 +60,16 @@ impl DeliveryError {
     pub(super) fn from_email(error: &email::Error, notification: &Notification) -> DeliveryError {
         let is_named = !notification.to.is_empty();
         let summary = match error {
-            email::Error::Recipients(refusal) => return DeliveryError::refused(refusal.describe(&notification.channel)),
-            email::Error::NoRecipient(rejected) | email::Error::Deferred(rejected) => rejected.summary(is_named),
-            email::Error::Address(_) | email::Error::NoStartTls | email::Error::Smtp(_) | email::Error::Build(_) => {
+            email::Error::Recipients(refusal) => {
+                return DeliveryError::refused(refusal.describe(&notification.channel));
+            }
+            email::Error::NoRecipient(rejected) | email::Error::Deferred(rejected) => {
+                rejected.summary(is_named)
+            }
+            email::Error::Address(_)
+            | email::Error::NoStartTls
+            | email::Error::Smtp(_)
+            | email::Error::Build(_) => {
                 "the mail server is unreachable or does not take the email".to_owned()
             }
         };
@@ -106,11 +113,20 @@ mod tests {
         let notification = Notification::new("ops".to_owned(), "child".to_owned(), event, Timestamp(1));
         let errors = || {
             let text = "no route for /hooks/hidden".to_owned();
-            let status = http_client::Error::Status { status: StatusCode::NOT_FOUND, text, retry_after: Duration::ZERO };
+            let status = http_client::Error::Status {
+                status: StatusCode::NOT_FOUND,
+                text,
+                retry_after: Duration::ZERO,
+            };
             [
                 DeliveryError::from_http(&status),
-                DeliveryError::from_http(&http_client::Error::Request(io::Error::other("hidden.example.org"))),
-                DeliveryError::from_email(&email::Error::Smtp("535 no user hidden".to_owned()), &notification),
+                DeliveryError::from_http(&http_client::Error::Request(io::Error::other(
+                    "hidden.example.org",
+                ))),
+                DeliveryError::from_email(
+                    &email::Error::Smtp("535 no user hidden".to_owned()),
+                    &notification,
+                ),
             ]
         };
 

@@ -294,7 +294,9 @@ impl Email {
     fn recipients(&self, notification: &Notification) -> Result<Vec<Mailbox>, RecipientError> {
         match self.audience.choose(&notification.to) {
             // A test names nobody, and must still take the path of a real email.
-            Err(RecipientError::NoneNamed) if matches!(notification.event, NotificationEvent::Test { .. }) => {
+            Err(RecipientError::NoneNamed)
+                if matches!(notification.event, NotificationEvent::Test { .. }) =>
+            {
                 Ok(vec![self.from.clone()])
             }
             chosen => chosen,

@@ -18,6 +18,8 @@ pub(super) struct Message<'a> {
     pub(super) excerpt: Option<FailureExcerpt>,
     /// What a `notify` task has written. `None` for other events.
     pub(super) letter: Option<Letter>,
+    /// The arguments of `berth` that retry a run that has failed. `None` for other events.
+    pub(super) retry: Option<String>,
     /// The web UI's base URL, if configured.
     pub(super) ui_url: Option<&'a str>,
 }
@@ -136,9 +138,7 @@ impl Message<'_> {
             commands
                 .extend(["approve", "reject"].map(|verb| format!("berth run {verb} {run} {task}{index}")));
         }
-        if let NotificationEvent::Failed { .. } = self.notification.event {
-            commands.push(format!("berth run retry {run}"));
-        }
+        commands.extend(self.retry.iter().map(|arguments| format!("berth {arguments}")));
 
         commands
     }

@@ -15,7 +15,6 @@ pub(crate) mod stuck_runs;
 mod templates;
 mod variables;
 
-use berth_types::job_spec::Values;
 use berth_planner::explain::{self, Obstacle, UnschedulableTask};
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
@@ -25,6 +24,7 @@ use berth_state::{State, assignment};
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
 use berth_types::job_spec::CALLED_BY_PATH;
+use berth_types::job_spec::Values;
 use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, JobTriggers, Permission, ProgramSpec, TaskSpec};
 use berth_types::resources::MEMORY;
 
@@ -98,7 +98,8 @@ pub(crate) fn check_start(state: &State, tenant: &str, job: &str, params: &Value
         return Some(detail(ErrorCode::NeverFits, assignment::Error::Unexpanded(unexpanded).to_string()));
     }
 
-    let violation = missing_secret(state, tenant, spec).or_else(|| variables::find_error(state, tenant, spec, params))?;
+    let violation =
+        missing_secret(state, tenant, spec).or_else(|| variables::find_error(state, tenant, spec, params))?;
     Some(missing_object_error(violation))
 }
 
@@ -163,8 +164,8 @@ pub(crate) fn check_spec(state: &State, spec: &JobSpec) -> Option<ErrorDetail> {
         return Some(ErrorDetail { violations: vec![violation], ..detail(ErrorCode::NeverFits, message) });
     }
 
-    let missing =
-        missing_secret(state, &spec.tenant, spec).or_else(|| references::missing_semaphore(state, spec))
+    let missing = missing_secret(state, &spec.tenant, spec)
+        .or_else(|| references::missing_semaphore(state, spec))
         .or_else(|| variables::find_error(state, &spec.tenant, spec, &Values::new()));
     if let Some(violation) = missing {
         return Some(missing_object_error(violation));

@@ -111,7 +111,12 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::Backfill(backfill) => {
             let count = [format!("{} runs", backfill.logical_dates.len())];
             let params = backfill.params.keys().map(|name| format!("with parameter {name}"));
-            as_work_event(audit_event(&backfill.tenant, "backfill", &backfill.job, count.into_iter().chain(params)))
+            as_work_event(audit_event(
+                &backfill.tenant,
+                "backfill",
+                &backfill.job,
+                count.into_iter().chain(params),
+            ))
         }
         Command::Repair(repair) => {
             let stale = repair.only_stale.then(|| "only stale windows".to_owned());
@@ -212,9 +217,13 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::SetVariable { tenant, name, value, shared } => {
             return variable_event(state, "set variable", tenant, name, Some((value, *shared)));
         }
-        Command::DeleteVariable { tenant, name } => return variable_event(state, "delete variable", tenant, name, None),
+        Command::DeleteVariable { tenant, name } => {
+            return variable_event(state, "delete variable", tenant, name, None);
+        }
         Command::SetSecret { tenant, name, shared, source, .. } => {
-            let current = state.tenant_named(tenant).and_then(|owner| state.tables().secrets().get(&(owner, name.clone())));
+            let current = state
+                .tenant_named(tenant)
+                .and_then(|owner| state.tables().secrets().get(&(owner, name.clone())));
             let sharing = changed("shared", current.is_some_and(|secret| secret.shared), *shared);
             let source = source.iter().map(|source| format!("from {source}"));
             as_work_event(audit_event(tenant, "set secret", name, sharing.chain(source)))
@@ -279,7 +288,9 @@ fn variable_event(
     name: &str,
     new: Option<(&String, bool)>,
 ) -> Option<AuditEvent> {
-    let current = state.tenant_named(tenant).and_then(|owner| state.tables().variables().get(&(owner, name.to_owned())));
+    let current = state
+        .tenant_named(tenant)
+        .and_then(|owner| state.tables().variables().get(&(owner, name.to_owned())));
     let old = current.map(|variable| (&variable.value, variable.shared));
     if old == new {
         return None;

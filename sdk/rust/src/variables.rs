@@ -66,7 +66,8 @@ impl Client {
     pub fn variables(&self, tenant: &str) -> Pages<VariableView> {
         Pages::new(self, tenant.to_owned(), |client, tenant, page_token| async move {
             let stale_ok = client.stale_ok();
-            let request = ListVariablesRequest { tenant, page_token, stale_ok, ..ListVariablesRequest::default() };
+            let request =
+                ListVariablesRequest { tenant, page_token, stale_ok, ..ListVariablesRequest::default() };
             let reply = client.read(call!(VariablesClient::list, request)).await?;
             Ok((reply.variables, reply.next_page_token))
         })
@@ -79,8 +80,12 @@ impl Client {
     /// notification rule of the tenant or its descendants uses it.
     pub async fn delete_variable(&self, tenant: &str, name: &str, force: bool) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let request =
-            DeleteVariableRequest { tenant: tenant.to_owned(), name: name.to_owned(), idempotency_key: key.wire(), force };
+        let request = DeleteVariableRequest {
+            tenant: tenant.to_owned(),
+            name: name.to_owned(),
+            idempotency_key: key.wire(),
+            force,
+        };
         self.write(key, call!(VariablesClient::delete, request)).await.map(drop)
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod daemon;
 pub(crate) mod delay_proxy;
 pub(crate) mod exit;
 pub(crate) mod hosts;
+pub(crate) mod mail_server;
 pub(crate) mod markers;
 pub(crate) mod network;
 pub(crate) mod ports;

@@ -5,6 +5,7 @@ mod arrays;
 mod calendars;
 mod control_flow;
 mod lineage;
+mod messages;
 pub(crate) mod notifications;
 mod outputs;
 mod remote;

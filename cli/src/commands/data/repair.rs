@@ -73,7 +73,8 @@ impl Repair {
 
             let selected = window.as_deref().unwrap_or_default();
             client.accept_windows(tenant, job, selected).await?;
-            let text = format!("{}: marked as materialized\n", format!("{tenant}/{job} {selected}").trim_end());
+            let text =
+                format!("{}: marked as materialized\n", format!("{tenant}/{job} {selected}").trim_end());
             let json = || json!({ "tenant": tenant, "job": job, "accepted": window });
             return session.output.data(|| text, json);
         }

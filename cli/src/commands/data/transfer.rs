@@ -316,7 +316,7 @@ fn detach(task: &mut TaskSpec, has_run: bool) {
     // An `if` that reads other tasks cannot be evaluated without them. One that the run has already decided
     // could now give another answer, because `run.cause` may differ, so it stays only to select array items.
     let Some(condition) = &task.flow.condition else { return };
-    let is_decided = has_run && !task.flow.is_per_item();
+    let is_decided = has_run && !task.is_per_item();
     let reads_tasks = condition.sources().next().is_some();
     if is_decided || reads_tasks {
         task.flow.condition = None;

@@ -141,7 +141,8 @@ impl Set {
     fn piped_value(&self) -> Result<Option<String>, Failure> {
         let piped = if io::stdin().is_terminal() { String::new() } else { read_value(Path::new("-"))? };
         if piped.is_empty() && !self.shared && !self.no_shared {
-            let help = format!("run `berth variable set {} VALUE`; write '' for an empty one", escape(&self.name));
+            let help =
+                format!("run `berth variable set {} VALUE`; write '' for an empty one", escape(&self.name));
             return Err(Failure::usage("the value is missing").help(help));
         }
         Ok(Some(piped).filter(|piped| !piped.is_empty()))
@@ -150,7 +151,8 @@ impl Set {
 
 /// Reads text without its final line end.
 fn read_value(file: &Path) -> Result<String, Failure> {
-    let text = if file == Path::new("-") { berth_text::read(io::stdin()) } else { berth_text::read_file(file) };
+    let text =
+        if file == Path::new("-") { berth_text::read(io::stdin()) } else { berth_text::read_file(file) };
     let text = text.map_err(|error| Failure::other(format!("cannot read `{}`: {error}", file.display())))?;
     Ok(text.strip_suffix('\n').unwrap_or(&text).to_owned())
 }

@@ -45,7 +45,8 @@ enum Class {
 /// Names of strings, in which `{a,b}` stands for both, and their class.
 type Strings = &'static [(&'static str, Class)];
 
-/// Every string of a spec, after the other fields that its example needs. A map's key is always `a`.
+/// Every string of a spec, after the other fields that its example needs. A map's key is always `a`. `root:` marks a
+/// field of the job or service that differs from a task's field of that name.
 #[rustfmt::skip]
 const STRINGS: &[(&str, Strings)] = &[
     ("{}", &[
@@ -80,7 +81,7 @@ const STRINGS: &[(&str, Strings)] = &[
           container.ports.{*,<key>} container.shared_memory deadline.after duckdb.index.password duckdb.inputs.<key>
           env.<key> events.{encoding,every,max_wait,names,quiet} files.*.checksum for_each_tenant.except
           for_each_tenant.params.<key> health.{every,replace_after,start_timeout,timeout,watchdog} inputs.{from,uri}
-          job.{name,outputs_from} job.params.<key> metrics.port notify.{channel,on} on_disconnect.stop_after
+          job.{name,outputs_from} job.params.<key> metrics.port notify.{channel,on} root:notify.to on_disconnect.stop_after
           outputs.{readers,uri} params.*.type params.<key> ports.*.protocol python.index.password
           recycle.{age,memory} remote.{every,kind} replicas.idle replicas.schedule.for replicas.target.{cpu,value}
           resources.{*,cpu,cpu_max,disk_max,memory,memory_max} restart.{initial,max}
@@ -537,7 +538,9 @@ fn every_string_expands_or_rejects_variables() {
     let mut unused: BTreeSet<&String> = listed.keys().collect();
     let mut problems = BTreeSet::new();
     for place in places(&schema) {
-        let name = place.name();
+        let at_root = format!("root:{}", place.name());
+        let is_root = matches!(place.scope, Scope::Job | Scope::Service);
+        let name = if is_root && listed.contains_key(&at_root) { at_root } else { place.name() };
         let as_item = format!("{name}[]");
         let has_own_entry = place.route.last() == Some(&Step::Item) && listed.contains_key(&as_item);
         let name = if has_own_entry { as_item } else { name };

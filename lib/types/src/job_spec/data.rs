@@ -129,10 +129,17 @@ impl Uri {
         format::size(&self.format("", ""))
     }
 
-    /// Replaces the tenant's variables with their values.
-    #[must_use]
-    pub fn with_variables(&self, values: &Values) -> Uri {
-        Uri(self.0.with_variables(values))
+    /// Replaces the tenant's variables with their values. Returns `None` if that gives no valid URI.
+    pub fn with_variables(&self, values: &Values) -> Option<Uri> {
+        let used = self.0.tenant_variables().filter_map(|name| values.get(name));
+        let mut bytes = self.0.plain_len();
+        for value in used {
+            bytes += value.len();
+            if bytes > URI_BYTES_MAX || value.contains(char::is_control) {
+                return None;
+            }
+        }
+        Some(Uri(self.0.with_variables(values)))
     }
 
     pub fn connection(&self) -> Option<&str> {
@@ -189,6 +196,14 @@ impl fmt::Display for Uri {
 impl Data {
     pub fn uris(&self) -> impl Iterator<Item = &Uri> {
         self.inputs.iter().map(|input| &input.uri).chain(self.outputs.iter().map(|output| &output.uri))
+    }
+
+    /// Returns an error message if the values of the tenant's variables do not fit into a URI.
+    pub fn variables_error(&self, values: &Values) -> Option<String> {
+        let uri = self.uris().find(|uri| uri.with_variables(values).is_none())?;
+        Some(format!(
+            "with the values of its variables, `{uri}` must be a single line of at most {URI_BYTES_MAX} bytes"
+        ))
     }
 
     /// Returns an error message if a job without time windows declares something that needs them.

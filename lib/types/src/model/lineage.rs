@@ -249,12 +249,13 @@ impl StaleCause {
         }
     }
 
-    /// Returns a number that is higher for a cause that is harder to get rid of.
+    /// Returns a number that is higher for a cause that matters more. A window with several keeps the highest.
     pub fn rank(self) -> u8 {
         match self {
             StaleCause::NewerInput(_) => 0,
             StaleCause::Input(_) => 1,
-            StaleCause::Repair(_) | StaleCause::Failed | StaleCause::LateFile | StaleCause::Overlap(_) => 2,
+            StaleCause::Repair(_) | StaleCause::LateFile | StaleCause::Overlap(_) => 2,
+            StaleCause::Failed => 3,
         }
     }
 }

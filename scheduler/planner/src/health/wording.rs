@@ -160,7 +160,7 @@ impl Remedy {
         let arguments = match self {
             Remedy::Resume(job) => format!("job resume {}", name(job)),
             Remedy::ResumeBatch(id) => format!("batch resume {id}"),
-            Remedy::Retry(run) => format!("run retry {run}"),
+            Remedy::Retry(run) => state.retry_arguments(*run),
             Remedy::Run { job, time, values } => run_arguments(&name(job), *time, values.as_ref()),
             Remedy::ForceRun { job, time, values } => {
                 run_arguments(&name(job), *time, values.as_ref()) + " --force"

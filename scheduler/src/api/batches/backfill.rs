@@ -1,13 +1,13 @@
 //! Turns a request for a backfill into its logical dates, which `berth_planner::backfill` selects.
 
-use berth_types::job_spec::params_error;
-use berth_types::model::ParamsKey;
 use berth_calendar::ScheduleCache;
 use berth_planner::backfill::{self, Mode, Request, Selection};
 use berth_proto::v1::{BackfillMode, BackfillRequest, ErrorCode};
 use berth_state::State;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RequestId};
+use berth_types::job_spec::params_error;
+use berth_types::model::ParamsKey;
 use berth_types::time::{RequestedDate, Timestamp};
 use tonic::Status;
 
@@ -27,7 +27,8 @@ pub(super) fn select(
     request: &BackfillRequest,
     now: Timestamp,
 ) -> Result<Selection, Status> {
-    let refuse = |cause: String| error_status(ErrorCode::Invalid, format!("cannot backfill the job: {cause}"));
+    let refuse =
+        |cause: String| error_status(ErrorCode::Invalid, format!("cannot backfill the job: {cause}"));
 
     // A dry run does not reach the state machine, which makes the same check.
     let spec = state.spec(state.job(job).spec);

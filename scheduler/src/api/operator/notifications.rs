@@ -81,7 +81,8 @@ impl Notifications for Api {
                 continue;
             }
             if let Some(run) = run_of_ended_sender(&view, id, notification) {
-                let message = format!("cannot resend message {id}: its task has ended; run `berth run retry {run}`");
+                let message =
+                    format!("cannot resend message {id}: its task has ended; run `berth run retry {run}`");
                 return Err(error_status(ErrorCode::Invalid, message));
             }
             waiting.push(id);
@@ -129,7 +130,8 @@ fn undelivered(view: &View, scope: &Scope) -> Vec<NotificationHandle> {
     let mut overtaken = BTreeSet::new();
     let newest_first = view.state.tables().notifications().iter().rev();
     for (handle, notification) in newest_first {
-        if !scope.includes(&notification.tenant) || run_of_ended_sender(view, *handle, notification).is_some() {
+        if !scope.includes(&notification.tenant) || run_of_ended_sender(view, *handle, notification).is_some()
+        {
             continue;
         }
 
@@ -148,7 +150,11 @@ fn undelivered(view: &View, scope: &Scope) -> Vec<NotificationHandle> {
 }
 
 /// Returns the run of a message whose task has ended. Only a retry of that run sends it again.
-fn run_of_ended_sender(view: &View, handle: NotificationHandle, notification: &Notification) -> Option<RunId> {
+fn run_of_ended_sender(
+    view: &View,
+    handle: NotificationHandle,
+    notification: &Notification,
+) -> Option<RunId> {
     let NotificationEvent::Message { run, task, .. } = notification.event else { return None };
     view.state.message_content(handle, task).is_none().then_some(run)
 }

@@ -9,6 +9,7 @@ use berth_state::State;
 use berth_state::shares::SharedResource;
 use berth_tls::Fingerprint;
 use berth_types::id::{NodeHandle, NotificationHandle, TenantHandle};
+use berth_types::model::NotificationEvent;
 use berth_types::model::{
     InstanceState, NodeState, Notification, NotificationState, Packing, Pool, PoolSpec,
 };
@@ -164,6 +165,10 @@ pub(in crate::api) fn notification(
         NotificationState::Delivered { at } => (v1::NotificationState::Delivered, at),
         NotificationState::Abandoned { at } => (v1::NotificationState::Abandoned, at),
     };
+    let task = match &notification.event {
+        NotificationEvent::Message { name, .. } => name.clone(),
+        _ => String::new(),
+    };
     v1::NotificationView {
         id: handle.into(),
         channel: notification.channel.clone(),
@@ -176,6 +181,8 @@ pub(in crate::api) fn notification(
         time: Some(time::timestamp(at.0)),
         attempts: notification.attempts,
         error: notification.error.clone(),
+        task,
+        to: notification.to.clone(),
     }
 }
 

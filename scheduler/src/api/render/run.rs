@@ -50,7 +50,8 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         RunState::Cancelling { by, .. } => (v1::RunState::Cancelling, None, by.clone(), None),
         RunState::Ended { reason, at } => (v1::RunState::Ended, Some(reason), String::new(), Some(at.0)),
     };
-    let window = run.target.as_ref().map(|target| target.window).filter(|window| !state.is_table(window.dataset));
+    let window =
+        run.target.as_ref().map(|target| target.window).filter(|window| !state.is_table(window.dataset));
 
     with_status(v1::RunView {
         id: run.id.to_string(),

@@ -33,7 +33,11 @@ fn previous(values: &RunValues) -> v1::PreviousSuccess {
         fixed: true,
         run: success.run.to_string(),
         logical_date: Some(time::timestamp(success.logical_date.0)),
-        outputs: success.outputs.iter().map(|((task, key), value)| (format!("{task}.{key}"), value.clone())).collect(),
+        outputs: success
+            .outputs
+            .iter()
+            .map(|((task, key), value)| (format!("{task}.{key}"), value.clone()))
+            .collect(),
     }
 }
 
@@ -56,7 +60,11 @@ pub(super) fn describe_unreached(state: &State, step: &Step) -> Option<String> {
 
     let named = unreached.iter().take(NODES_NAMED_MAX).map(|(node, reason)| format!("{node} ({reason})"));
     let more = if unreached.len() > NODES_NAMED_MAX { ", ..." } else { "" };
-    Some(format!("could not reach {}: {}{more}", pluralize(unreached.len(), "node"), Vec::from_iter(named).join(", ")))
+    Some(format!(
+        "could not reach {}: {}{more}",
+        pluralize(unreached.len(), "node"),
+        Vec::from_iter(named).join(", ")
+    ))
 }
 
 /// Returns `None` unless the run has failed or was cancelled.
@@ -69,7 +77,8 @@ pub(in crate::api) fn retry_advice(state: &State, run: &Run) -> Option<v1::Retry
     Some(match state.suggest_retry(run) {
         Ok(retry) => {
             let retry = RetryRun { current: true, ..retry };
-            let can_use_current = state.job(run.job).version > run.version && state.check_retry(&retry).is_ok();
+            let can_use_current =
+                state.job(run.job).version > run.version && state.check_retry(&retry).is_ok();
             v1::RetryAdvice { from: retry.from, can_use_current, refusal: String::new() }
         }
         Err(rejection) => v1::RetryAdvice { refusal: rejection.to_string(), ..Default::default() },

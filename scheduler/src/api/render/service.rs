@@ -433,11 +433,14 @@ impl<'a> ServiceSnapshot<'a> {
         let mut warnings = Vec::new();
         for name in &references.variables {
             let Some((_, variable)) = self.state.variable_for(job.tenant, name) else {
-                warnings.push(format!("variable `{name}` was deleted, so no new instance can start; set it again"));
+                warnings.push(format!(
+                    "variable `{name}` was deleted, so no new instance can start; set it again"
+                ));
                 continue;
             };
 
-            let values = self.status.instances.iter().filter_map(|instance| self.state.run_values(instance.run));
+            let values =
+                self.status.instances.iter().filter_map(|instance| self.state.run_values(instance.run));
             let fixed = values.filter_map(|values| values.variables.get(name));
             let stale = fixed.filter(|value| **value != variable.value).count();
             if stale > 0 {

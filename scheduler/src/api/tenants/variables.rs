@@ -24,7 +24,10 @@ const USERS_MAX: usize = 10;
 
 #[tonic::async_trait]
 impl Variables for Api {
-    async fn set(&self, request: Request<v1::SetVariableRequest>) -> Result<Response<v1::SetVariableReply>, Status> {
+    async fn set(
+        &self,
+        request: Request<v1::SetVariableRequest>,
+    ) -> Result<Response<v1::SetVariableReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::SetVariableRequest { tenant, name, value, shared, force, idempotency_key } = request;
 
@@ -67,7 +70,8 @@ impl Variables for Api {
         let tenants = state.index().tenants().iter().filter(|(name, _)| is_listed(name));
         let records = tenants.flat_map(|(tenant_name, &tenant)| {
             // What a tenant inherits appears once, with the highest of the listed tenants.
-            let inherits = state.tenant(tenant).parent.is_some_and(|parent| !is_listed(&state.tenant(parent).name));
+            let inherits =
+                state.tenant(tenant).parent.is_some_and(|parent| !is_listed(&state.tenant(parent).name));
             let names = names_in(state, tenant, inherits).into_iter();
             names.filter_map(move |name| {
                 let (owner, variable) = state.variable_for(tenant, name)?;
@@ -90,7 +94,11 @@ impl Variables for Api {
             return Err(rejection_status(rejection));
         }
 
-        Ok(Response::new(v1::ListVariablesReply { variables, next_page_token, as_of_index: view.applied.index }))
+        Ok(Response::new(v1::ListVariablesReply {
+            variables,
+            next_page_token,
+            as_of_index: view.applied.index,
+        }))
     }
 
     async fn delete(
@@ -113,7 +121,11 @@ impl Variables for Api {
     }
 }
 
-fn own_variable<'a>(state: &'a State, tenant: &str, name: &str) -> Option<(TenantHandle, &'a TenantVariable)> {
+fn own_variable<'a>(
+    state: &'a State,
+    tenant: &str,
+    name: &str,
+) -> Option<(TenantHandle, &'a TenantVariable)> {
     let tenant = state.tenant_named(tenant)?;
     state.variable_for(tenant, name).filter(|(owner, _)| *owner == tenant)
 }
@@ -149,10 +161,12 @@ fn check_unused(
     tenants: impl Iterator<Item = TenantHandle>,
     change: &str,
 ) -> Result<(), Status> {
-    let affected = tenants.filter(|tenant| state.variable_for(*tenant, name).is_some_and(|(found, _)| found == owner));
+    let affected =
+        tenants.filter(|tenant| state.variable_for(*tenant, name).is_some_and(|(found, _)| found == owner));
     let users = affected.flat_map(|tenant| {
         let is_visible = can_see_tenant(scope, state, tenant);
-        users_in(state, tenant, name).map(move |user| if is_visible { user } else { "a descendant".to_owned() })
+        users_in(state, tenant, name)
+            .map(move |user| if is_visible { user } else { "a descendant".to_owned() })
     });
 
     let mut users = Vec::from_iter(users.take(USERS_MAX));
@@ -162,7 +176,8 @@ fn check_unused(
     }
 
     let users = users.join(", ");
-    let message = format!("cannot {change} variable `{name}`: it is used by {users}; pass --force to do it anyway");
+    let message =
+        format!("cannot {change} variable `{name}`: it is used by {users}; pass --force to do it anyway");
     Err(error_status(ErrorCode::JobBusy, message))
 }
 

@@ -125,6 +125,11 @@ impl Vault {
             if !found.stores.iter().any(|store| store.tenant == *owner_name && store.name == connection) {
                 let Some(text) = self.value(state, owner_name, &format!("{CONNECTION_PREFIX}{connection}"))
                 else {
+                    if owner != tenant {
+                        return Err(format!(
+                            "cannot use `{name}`: tenant `{owner_name}` has no connection to its secret store"
+                        ));
+                    }
                     if is_used {
                         return Err(format!(
                             "cannot read {source}: {}",

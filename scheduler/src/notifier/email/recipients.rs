@@ -31,7 +31,9 @@ pub(crate) enum Error {
     NoneNamed,
     #[error("`to` has no address after substitution")]
     Empty,
-    #[error("the tenant has no variable `{0}`, which `to` uses; run `berth variable set {0} VALUE` to add it")]
+    #[error(
+        "the tenant has no variable `{0}`, which `to` uses; run `berth variable set {0} VALUE` to add it"
+    )]
     MissingVariable(String),
     #[error("`{0}` is not an email address, or a list of them separated by commas")]
     Syntax(String),
@@ -169,8 +171,15 @@ mod tests {
         let section = format!("{DOMAINS}\nto = 'Ops <ops@other.example>'");
         assert_eq!(choose(&section, &[]).unwrap(), ["Ops <ops@other.example>"]);
 
-        let to = ["ann@example.org,\n o'neil+bi@EXAMPLE.org,\n", "", "\"Doe, Jo\" <jo@partner.example>, ann@example.org"];
-        assert_eq!(choose(&section, &to).unwrap(), ["ann@example.org", "o'neil+bi@EXAMPLE.org", "jo@partner.example"]);
+        let to = [
+            "ann@example.org,\n o'neil+bi@EXAMPLE.org,\n",
+            "",
+            "\"Doe, Jo\" <jo@partner.example>, ann@example.org",
+        ];
+        assert_eq!(
+            choose(&section, &to).unwrap(),
+            ["ann@example.org", "o'neil+bi@EXAMPLE.org", "jo@partner.example"]
+        );
         assert_eq!(choose(&section, &[" "]), Err(Error::Empty));
     }
 
@@ -178,10 +187,16 @@ mod tests {
     fn names_the_cause_of_a_refusal() {
         assert_eq!(choose(DOMAINS, &[]), Err(Error::NoneNamed));
         assert_eq!(choose("to = 'ops@example.org'", &["ops@example.org"]), Err(Error::NoDomains));
-        assert_eq!(choose(DOMAINS, &["${vars.team}@example.org"]), Err(Error::MissingVariable("team".to_owned())));
+        assert_eq!(
+            choose(DOMAINS, &["${vars.team}@example.org"]),
+            Err(Error::MissingVariable("team".to_owned()))
+        );
 
         let error = choose(DOMAINS, &["ann@example.org, bob@example.com"]).unwrap_err();
-        assert_eq!(error.to_string(), "`bob@example.com` is outside its domains (example.org, partner.example)");
+        assert_eq!(
+            error.to_string(),
+            "`bob@example.com` is outside its domains (example.org, partner.example)"
+        );
 
         let many: Vec<String> = (0..=RECIPIENTS_MAX).map(|number| format!("u{number}@example.org")).collect();
         assert_eq!(choose(DOMAINS, &[&many[1..].join(",")]).unwrap().len(), RECIPIENTS_MAX);
@@ -209,18 +224,25 @@ mod tests {
         ] {
             assert!(choose(DOMAINS, &[entry]).is_err(), "{entry}");
         }
-        assert_eq!(choose(DOMAINS, &["\"eve@other.example\" <ann@example.org>"]).unwrap(), ["ann@example.org"]);
+        assert_eq!(
+            choose(DOMAINS, &["\"eve@other.example\" <ann@example.org>"]).unwrap(),
+            ["ann@example.org"]
+        );
     }
 
     #[test]
     fn rejects_channel_that_can_reach_nobody() {
-        for section in ["", "to = []", "domains = []", "domains = ['*.example.org']", "domains = '@example.org'"] {
+        for section in
+            ["", "to = []", "domains = []", "domains = ['*.example.org']", "domains = '@example.org'"]
+        {
             assert!(Audience::read(&toml::from_str(section).unwrap()).is_err(), "{section}");
         }
     }
 
     #[test]
     fn hostile_recipients_are_safe() {
-        berth_fuzz::check_parser(&["Ann <ann@example.org>, bob@example.org"], |to| choose(DOMAINS, &[to]).is_ok());
+        berth_fuzz::check_parser(&["Ann <ann@example.org>, bob@example.org"], |to| {
+            choose(DOMAINS, &[to]).is_ok()
+        });
     }
 }

@@ -133,6 +133,7 @@ async fn attempt(
         notification: &notification,
         excerpt: None,
         letter: None,
+        retry: Some("run retry 1".into()),
         ui_url: None,
     };
 

@@ -149,15 +149,23 @@ mod tests {
         render_event(template, job, event, None)
     }
 
-    fn render_event(template: &Template, job: &str, event: NotificationEvent, letter: Option<Letter>) -> Value {
-        let notification =
-            Notification { job: job.into(), ..Notification::new("chat".into(), "acme".into(), event, Timestamp(1_000)) };
+    fn render_event(
+        template: &Template,
+        job: &str,
+        event: NotificationEvent,
+        letter: Option<Letter>,
+    ) -> Value {
+        let notification = Notification {
+            job: job.into(),
+            ..Notification::new("chat".into(), "acme".into(), event, Timestamp(1_000))
+        };
         let message = Message {
             id: "1".into(),
             cluster: ClusterId(1),
             notification: &notification,
             excerpt: None,
             letter,
+            retry: None,
             ui_url: None,
         };
         serde_json::from_slice(&template.render(&message)).unwrap()
@@ -222,7 +230,8 @@ mod tests {
     #[test]
     fn message_of_a_task_stays_text_and_shows_its_subject_once() {
         let send = |template: Result<Template, String>, subject: &str| {
-            let event = NotificationEvent::Message { run: RunId(1), name: "tell".into(), task: TaskHandle(1) };
+            let event =
+                NotificationEvent::Message { run: RunId(1), name: "tell".into(), task: TaskHandle(1) };
             let letter = Letter { subject: subject.into(), text: "<!channel> & *7* rows".into() };
             render_event(&template.unwrap(), "report", event, Some(letter))
         };

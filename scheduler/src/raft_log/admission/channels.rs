@@ -77,7 +77,10 @@ pub(crate) fn tenant_warnings(state: &State, names: &[String]) -> Vec<String> {
             let Variable::Var(variable) = used else { return None };
             state.variable_for(tenant, variable).is_none().then(|| variable.clone())
         })?;
-        Some(format!("notifications of `{name}` will not be delivered: {}", RecipientError::MissingVariable(missing)))
+        Some(format!(
+            "notifications of `{name}` will not be delivered: {}",
+            RecipientError::MissingVariable(missing)
+        ))
     };
     names.iter().filter_map(warning).collect()
 }
@@ -100,11 +103,16 @@ fn tenants_that_run<'a>(state: &'a State, spec: &'a JobSpec) -> Vec<&'a str> {
     children.filter(|child| !each.except.contains(*child)).map(String::as_str).collect()
 }
 
-fn check(preflight: &mut Preflight<'_>, sender: Sender<'_>, destination: &Destination<'_>) -> Option<FieldViolation> {
+fn check(
+    preflight: &mut Preflight<'_>,
+    sender: Sender<'_>,
+    destination: &Destination<'_>,
+) -> Option<FieldViolation> {
     let Destination { path, channel, to, is_task } = destination;
 
     // An entry that needs a run's values, or a missing variable, counts as empty. Delivery checks it.
-    let to: Vec<Option<String>> = to.iter().map(|entry| render(preflight.state, sender.tenant, entry)).collect();
+    let to: Vec<Option<String>> =
+        to.iter().map(|entry| render(preflight.state, sender.tenant, entry)).collect();
     let is_complete = to.iter().all(Option::is_some);
     let to: Vec<String> = to.into_iter().map(Option::unwrap_or_default).collect();
 

@@ -11,7 +11,12 @@ use super::violation;
 
 /// Finds a variable that the tenant lacks, or whose value does not suit the parameter whose default it is. `given` has
 /// the parameters whose defaults are not used.
-pub(super) fn find_error(state: &State, owner: &str, spec: &JobSpec, given: &Values) -> Option<FieldViolation> {
+pub(super) fn find_error(
+    state: &State,
+    owner: &str,
+    spec: &JobSpec,
+    given: &Values,
+) -> Option<FieldViolation> {
     let tenant = state.tenant_named(owner)?;
     if let Some(name) = state.missing_variable(tenant, spec) {
         let message = format!("tenant `{owner}` has no variable `{name}`");
@@ -42,8 +47,12 @@ fn invalid_default(state: &State, tenant: TenantHandle, param: &Param) -> Option
     let value = default.render(|used| value_of(used).ok_or(())).ok()?;
 
     let expected = param.mismatch(&value)?;
-    let message = format!("the default `{default}` of parameter `{}` is `{value}`, but must be {expected}", param.name);
-    let help = format!("correct it with `berth variable set {variable} VALUE --tenant {}`", state.tenant(tenant).name);
+    let message =
+        format!("the default `{default}` of parameter `{}` is `{value}`, but must be {expected}", param.name);
+    let help = format!(
+        "correct it with `berth variable set {variable} VALUE --tenant {}`",
+        state.tenant(tenant).name
+    );
     Some(violation(format!("params.{}", param.name), Code::IllegalValue, message, &help, Severity::Error))
 }
 

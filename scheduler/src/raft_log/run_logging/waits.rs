@@ -102,6 +102,7 @@ fn loggable_text(reason: &WaitReason) -> Option<String> {
         | WaitReason::Approval { .. }
         | WaitReason::ChildRun { .. }
         | WaitReason::Retry { .. }
+        | WaitReason::Delivery { .. }
         | WaitReason::Paused { .. } => None,
     }
 }

@@ -83,7 +83,8 @@ pub(crate) fn set_variable(
     let is_inherited = shared || before.is_some_and(|before| before.shared);
     let variable = TenantVariable { value, shared, changed: cx.now, by: cx.actor.clone() };
     let growth = variable.memory().saturating_sub(before.map_or(0, Memory::memory));
-    store::check_share(cx.state, tenant, SharedResource::Memory, growth)?;
+    // Any change can add revisions to the datasets of the tenant and its descendants.
+    store::check_share(cx.state, tenant, SharedResource::Memory, growth.max(1))?;
 
     cx.atomically(|cx| {
         tables::variables::insert(cx.state, key, variable);

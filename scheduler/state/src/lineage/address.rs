@@ -66,12 +66,15 @@ pub(super) fn resolve_revision(
     variables: &Values,
 ) -> (DatasetRevision, Option<Uri>) {
     let owner = &state.tenant(tenant).name;
+
+    // A run fails if its variables do not fit, so such a URI needs no link.
+    let resolve = |uri: &Uri| uri.with_variables(variables).unwrap_or_else(|| uri.clone());
     let mut edges = 0;
     let mut omitted = None;
 
     let inputs = spec.data.iter().flat_map(|data| data.inputs.iter().map(|input| (data.size, input)));
     let reads = inputs.map(|(size, input)| {
-        let uri = input.uri.with_variables(variables);
+        let uri = resolve(&input.uri);
         let address = address(state, tenant, job, spec, &uri);
         let from = source_tenant(state, tenant, input).into_iter();
         let producers =
@@ -107,7 +110,7 @@ pub(super) fn resolve_revision(
     let reads = reads.collect();
 
     let writes = spec.data.iter().flat_map(|data| &data.outputs).map(|output| {
-        let uri = output.uri.with_variables(variables);
+        let uri = resolve(&output.uri);
         DatasetOutput {
             uri: uri.format(owner, job),
             address: address(state, tenant, job, spec, &uri),

@@ -11,8 +11,8 @@ use berth_types::model::{Materialization, StaleCause, Window};
 use berth_types::time::Timestamp;
 use berth_types::time::window::Size;
 
-use super::edges::{inputs_of, writer_of};
-use super::{materializations, runs_for};
+use super::edges::inputs_of;
+use super::{materializations, rebuilds_of, runs_for};
 use crate::State;
 
 impl State {
@@ -35,6 +35,10 @@ pub(super) fn is_lookup(state: &State, input: DatasetHandle, reader: DatasetHand
     state.is_table(input) && !state.is_table(reader)
 }
 
+pub(super) fn is_under_repair(state: &State, window: Window) -> bool {
+    state.is_unreliable(window) && rebuilds_of(state, window).next().is_some()
+}
+
 /// Returns true if the input is unreliable, or has got other data after `started`.
 pub(super) fn has_changed_since(state: &State, input: Window, started: Timestamp) -> bool {
     state.is_unreliable(input)
@@ -49,12 +53,13 @@ pub(super) fn stale_cause(
     started: Timestamp,
 ) -> Option<StaleCause> {
     if is_lookup(state, input.dataset, reader.dataset) {
-        // The run began with a reliable table that nobody was writing, and has just ended.
+        // A run begins with a reliable table, so the failure has come since.
         let has_failed =
             state.tables.stale().get(&input).is_some_and(|stale| stale.cause == StaleCause::Failed);
-        let is_disturbed =
-            has_failed || writer_of(state, input).is_some() || overlaps(state, input, reader, started);
-        return is_disturbed.then_some(StaleCause::Overlap(input));
+        if has_failed {
+            return Some(StaleCause::Overlap(input));
+        }
+        return is_under_repair(state, input).then_some(StaleCause::Input(input));
     }
 
     if state.is_unreliable(input) {
@@ -99,7 +104,8 @@ pub(super) fn is_stale_in_vain(state: &State, window: Window, reads: &mut usize)
     let mut inputs = revisions.into_iter().flat_map(|revision| inputs_of(state, window, revision));
     inputs.all(|(input, read)| {
         *reads += 4;
-        let exists = read.optional || !materializations(state, input).is_empty();
+        let may_be_missing = read.optional && rebuilds_of(state, input).next().is_none();
+        let exists = may_be_missing || !materializations(state, input).is_empty();
         let is_same = exists
             && runs_for(state, input).next().is_none()
             && !has_changed_since(state, input, built.started)

@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::freshness::{is_lookup, is_stale_in_vain, stale_cause};
+use super::freshness::{is_lookup, is_stale_in_vain, is_under_repair, stale_cause};
 use berth_types::id::{DatasetHandle, JobHandle, RunHandle};
 use berth_types::model::{
     Materialization, RevisionId, Run, RunState, RunWait, Stale, StaleCause, Window, WorkItem,
@@ -58,7 +58,7 @@ pub(crate) fn recheck_dataset(cx: &mut Change<'_>, dataset: DatasetHandle) {
 }
 
 /// Enqueues a `Check` for each window in the range that has a pending run or repair, and a `Start` for each
-/// stale one if the job rebuilds those.
+/// stale one if the job rebuilds those and the mark still holds.
 pub(crate) fn recheck_windows(cx: &mut Change<'_>, dataset: DatasetHandle, mut numbers: Range<u32>) {
     let rebuilds = auto_rebuilds(cx, dataset);
     while let Some(window) = first_to_recheck(cx, dataset, numbers.clone()) {
@@ -67,6 +67,10 @@ pub(crate) fn recheck_windows(cx: &mut Change<'_>, dataset: DatasetHandle, mut n
         }
 
         cx.spend_on_reads(READS_PER_RECHECK);
+        if !cx.state.is_at_level_1() {
+            clear_mark_set_in_vain(cx, window);
+        }
+
         let is_pending =
             runs_for(cx.state, window).next().is_some() || rebuilds_of(cx.state, window).next().is_some();
         if is_pending {
@@ -79,13 +83,14 @@ pub(crate) fn recheck_windows(cx: &mut Change<'_>, dataset: DatasetHandle, mut n
     }
 }
 
-/// Returns the first window in the range that has a run, is part of a repair, or is stale and should be rebuilt.
+/// Returns the first window in the range that has a run, is part of a repair, or is stale. Level 1 skips a stale one
+/// that is not rebuilt automatically.
 fn first_to_recheck(cx: &Change<'_>, dataset: DatasetHandle, numbers: Range<u32>) -> Option<Window> {
     let Range { start, end } = Window::range(dataset, numbers.clone());
     let rebuild = cx.state.tables.rebuilds().range((start, 0)..(end, 0)).next();
     let run = cx.state.index.runs_of_window().range((start, RunHandle(0))..(end, RunHandle(0))).next();
     let stale = match cx.state.stale_in(dataset, numbers).next() {
-        Some(window) if auto_rebuilds(cx, dataset) => Some(window),
+        Some(window) if !cx.state.is_at_level_1() || auto_rebuilds(cx, dataset) => Some(window),
         Some(_) | None => None,
     };
 
@@ -119,7 +124,12 @@ fn visit_readers(
 /// Marks as stale the windows that read `input` before it last changed, beginning with the revision `from`.
 pub(crate) fn mark_readers(cx: &mut Change<'_>, input: Window, from: RevisionId) {
     let rest = visit_readers(cx, input.dataset, from, |cx, reader| {
-        if is_lookup(cx.state, input.dataset, reader.dataset) {
+        // Of a table's readers with time windows, only a repair outdates those that have finished.
+        let has_failed =
+            || cx.state.tables.stale().get(&input).is_some_and(|stale| stale.cause == StaleCause::Failed);
+        if is_lookup(cx.state, input.dataset, reader.dataset)
+            && (!is_under_repair(cx.state, input) || has_failed())
+        {
             return;
         }
 
@@ -210,15 +220,10 @@ fn store_mark(cx: &mut Change<'_>, window: Window, mut stale: Stale) {
     tables::stale::insert(cx.state, window, stale);
 }
 
-/// Takes back the marks of those windows whose inputs have been rebuilt with the same versions, and so on downstream.
-fn clear_marks_set_in_vain(cx: &mut Change<'_>, dataset: DatasetHandle, numbers: Range<u32>) {
-    if cx.state.is_at_level_1() {
-        return;
-    }
-
+/// Takes back a window's mark if its inputs have been rebuilt with the same versions, and so on downstream.
+fn clear_mark_set_in_vain(cx: &mut Change<'_>, window: Window) {
     let mut reads = READS_PER_VERDICT;
-    let marked = cx.state.stale_in(dataset, numbers);
-    for window in Vec::from_iter(marked.filter(|window| is_stale_in_vain(cx.state, *window, &mut reads))) {
+    if is_stale_in_vain(cx.state, window, &mut reads) {
         tables::stale::remove(cx.state, &window);
         cx.enqueue_work(WorkItem::Check(window));
         wake_readers_later(cx, window, true);
@@ -236,11 +241,15 @@ pub(crate) fn wake_readers(cx: &mut Change<'_>, input: Window, starts: bool, fro
     let rest = visit_readers(cx, input.dataset, from, |cx, reader| {
         let ranges: Vec<Range<u32>> =
             readers_of(cx.state, input, &[reader]).map(|(_, numbers, _)| numbers).collect();
+        if !cx.state.is_at_level_1() {
+            cx.spend_on_reads(READS_PER_VERDICT);
+        }
+
         // A table says nothing about which time windows are due.
         let is_lookup = is_lookup(cx.state, input.dataset, reader.dataset);
         for numbers in ranges {
             let numbers = if is_lookup { ALL_WINDOWS } else { numbers };
-            clear_marks_set_in_vain(cx, reader.dataset, numbers.clone());
+
             if starts && has_run && !is_lookup {
                 start_later(cx, reader.dataset, numbers.clone());
             }

@@ -114,8 +114,11 @@ fn counts(state: &State, run: &Run) -> bool {
     let mut work = state.task_steps(run).filter(|step| state.task_spec(step).role == TaskRole::Main);
     let mut readers =
         state.references(run.spec).into_iter().flat_map(|references| &references.previous_readers);
-    !work.any(is_in_doubt)
-        && readers.all(|position| state.step(run.step(*position)).state == StepState::Succeeded)
+    let has_read_all = |step: &Step| {
+        let has_all_nodes = state.step_nodes(step).is_none_or(|nodes| nodes.unreached.is_empty());
+        step.state == StepState::Succeeded && step.skipped == 0 && has_all_nodes
+    };
+    !work.any(is_in_doubt) && readers.all(|position| has_read_all(state.step(run.step(*position))))
 }
 
 /// Returns those of the `wanted` outputs for which a run has written a value.

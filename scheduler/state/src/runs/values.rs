@@ -3,6 +3,7 @@
 //! The tenant's variables are copied when the run is created. The previous success is looked up when it first starts,
 //! because a queued run should continue from the one that it has waited for. A retry keeps both.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::assignment::DateFormatter;
@@ -32,19 +33,25 @@ impl State {
         self.tables.run_values().get(&run).map(Arc::as_ref)
     }
 
-    /// Returns the variables with which `run`, or else a new run, would use a spec.
-    pub(crate) fn variables_of(
+    /// Returns the variables with which `run`, or else a new run, would resolve a spec's inputs and outputs.
+    pub(crate) fn uri_variables(
         &self,
         tenant: TenantHandle,
         spec: SpecHandle,
         run: Option<RunHandle>,
     ) -> Values {
-        let Some(references) = self.references(spec) else { return Values::new() };
-        let mut values = self.variable_values(tenant, &references.variables);
-        if let Some(fixed) = run.and_then(|run| self.run_values(run)) {
-            values.extend(fixed.variables.clone());
-        }
-        values
+        let record = self.spec_record(spec);
+        let Some(data) = record.references.as_ref().and(record.spec.data.as_ref()) else {
+            return Values::new();
+        };
+
+        let fixed = run.and_then(|run| self.run_values(run));
+        let value = |name: &String| {
+            let own = fixed.and_then(|fixed| fixed.variables.get(name));
+            Some((name.clone(), own.or_else(|| Some(&self.variable_for(tenant, name)?.1.value))?.clone()))
+        };
+        let names = BTreeSet::from_iter(data.uris().flat_map(|uri| uri.0.tenant_variables()));
+        names.into_iter().filter_map(value).collect()
     }
 
     /// Returns the values of the parameters that a run was not given, and whose defaults use its fixed values. Omits
@@ -87,12 +94,15 @@ impl State {
 /// Copies the variables that an unfinished run's spec uses, unless the run has them already.
 pub(super) fn fix_variables(cx: &mut Change<'_>, handle: RunHandle) {
     let run = cx.state.run(handle);
-    if cx.state.references(run.spec).is_none_or(|references| references.variables.is_empty()) {
+    let Some(references) = cx.state.references(run.spec).filter(|it| !it.variables.is_empty()) else {
         return;
-    }
+    };
 
-    let variables = cx.state.variables_of(cx.state.job(run.job).tenant, run.spec, Some(handle));
-    update(cx, handle, |values| values.variables = variables);
+    let mut variables = cx.state.variable_values(cx.state.job(run.job).tenant, &references.variables);
+    update(cx, handle, |values| {
+        variables.append(&mut values.variables);
+        values.variables = variables;
+    });
 }
 
 /// Looks up the previous success for a run that starts, unless it has started with one before.
@@ -117,12 +127,12 @@ pub(super) fn check_variables(state: &State, step: &Step) -> Result<(), EndReaso
         return Ok(());
     }
 
-    let is_fixed =
-        |name: &String| state.run_values(step.run).is_some_and(|values| values.variables.contains_key(name));
-    match references.variables.iter().find(|name| !is_fixed(name)) {
-        Some(name) => Err(EndReason::StartFailed(state.describe_missing_variable(run, name).into())),
-        None => Ok(()),
-    }
+    let none = Values::new();
+    let fixed = state.run_values(step.run).map_or(&none, |values| &values.variables);
+    let missing = references.variables.iter().find(|name| !fixed.contains_key(*name));
+    let missing = missing.map(|name| state.describe_missing_variable(run, name));
+    let error = missing.or_else(|| state.spec(run.spec).data.as_ref()?.variables_error(fixed));
+    error.map_or(Ok(()), |message| Err(EndReason::StartFailed(message.into())))
 }
 
 fn update(cx: &mut Change<'_>, run: RunHandle, change: impl FnOnce(&mut RunValues)) {

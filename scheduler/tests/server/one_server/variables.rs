@@ -41,7 +41,8 @@ async fn set(cluster: &Cluster, request: v1::SetVariableRequest) -> Result<(), S
 }
 
 async fn delete(cluster: &Cluster, tenant: &str, name: &str, force: bool) -> Result<(), Status> {
-    let request = v1::DeleteVariableRequest { tenant: tenant.into(), name: name.into(), force, ..Default::default() };
+    let request =
+        v1::DeleteVariableRequest { tenant: tenant.into(), name: name.into(), force, ..Default::default() };
     VariablesClient::new(cluster.channel.clone()).delete(request).await.map(drop)
 }
 
@@ -50,7 +51,8 @@ async fn list(cluster: &Cluster, tenant: &str) -> Vec<String> {
     let mut request = v1::ListVariablesRequest { tenant: tenant.into(), page_size: 1, ..Default::default() };
     let mut lines = Vec::new();
     loop {
-        let page = VariablesClient::new(cluster.channel.clone()).list(request.clone()).await.unwrap().into_inner();
+        let page =
+            VariablesClient::new(cluster.channel.clone()).list(request.clone()).await.unwrap().into_inner();
         for v1::VariableView { tenant, name, value, inherited_from, .. } in page.variables {
             lines.push(format!("{tenant} {name}={value} {inherited_from}").trim_end().to_owned());
         }
@@ -82,15 +84,23 @@ async fn child_sees_only_its_own_and_shared_variables() {
     // A new value leaves the variable shared.
     set(&cluster, setting(PARENT, "region", Some("eu"), None)).await.unwrap();
     assert_eq!(list(&cluster, CHILD).await, ["shop--acme plan=", "shop--acme region=eu shop"]);
-    assert_eq!(list(&cluster, "").await, ["shop margin=30", "shop plan=small", "shop region=eu", "shop--acme plan="]);
+    assert_eq!(
+        list(&cluster, "").await,
+        ["shop margin=30", "shop plan=small", "shop region=eu", "shop--acme plan="]
+    );
 
-    let hidden = v1::ListVariablesRequest { tenant: CHILD.into(), name: "margin".into(), ..Default::default() };
+    let hidden =
+        v1::ListVariablesRequest { tenant: CHILD.into(), name: "margin".into(), ..Default::default() };
     let found = VariablesClient::new(cluster.channel.clone()).list(hidden).await;
     assert_eq!(error_code(found), ErrorCode::UnknownVariable);
     assert_eq!(error_code(delete(&cluster, CHILD, "region", true).await), ErrorCode::UnknownVariable);
-    assert_eq!(error_code(set(&cluster, setting(CHILD, "region", None, Some(true))).await), ErrorCode::Invalid);
+    assert_eq!(
+        error_code(set(&cluster, setting(CHILD, "region", None, Some(true))).await),
+        ErrorCode::Invalid
+    );
 
-    let audit = AuditClient::new(cluster.channel.clone()).list(v1::ListAuditEventsRequest::default()).await.unwrap();
+    let audit =
+        AuditClient::new(cluster.channel.clone()).list(v1::ListAuditEventsRequest::default()).await.unwrap();
     let change = ["- shared value: \"us\"", "+ shared value: \"eu\""];
     assert!(audit.get_ref().audit_events.iter().any(|event| event.diff == change), "{audit:?}");
     cluster.tasks.begin_shutdown();
@@ -109,12 +119,15 @@ async fn job_needs_its_variables_and_a_run_keeps_them() {
     set(&cluster, setting(PARENT, "region", None, Some(true))).await.unwrap();
     let run = submit(&cluster, &spec, 2).await.run;
     set(&cluster, setting(PARENT, "region", Some("us"), None)).await.unwrap();
-    let reply = RunsClient::new(cluster.channel.clone()).get(v1::GetRunRequest { run, ..Default::default() }).await;
+    let reply =
+        RunsClient::new(cluster.channel.clone()).get(v1::GetRunRequest { run, ..Default::default() }).await;
     assert_eq!(reply.unwrap().into_inner().run.unwrap().variables["region"], "eu");
 
     let unshare = setting(PARENT, "region", None, Some(false));
     assert!(message(set(&cluster, unshare.clone()).await).contains("it is used by job shop--acme/j"));
-    assert!(message(delete(&cluster, PARENT, "region", false).await).contains("it is used by job shop--acme/j"));
+    assert!(
+        message(delete(&cluster, PARENT, "region", false).await).contains("it is used by job shop--acme/j")
+    );
 
     // The child's own variable makes it independent of its parent's.
     set(&cluster, setting(CHILD, "region", Some("asia"), None)).await.unwrap();

@@ -18,6 +18,7 @@ const ICONS = {
   exec: "M2 4l4 4-4 4M8 13h6",
   group: "M6 3l5 5-5 5",
   job: "M4 2l10 6-10 6z",
+  notify: "M2 4h12v9H2zM2 4l6 5 6-5",
   python: "M5 4L1 8l4 4M11 4l4 4-4 4M9 3l-2 10",
   sql: "M3 4c0-3 10-3 10 0s-10 3-10 0v8c0 3 10 3 10 0V4",
   transfer: "M2 5h12l-3-3M14 11H2l3 3",

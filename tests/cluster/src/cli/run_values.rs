@@ -46,7 +46,10 @@ tasks:
 fn write_job(cluster: &Cluster, dir: &str, name: &str, body: &str) -> Result<()> {
     let dir = cluster.path().join(dir);
     fs::create_dir_all(&dir)?;
-    Ok(fs::write(dir.join(format!("{name}.yaml")), format!("apiVersion: berth/v1\nkind: Job\nname: {name}\n{body}"))?)
+    Ok(fs::write(
+        dir.join(format!("{name}.yaml")),
+        format!("apiVersion: berth/v1\nkind: Job\nname: {name}\n{body}"),
+    )?)
 }
 
 /// Returns stdout followed by stderr.
@@ -94,7 +97,12 @@ fn one_directory_deploys_to_each_tenant_with_its_own_values() {
         berth(cluster, "variable list --tenant customers--acme", exit::OK, &["from customers"])?;
         ensure!(berth(cluster, "variable show limit --tenant customers--acme", exit::OK, &[])? == "100\n");
         berth(cluster, "variable show container --tenant customers", exit::NOT_FOUND, &[])?;
-        berth(cluster, "variable delete limit --tenant customers", exit::CONFLICT, &["customers--acme/export"])?;
+        berth(
+            cluster,
+            "variable delete limit --tenant customers",
+            exit::CONFLICT,
+            &["customers--acme/export"],
+        )?;
         Ok(())
     });
 }
@@ -110,7 +118,12 @@ fn runs_show_their_previous_success_and_backfills_take_parameters() {
 
         let backfill = "job backfill sync --from 2024-01-01 --until 2024-01-01";
         berth(cluster, &format!("{backfill} -p regio=us --dry-run"), exit::INVALID_SPEC, &["regio"])?;
-        berth(cluster, &format!("{backfill} -p region=us --wait"), exit::OK, &["with region=us", "1 of 1 date"])?;
+        berth(
+            cluster,
+            &format!("{backfill} -p region=us --wait"),
+            exit::OK,
+            &["with region=us", "1 of 1 date"],
+        )?;
         berth(cluster, &format!("{backfill} -p region=us"), exit::OK, &["nothing to backfill"])?;
         berth(cluster, &format!("{backfill} -p region=asia --dry-run"), exit::OK, &["would run 1 date"])?;
         Ok(())
@@ -122,12 +135,22 @@ fn table_is_traced_and_repaired_without_a_window() {
     with_cluster(1, async |cluster| {
         let task = "tasks: [{ name: t, delay: 1s }]";
         write_job(cluster, "jobs", "courses", &format!("outputs: table://courses\n{task}"))?;
-        write_job(cluster, "jobs", "daily", &format!("outputs: 'table://daily/${{window:%Y-%m-%d}}'\n{task}"))?;
+        write_job(
+            cluster,
+            "jobs",
+            "daily",
+            &format!("outputs: 'table://daily/${{window:%Y-%m-%d}}'\n{task}"),
+        )?;
         berth(cluster, "job apply jobs", exit::OK, &[])?;
 
         berth(cluster, "repair accept courses", exit::OK, &["default/courses: marked as materialized"])?;
         berth(cluster, "lineage", exit::OK, &["default/courses, a table that each run replaces"])?;
-        berth(cluster, "repair courses --wait", exit::OK, &["of default/courses: succeeded", "1 of 1 table rebuilt"])?;
+        berth(
+            cluster,
+            "repair courses --wait",
+            exit::OK,
+            &["of default/courses: succeeded", "1 of 1 table rebuilt"],
+        )?;
         berth(cluster, "lineage courses", exit::OK, &["(table)", "fresh"])?;
         berth(cluster, "lineage courses -o json", exit::OK, &["\"until_ms\": null"])?;
         berth(cluster, "repair daily", exit::USAGE, &["requires --window or --stale"])?;
@@ -143,8 +166,18 @@ fn run_on_every_node_names_those_that_it_could_not_reach() {
         cluster.wait_for_node("b").await?;
         berth(cluster, "node drain b", exit::OK, &[])?;
 
-        write_job(cluster, "jobs", "clean", "tasks: [{ name: t, count: per_node, exec: { command: [echo] } }]")?;
-        berth(cluster, "job run jobs/clean.yaml --wait", exit::OK, &["t[0] on a", "could not reach 1 node: b ("])?;
+        write_job(
+            cluster,
+            "jobs",
+            "clean",
+            "tasks: [{ name: t, count: per_node, exec: { command: [echo] } }]",
+        )?;
+        berth(
+            cluster,
+            "job run jobs/clean.yaml --wait",
+            exit::OK,
+            &["t[0] on a", "could not reach 1 node: b ("],
+        )?;
         Ok(())
     });
 }
@@ -154,7 +187,15 @@ fn suggested_retry_works_after_a_fan_out_has_processed_the_other_items() {
     with_cluster(1, async |cluster| {
         add_node(cluster).await?;
         write_job(cluster, "jobs", "files", FAN_OUT)?;
-        berth(cluster, "job run jobs/files.yaml --wait", exit::RUN_FAILED, &["--from load"])?;
+        write_job(
+            cluster,
+            "jobs",
+            "next",
+            "after: [files]\ntasks: [{ name: t, exec: { command: [echo] } }]",
+        )?;
+        berth(cluster, "job apply jobs", exit::OK, &[])?;
+        berth(cluster, "job run files --wait", exit::RUN_FAILED, &["--from load"])?;
+        berth(cluster, "why next", exit::OK, &["--from load"])?;
 
         let shown = berth(cluster, "run show files", exit::OK, &[])?;
         let advice = shown.lines().find(|line| line.contains("to retry the failed tasks"));

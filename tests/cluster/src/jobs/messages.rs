@@ -15,8 +15,10 @@ use crate::harness::{exit, tenants};
 
 /// Sets the channel `mail`, which has no recipients of its own and allows those of `example.org`.
 fn set_channel(secure: &SecureServer, mail: &MailServer, options: &[&str]) -> Result<()> {
-    let channel =
-        format!("kind = 'email'\nsmtp = 'smtp://{}'\nfrom = 'berth@example.org'\nprivate = true", mail.address);
+    let channel = format!(
+        "kind = 'email'\nsmtp = 'smtp://{}'\nfrom = 'berth@example.org'\nprivate = true",
+        mail.address
+    );
     fs::write(secure.dir.join("mail.toml"), channel)?;
     let set = ["channel", "set", "mail", "--file", "mail.toml", "--domains", "example.org"];
     check_output(&secure.local(&[&set, options].concat())?, exit::OK, &[])
@@ -75,12 +77,19 @@ tasks:
         let message = mail.wait_for(0).await?;
         ensure!(message["to"] == json!(["ann@example.org"]), "{message}");
         ensure!(message["subject"] == "Sales Bcc: eve@other.example", "{message}");
-        ensure!(message["text"] == "Rows:\n.\n42 <é>" && !message["headers"].to_string().contains("Bcc"), "{message}");
+        ensure!(
+            message["text"] == "Rows:\n.\n42 <é>" && !message["headers"].to_string().contains("Bcc"),
+            "{message}"
+        );
 
         let alert = mail.wait_for(1).await?;
         ensure!(alert["to"] == json!(["bob@example.org", "cy@example.org"]), "{alert}");
         ensure!(alert["subject"] == "default/report has succeeded", "{alert}");
-        check_output(&secure.local(&["notify", "deliveries"])?, exit::OK, &["mail to ann@example.org", "message"])
+        check_output(
+            &secure.local(&["notify", "deliveries"])?,
+            exit::OK,
+            &["mail to ann@example.org", "message"],
+        )
     });
 }
 
@@ -98,24 +107,38 @@ fn refuses_recipients_at_apply_or_else_at_delivery() {
         let missing = "tenant `default` has no channel `mail`";
         let pause = "tasks: [{ name: pause, delay: 1s }]";
         check_refused(&apply(&message_to("ann@example.org"))?, missing)?;
-        check_output(&apply(&format!("notify: mail\n{pause}"))?, exit::OK, &[missing, "berth channel set mail"])?;
+        check_output(
+            &apply(&format!("notify: mail\n{pause}"))?,
+            exit::OK,
+            &[missing, "berth channel set mail"],
+        )?;
 
         set_channel(&secure, &mail, &[])?;
         let outside = "`eve@other.example` is outside its domains (example.org)";
         check_refused(&apply(&message_to("eve@other.example"))?, outside)?;
-        check_refused(&apply(&format!("notify: [{{ channel: mail, to: [eve@other.example] }}]\n{pause}"))?, outside)?;
+        check_refused(
+            &apply(&format!("notify: [{{ channel: mail, to: [eve@other.example] }}]\n{pause}"))?,
+            outside,
+        )?;
         check_refused(&apply(&format!("notify: mail\n{pause}"))?, "it has no recipients of its own")?;
-        check_refused(&secure.local(&["tenant", "apply", "default", "--notify", "mail"])?, "it has no recipients")?;
+        check_refused(
+            &secure.local(&["tenant", "apply", "default", "--notify", "mail"])?,
+            "it has no recipients",
+        )?;
 
         // A variable can change after the job has been applied.
-        let set_variable = |value| check_output(&secure.local(&["variable", "set", "who", value])?, exit::OK, &[]);
+        let set_variable =
+            |value| check_output(&secure.local(&["variable", "set", "who", value])?, exit::OK, &[]);
         set_variable("ann@example.org")?;
         check_output(&apply(&message_to("${vars.who}"))?, exit::OK, &[])?;
         for (value, cause) in [("eve@other.example", outside), ("gone@example.org", "unknown on relay-7")] {
             set_variable(value)?;
             check_output(&secure.local(&["job", "run", "report", "--wait"])?, exit::RUN_FAILED, &[])?;
             let latest = deliveries(&secure)?[0].take();
-            ensure!(latest["state"] == "abandoned" && latest["error"].to_string().contains(cause), "{latest}");
+            ensure!(
+                latest["state"] == "abandoned" && latest["error"].to_string().contains(cause),
+                "{latest}"
+            );
         }
 
         ensure!(mail.received()?.is_empty(), "a refused email was sent");
@@ -139,7 +162,10 @@ fn outage_delays_a_message_that_needs_no_node() {
 
         mail.start().await?;
         let message = mail.wait_for(0).await?;
-        ensure!(message["subject"] == "default/report: message from task tell" && message["text"] == "hello", "{message}");
+        ensure!(
+            message["subject"] == "default/report: message from task tell" && message["text"] == "hello",
+            "{message}"
+        );
 
         let run = waiting["run"].as_str().unwrap_or_default();
         check_output(&secure.local(&["run", "wait", run])?, exit::OK, &[])?;

@@ -184,7 +184,7 @@ impl Settings {
         }
 
         if !self.notify.is_empty() || self.no_notify {
-            let channels = self.notify.into_iter().map(|channel| Notify { channel, on: Vec::new() });
+            let channels = self.notify.into_iter().map(|channel| Notify { channel, ..Notify::default() });
             spec.notify = notify::from_proto(channels.collect()).map_err(usage_error)?;
         }
 

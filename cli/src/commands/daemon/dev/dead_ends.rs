@@ -108,6 +108,7 @@ fn remedy_by_user(job: &JobSpec, step: &WaitingStep) -> Option<&'static str> {
         | Kind::Retry
         | Kind::Scheduled
         | Kind::Semaphore
+        | Kind::Delivery
         | Kind::Delay => None,
     }
 }

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::code::Code;
 use crate::job_spec::Network;
+use crate::job_spec::template::Element;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Constraint, Count, FILES_MAX, FailureKind,
@@ -128,10 +129,14 @@ fn check_per_node(task: &TaskSpec) -> Checked {
         return Ok(());
     }
 
+    let is_indexed =
+        |variable: &Variable| matches!(variable, Variable::Output { element: Element::OwnIndex, .. });
+    let reads_by_index = task.templates().flat_map(Template::variables).any(is_indexed);
     let conflicts = [
         ("a task that runs on no node, or a group", task.control().is_some()),
         ("`service`; use `kind: Service` with `replicas: per_node`", task.service.is_some()),
         ("`gang`", task.placement.gang),
+        ("`[index]`, because another task can have other nodes; do both steps in one task", reads_by_index),
         ("`spread`", task.placement.spread.is_some()),
         ("`volumes`, which are on one node", !task.volumes.is_empty()),
         ("`${run.dir}`, which is on one node", task.uses_run_dir()),
@@ -255,10 +260,7 @@ fn check_splats(task: &TaskSpec) -> Checked {
 
     // If the allowed places contain fewer splats than the whole task, one must be somewhere else.
     let files = task.files.iter().filter(|file| !matches!(file.content, FileContent::Download { .. }));
-    let message = match task.control() {
-        Some(crate::job_spec::Control::Message(message)) => Some(&message.text),
-        _ => None,
-    };
+    let message = task.message().map(|message| &message.text);
     let texts = files.map(TaskFile::template).chain(message);
     let allowed = arguments.iter().chain(task.env.iter().map(|(_, value)| value)).chain(texts);
     let are_allowed = allowed.map(splats).sum::<usize>() == task.templates().map(splats).sum::<usize>();

@@ -119,6 +119,35 @@ fn a_reader_that_overlaps_a_rewrite_runs_again_whatever_the_version() {
 }
 
 #[test]
+fn a_reader_of_what_a_failed_run_has_left_runs_again_whatever_the_version() {
+    let mut lake = chain();
+    let reader = start(&mut lake, "y");
+    let failed = start(&mut lake, "x");
+    finish(&mut lake, failed, &EndReason::FailedExit(1), "");
+    finish(&mut lake, reader, &OK, "1");
+
+    lake.repair(Lake::request("a/x "));
+    assert_eq!(settle(&mut lake, "a version of more than sixteen bytes: 1")[..2], ["x", "y"]);
+}
+
+#[test]
+fn one_task_has_no_version_for_the_output_of_another() {
+    let tasks =
+        "tasks: [{ name: a, fake: {}, outputs: 'table://a' }, { name: b, fake: {}, outputs: 'table://b' }]";
+    let mut lake =
+        Lake::with([parse_job("x", &format!("tenant: a\n{tasks}")), table("y", &["table://b"], "")]);
+    for (of_b, rebuilds) in [("", 1), ("", 1), ("version=2", 1), ("version=2", 0)] {
+        let run = start(&mut lake, "x");
+        for (position, output) in [(0, "version=1"), (1, of_b)] {
+            let node = lake.cluster.state.node_named("n").unwrap();
+            let attempt = lake.cluster.place(lake.cluster.task(run, position, 0), node).unwrap();
+            lake.cluster.end_with_output(attempt, OK, output);
+        }
+        assert_eq!(settle(&mut lake, "").len(), rebuilds, "{of_b}");
+    }
+}
+
+#[test]
 fn a_scheduled_table_that_is_behind_blocks_and_notifies_nobody() {
     let daily = "schedule: { cron: '0 2 * * *' }";
     let mut lake = Lake::with([
@@ -169,6 +198,7 @@ fn past_windows_follow_a_table_only_in_a_repair() {
 
     replace(&mut lake, "x", "2");
     lake.start("a/daily 2026-03-02");
+    replace(&mut lake, "x", "2");
     assert_eq!((settle(&mut lake, ""), lake.stale()), (vec!["daily".to_owned()], Vec::new()));
 
     lake.repair(Lake::request("a/x all"));
@@ -195,6 +225,12 @@ fn a_variable_decides_what_a_job_reads() {
         let producers =
             Vec::from_iter(lake.cluster.state.current_revision(lake.window("a/y ").dataset).producers());
         assert_eq!(producers, [lake.window(producer).dataset]);
+    }
+
+    for value in ["x\n/etc".to_owned(), "x".repeat(600)] {
+        let set = Command::SetVariable { tenant: "a".into(), name: "source".into(), value, shared: false };
+        let Reply::Rejected(rejection) = lake.cluster.execute(set) else { panic!("the value was accepted") };
+        assert!(rejection.to_string().contains("single line of at most 512 bytes"), "{rejection}");
     }
 }
 

@@ -20,6 +20,7 @@ use berth_types::id::SpecHandle;
 use berth_types::id::{DatasetHandle, JobHandle, RunHandle, TenantHandle};
 use berth_types::job_spec::Data;
 use berth_types::job_spec::Uri;
+use berth_types::job_spec::Values;
 use berth_types::job_spec::address::overlaps;
 use berth_types::model::{Cost, Dataset, DatasetRevision, TargetWindow, WorkItem};
 use berth_types::time::Timestamp;
@@ -234,17 +235,17 @@ pub(super) fn find_dataset(cx: &Change<'_>, job: JobHandle, data: &Data) -> Opti
 }
 
 /// Returns the number of the dataset revision that `spec` currently resolves to, adding a revision if
-/// needed. It is that of `run`, which may have fixed other variables than a new run would get.
+/// needed. `variables` are those of its URIs.
 pub(super) fn intern_revision(
     cx: &mut Change<'_>,
     handle: DatasetHandle,
     spec: SpecHandle,
-    run: Option<RunHandle>,
+    variables: &Values,
 ) -> u16 {
     let dataset = cx.state.dataset(handle);
-    let variables = cx.state.variables_of(dataset.tenant, spec, run);
+
     let spec = cx.state.spec(spec);
-    let (revision, _) = resolve_revision(cx.state, dataset.tenant, &dataset.name, spec, &variables);
+    let (revision, _) = resolve_revision(cx.state, dataset.tenant, &dataset.name, spec, variables);
     cx.spend_on_reads(resolve_cost(cx.state, dataset.tenant, spec, &revision));
 
     let known = || cx.state.tables.dataset_revisions().range((handle, 0)..=(handle, u16::MAX));
@@ -325,7 +326,9 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
         return;
     };
 
-    let number = intern_revision(cx, dataset, cx.state.job(job).spec, None);
+    let latest = cx.state.job(job).spec;
+    let current = cx.state.uri_variables(tenant, latest, None);
+    let number = intern_revision(cx, dataset, latest, &current);
     let [old, new] = [before, number].map(|number| Arc::clone(cx.state.revision(dataset, number)));
     cx.state.index.lineage.links.remove(tenant, dataset, &old);
     cx.state.index.lineage.links.insert(tenant, dataset, &new);
@@ -336,21 +339,19 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.revision = number);
 
     // A waiting run may have an older version of the spec, which resolves to a revision of its own.
-    // `revisions` caches the result for each spec.
+    // `revisions` caches the result for each spec and set of variables.
     let runs: Vec<RunHandle> = cx.state.index.waiting_runs_of(job, ALL_DATES).collect();
     cx.spend_saturating(runs.len());
-    let mut revisions = BTreeMap::from([(cx.state.job(job).spec, number)]);
+    let mut revisions = BTreeMap::from([((latest, current), number)]);
     for handle in runs {
         let run = cx.state.run(handle);
         if let Some(&TargetWindow { window, started: None, .. }) = run.target.as_deref()
             && window.dataset == dataset
         {
-            let spec = run.spec;
-            let revision = if cx.state.run_values(handle).is_some() {
-                intern_revision(cx, dataset, spec, Some(handle))
-            } else {
-                *revisions.entry(spec).or_insert_with(|| intern_revision(cx, dataset, spec, None))
-            };
+            let key = (run.spec, cx.state.uri_variables(tenant, run.spec, Some(handle)));
+            let revision = *revisions
+                .entry(key)
+                .or_insert_with_key(|(spec, variables)| intern_revision(cx, dataset, *spec, variables));
             runs::set_target(cx, handle, TargetWindow { window, revision, started: None });
         }
     }
@@ -427,7 +428,11 @@ fn check_edges(cx: &Change<'_>, handle: DatasetHandle) -> Result<(), String> {
     let state = &*cx.state;
     let reader = cx.state.dataset(handle);
     let Some(spec) = reader.job.map(|job| state.job(job).spec) else { return Ok(()) };
-    let variables = state.variables_of(reader.tenant, spec, None);
+    let variables = state.uri_variables(reader.tenant, spec, None);
+    if let Some(error) = state.spec(spec).data.as_ref().and_then(|data| data.variables_error(&variables)) {
+        return Err(format!("job `{}`: {error}", reader.name));
+    }
+
     match resolve_revision(state, reader.tenant, &reader.name, state.spec(spec), &variables).1 {
         Some(uri) => Err(format!(
             "`{uri}` links one time window of `{}` to more than {EDGES_OF_WINDOW_MAX} other windows; add \

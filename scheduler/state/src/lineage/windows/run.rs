@@ -6,7 +6,7 @@
 //! windows downstream marked as stale, or marks the window itself as stale if the run may have left it half
 //! written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::lineage::freshness::stale_cause;
 use berth_types::encoding::hash;
@@ -32,6 +32,8 @@ use crate::{State, runs, store};
 
 /// Number of an array's tasks that are sampled to estimate its cost.
 const COST_SAMPLE_SIZE: u32 = 16;
+/// The size up to which the versions of an array count. Reading them is not split across log entries.
+const VERSIONS_MAX: usize = 1_000;
 
 /// Returns the time window that a run materializes: the last one that ends at or before the run's logical
 /// date. `run` is given if it exists already, and may have fixed the variables in its URIs.
@@ -44,7 +46,8 @@ pub(crate) fn target_window_for(
 ) -> Option<TargetWindow> {
     let dataset = find_dataset(cx, job, cx.state.spec(spec).data.as_ref()?)?;
     let window = Window { dataset, number: cx.state.grid(dataset).before(logical_date) };
-    Some(TargetWindow { window, revision: intern_revision(cx, dataset, spec, run), started: None })
+    let variables = cx.state.uri_variables(cx.state.job(job).tenant, spec, run);
+    Some(TargetWindow { window, revision: intern_revision(cx, dataset, spec, &variables), started: None })
 }
 
 /// Returns the reason a run cannot be retried yet. Retries adopted after a restore have already started and
@@ -149,9 +152,12 @@ fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revisi
     let job_version = u32::try_from(run.version).unwrap_or(u32::MAX);
     let data_version = data_version_of(cx.state, run);
     let version_key = if cx.state.is_at_level_1() { 0 } else { version_key_of(cx.state, run) };
-    let same = materializations(cx.state, window)
-        .last()
-        .filter(|last| version_key != 0 && last.version_key == version_key);
+
+    // What a failed run has left in between may have been read, so that counts as a change.
+    let was_damaged =
+        cx.state.tables.stale().get(&window).is_some_and(|stale| stale.cause == StaleCause::Failed);
+    let previous = materializations(cx.state, window).last().filter(|_| !was_damaged);
+    let same = previous.filter(|previous| version_key != 0 && previous.version_key == version_key);
     let unchanged_since = same.map_or(Timestamp(0), Materialization::changed);
 
     let record = Materialization {
@@ -242,27 +248,36 @@ fn data_version_of(state: &State, run: &Run) -> DataVersion {
 
 /// Computes [`Materialization::version_key`].
 ///
-/// A `version` is the author's word for all that the job writes. A transfer's `data_version` stands only for its own
-/// source, so it counts only if every task has one, and only while the job stays the same.
+/// A `version` is the author's word for what its task writes, so each output needs a task that has one. A transfer's
+/// `data_version` stands only for its own source, so it counts only if every task has one, and while the job stays the same.
 fn version_key_of(state: &State, run: &Run) -> u64 {
-    let versions = |key: &str| -> Vec<Vec<String>> {
-        let writers = state.task_steps(run).filter(|step| state.task_spec(step).can_write_data());
-        let of_step = |step: &Step| match state.outputs_of(step).next() {
-            Some(outputs) if step.size == 1 => outputs.values(key).to_vec(),
-            Some(_) | None => Vec::new(),
-        };
-        writers.map(of_step).collect()
+    let writers = Vec::from_iter(state.task_steps(run).filter(|step| state.task_spec(step).can_write_data()));
+    let of_step = |step: &Step, key: &str| -> Option<Vec<String>> {
+        let outputs = state.outputs_of(step).take(VERSIONS_MAX);
+        let versions = Vec::from_iter(outputs.filter_map(|outputs| outputs.values(key).last().cloned()));
+        (step.size > 0 && versions.len() == step.size as usize).then_some(versions)
     };
+    let explicit = Vec::from_iter(writers.iter().map(|step| of_step(step, "version")));
 
-    let mut explicit = versions("version");
-    explicit.retain(|values| !values.is_empty());
-    let implicit = versions("data_version");
-    let stands_for_data = if !explicit.is_empty() {
+    // Any task may have written an output that none declares. One version can stand for one such output.
+    let declared = BTreeSet::from_iter(writers.iter().flat_map(|step| &state.task_spec(step).flow.outputs));
+    let outputs = state.spec(run.spec).data.as_ref().map_or(0, |data| data.outputs.len());
+    let is_ambiguous = outputs > 1 && declared.len() < outputs;
+    let needs_version = |step: &Step| {
+        let has_some = state.outputs_of(step).next().is_some_and(|outputs| outputs.get("version").is_some());
+        is_ambiguous || has_some || !state.task_spec(step).flow.outputs.is_empty()
+    };
+    let is_covered =
+        writers.iter().zip(&explicit).all(|(step, versions)| versions.is_some() || !needs_version(step));
+
+    let stands_for_data = if is_covered && explicit.iter().any(Option::is_some) {
         (0, explicit)
-    } else if !implicit.is_empty() && implicit.iter().all(|values| !values.is_empty()) {
-        (run.version, implicit)
     } else {
-        return 0;
+        let implicit = Vec::from_iter(writers.iter().map(|step| of_step(step, "data_version")));
+        if implicit.is_empty() || implicit.iter().any(Option::is_none) {
+            return 0;
+        }
+        (run.version, implicit)
     };
     u64::try_from(hash::fingerprint(&stands_for_data) >> u64::BITS).unwrap_or(0)
 }

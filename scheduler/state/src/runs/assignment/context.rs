@@ -480,8 +480,7 @@ impl<'a> LaunchContext<'a> {
         }
 
         // The environment can make a program load other code or use a proxy, and so reveal a credential.
-        let has_inherited = || self.spec.own_connections().into_iter().any(|name| self.is_inherited(name));
-        let is_closed = !self.spec.env.is_empty() && has_inherited();
+        let is_closed = !self.spec.env.is_empty() && self.has_inherited();
         for (name, template) in self.spec.env.iter().filter(|_| !is_closed) {
             // Tasks rely on Berth's standard environment variables, so a spec cannot override them.
             if IDENTITY_ENV.iter().any(|(known, _)| *known == name.as_str())
@@ -503,6 +502,10 @@ impl<'a> LaunchContext<'a> {
 
         launch.env = env;
         Ok(())
+    }
+
+    fn has_inherited(&self) -> bool {
+        self.spec.own_connections().into_iter().any(|name| self.is_inherited(name))
     }
 
     /// Returns true if a connection belongs to an ancestor of the task's tenant.

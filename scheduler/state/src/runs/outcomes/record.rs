@@ -34,7 +34,8 @@ use crate::{hooks, store};
 /// Makes a run the outcome of its logical date.
 ///
 /// A variant or an ad hoc run (whose date is merely the time of its request) says nothing about a regular
-/// date. It is recorded only if an upstream job has triggered it or could do so again, or if other jobs follow its job.
+/// date. It is recorded only if an upstream job or a backfill has requested it or could do so again, or if other jobs
+/// follow its job.
 pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool) {
     // A variant may not be recorded, but it is still the run that its values were owed.
     let Run { job, logical_date, .. } = *cx.state.run(handle);
@@ -57,6 +58,7 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
     let mut reads = 0;
     let is_needed = stands_for_date
         || is_downstream
+        || (run.params.is_some() && matches!(run.cause, RunCause::Backfill { .. }))
         || (variant && cx.state.spec(run.spec).after.is_some())
         || cx.state.downstream_of(run.job).next().is_some()
         || (variant && !jobs_waiting_for(cx.state, run.job, &mut reads).is_empty());

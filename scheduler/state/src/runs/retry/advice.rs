@@ -2,6 +2,7 @@
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, RetryRun};
+use berth_types::id::RunId;
 use berth_types::model::Run;
 
 use super::plan::{Refusal, find_refusal};
@@ -10,14 +11,17 @@ use crate::{State, forecast};
 /// Maximum number of tasks that a suggested retry names. Finding each takes a pass over the run's steps.
 const CONFIRMED_MAX: usize = 16;
 
+fn plain_retry(run: RunId) -> RetryRun {
+    RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None }
+}
+
 impl State {
     /// Returns the retry of a finished run's failed tasks. It names the tasks whose successes it has to repeat.
     ///
     /// # Errors
     /// Returns the rejection if no such retry would be accepted now.
     pub fn suggest_retry(&self, run: &Run) -> Result<RetryRun, Rejection> {
-        let mut retry =
-            RetryRun { run: run.id, from: Vec::new(), current: false, downstream: false, repair: None };
+        let mut retry = plain_retry(run.id);
         let Err(plain) = self.check_retry(&retry) else { return Ok(retry) };
 
         // Naming a task also overrides the checks that come before the plan, which the user has not asked for.
@@ -34,6 +38,15 @@ impl State {
         }
         self.check_retry(&retry)?;
         Ok(retry)
+    }
+
+    /// Returns the arguments of `berth` that retry a run's failed tasks, with the `--from` that this needs.
+    pub fn retry_arguments(&self, id: RunId) -> String {
+        let run = self.run_with_id(id).map(|run| self.run(run));
+        let refused = run.filter(|run| find_refusal(self, run, &plain_retry(id)).is_some());
+        let from =
+            refused.and_then(|run| self.suggest_retry(run).ok()).into_iter().flat_map(|retry| retry.from);
+        from.fold(format!("run retry {id}"), |text, task| text + " --from " + &task)
     }
 
     /// Checks whether a retry would be accepted now.

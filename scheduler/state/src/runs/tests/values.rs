@@ -203,6 +203,7 @@ fn a_shared_connection_serves_only_tasks_that_cannot_read_it() {
         ("exec: { command: [x] }, env: { A: '${secrets.connections/db}' }", false),
         ("transfer: { from: 'pg://db/a.b', to: /b.csv }, env: { A: '${connections.db.password}' }", false),
         ("transfer: { from: 'pg://db/a.b', to: /b.csv }, files: { a: text }", false),
+        ("transfer: { from: 'pg://db/a.b', to: /b.csv }, volumes: ['v:/usr/lib']", false),
         ("transfer: { from: 'pipe:cat', to: 'az://db/c/b' }", false),
         ("wait: { for: [{ connection: db }, { command: 'true' }] }", false),
         ("container: { image: i, pull_secret: connections/db }", false),
@@ -279,6 +280,17 @@ fn a_run_that_has_skipped_its_reader_does_not_count() {
     jobs.run_day(1, OK, "id=10");
     jobs.run_day(2, EndReason::FailedExit(3), "");
     assert_eq!(jobs.run_day(3, OK, ""), "2 10");
+}
+
+#[test]
+fn a_run_that_has_missed_a_node_does_not_count() {
+    let tasks = "tasks: [{ name: t, fake: {}, count: per_node, env: { V: '${previous.date:%-d:-none}' } }]";
+    let mut jobs = Jobs::with(parse_job("j", tasks));
+    jobs.run_day(1, OK, "");
+    jobs.cluster.upgraded_node("other");
+    jobs.cluster.execute(Command::CordonNode { node: "other".into() });
+    jobs.run_day(2, OK, "");
+    assert_eq!(jobs.run_day(3, OK, ""), "2");
 }
 
 #[test]
