@@ -29,6 +29,8 @@ def test_jobs_of_the_guide_run(cluster: Cluster, tmp_path: Path) -> None:
     assert example == (ROOT / "examples/sales/flows.py").read_text()
     (tmp_path / "flows.py").write_text("\n".join(others))
 
+    cluster.berth("variable set bucket lake-staging --tenant acme")
+
     # The first three text blocks belong to the example project.
     outputs = blocks("text", "python.md")[3:]
     sessions = [code for code in blocks("sh", "python.md") if code.startswith("berth job run flows.py")]

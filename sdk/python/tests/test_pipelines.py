@@ -4,21 +4,16 @@
 """
 
 import json
-import shutil
 import threading
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from importlib.util import find_spec
-from pathlib import Path
 
 import incremental
 import pytest
 from cluster import Cluster, shell, wait_until
 
 import berth
-
-CLIENT_PACKAGES = ["berth", "gitmatch", "google", "grpclib", "h2", "hpack", "hyperframe", "multidict"]
 
 
 def test_run_uses_own_and_inherited_variables(client: berth.Client, operator: berth.Client) -> None:
@@ -50,6 +45,13 @@ def test_run_continues_from_the_previous_success(client: berth.Client) -> None:
     assert [client.result(run, "same") for run in runs] == [None, date(2025, 3, 1)]
 
 
+def test_table_keeps_its_mark_when_the_list_changes(client: berth.Client) -> None:
+    for tables in [("orders", "users"), ("accounts", "orders", "users")]:
+        client.apply(incremental.sync(*tables))
+        run = client.run("sync")
+    assert [client.result(run, f"load-{table}") for table in tables] == [8, 12, 10]
+
+
 @pytest.fixture
 def webhook() -> Iterator[tuple[str, list[str]]]:
     """Yields the URL of a receiver, and the bodies that it has received."""
@@ -76,6 +78,11 @@ def test_message_goes_through_a_shared_channel(
     (channel,) = (it for it in operator.channels("acme") if it.name == "hook")
     assert (channel.kind, channel.inherited_from) == ("webhook", "company")
 
+    operator.set_channel("hook", "webhook", {"url": f"{url}new", "private": True}, tenant="company")
+    with pytest.raises(berth.RunFailed):
+        client.run(incremental.alarmed)
+    assert json.dumps("failed after 12\nrows") in bodies[-1] and "Only 12 rows" in bodies[-1]
+
     client.run(incremental.announced)
     assert json.dumps('1,200 rows:\nde  "1"\n\nfr  2.') in bodies[-1]
 
@@ -89,6 +96,8 @@ def test_connections_and_references(operator: berth.Client) -> None:
     settings = {"endpoint": "db.example:5432/crm", "account": "etl"}
     operator.set_connection("crm", "pg", settings, secret="hunter2hunter2", shared=True, tenant="group")
 
+    operator.set_connection("crm", "pg", settings, secret="rotated-password", tenant="group")
+
     (own,), (inherited,) = operator.connections("group"), operator.connections("member")
     assert own.shared and settings.items() <= own.settings.items()
     assert (inherited.name, inherited.settings, inherited.inherited_from) == ("crm", {"kind": "pg"}, "group")
@@ -98,8 +107,10 @@ def test_connections_and_references(operator: berth.Client) -> None:
     operator.set_secret("key", source="vault://store/secret/app#key", tenant="member")
     assert {it.name: it.source for it in operator.secrets("member")}["key"] == "vault://store/secret/app#key"
 
-    operator.delete_connection("crm", tenant="group")
+    operator.set_connection("crm", "pg", settings, secret="rotated-password", shared=False, tenant="group")
     assert [it.name for it in operator.connections("member")] == ["store"]
+    operator.delete_connection("crm", tenant="group")
+    assert list(operator.connections("group")) == []
 
 
 def test_function_runs_on_every_node(client: berth.Client) -> None:
@@ -109,17 +120,9 @@ def test_function_runs_on_every_node(client: berth.Client) -> None:
     assert client.result(run, "same-2") == list(step.nodes)
 
 
-def test_task_calls_the_api_without_setup(cluster: Cluster, client: berth.Client) -> None:
-    # The agent's user may have no access to this environment.
-    packages = cluster.dir / "client-packages"
-    for spec in filter(None, map(find_spec, CLIENT_PACKAGES)):
-        for directory in spec.submodule_search_locations or []:
-            shutil.copytree(directory, packages / spec.name, dirs_exist_ok=True)
-        if spec.submodule_search_locations is None:
-            shutil.copy(Path(str(spec.origin)), packages)
-
-    run = client.run(incremental.introspective, {"packages": packages})
-    assert client.result(run, "own_tenant") == "acme"
+def test_task_calls_the_api_without_setup(client: berth.Client) -> None:
+    """The node installs the client's dependencies from the package index."""
+    assert client.result(client.run(incremental.introspective), "own_tenant") == "acme"
 
 
 def test_backfill_passes_parameters(client: berth.Client) -> None:
@@ -165,6 +168,14 @@ def test_table_has_lineage_and_is_repaired(client: berth.Client) -> None:
     assert client.wait_for_batch(client.repair("dimension"), timeout=60).succeeded == 1
 
 
+def test_functions_write_the_outputs_of_their_job(client: berth.Client, operator: berth.Client) -> None:
+    operator.set_variable("area", "staging", tenant="acme")
+    operator.set_connection("lake", "s3", secret="hunter2hunter2", settings={"account": "a"}, tenant="acme")
+    client.apply(incremental.exported)
+    client.run("exported")
+    assert [window.job for window in client.lineage("exported").windows] == ["exported"]
+
+
 def test_event_is_delivered_once(client: berth.Client) -> None:
     job = berth.Job("on-order", events={"names": ["order"]})
     job.add("work", exec={"command": ["true"]})
@@ -185,3 +196,32 @@ def test_why_names_the_waiting_task(client: berth.Client) -> None:
         lambda: ("confirm", "approval") in [(it.task, it.kind) for it in client.why(run).steps],
     )
     client.cancel(run)
+
+
+def test_why_names_a_store_that_is_down(
+    cluster: Cluster, client: berth.Client, operator: berth.Client
+) -> None:
+    class Sealed(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_error(503)
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Sealed) as store:
+        threading.Thread(target=store.serve_forever, daemon=True).start()
+        address = f"127.0.0.1:{store.server_port}"
+        (cluster.dir / "vault.toml").write_text(f"[policy]\nsecret_stores = ['{address}']\n")
+        cluster.start_agent("vault", f"--config={cluster.dir}/vault.toml")
+        wait_until("the node", lambda: "vault" in [node.name for node in operator.nodes()])
+        try:
+            vault = {"endpoint": f"http://{address}"}
+            operator.set_connection("sealed", "vault", vault, secret="hunter2hunter2", tenant="acme")
+            operator.set_secret("late", source="vault://sealed/secret/app#key", tenant="acme")
+
+            job = shell("needs-vault", "true", env={"KEY": "${secrets.late}"}, constraints="name == vault")
+            run = client.start(job)
+            wait_until("the outage", lambda: "503" in client.why(run).starting.get("work", ""))
+            client.cancel(run)
+            client.wait(run, check=False)
+            assert client.why(run).starting == {}
+        finally:
+            cluster.berth("node cordon vault")
+            store.shutdown()

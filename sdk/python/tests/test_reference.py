@@ -58,6 +58,8 @@ def signature(name: str, node: ast.stmt) -> str:
     if node.returns and "property" in map(ast.unparse, node.decorator_list):
         return f"{name}: {ast.unparse(node.returns)}"
     arguments = re.sub(r"^(self|cls)\b(, /)?(, )?", "", ast.unparse(node.args))
+    # These exist only to explain a mistake.
+    arguments = re.sub(r", \*+_+: NoReturn", "", arguments)
     result = ast.unparse(node.returns) if node.returns else "None"
     return f"{name}({arguments})" + ("" if result == "None" else f" -> {result}")
 

@@ -3,12 +3,15 @@
 These tests need no cluster. `run_task` fills in a task's templates, and starts it as a node does.
 """
 
+import asyncio
 import json
 import os
 import re
 import subprocess
 import sys
 import tempfile
+import tomllib
+import zipfile
 from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -20,8 +23,9 @@ from cluster import write
 from flows import same
 
 import berth
+from berth import _project
 from berth._runtime import CALL_FILE, Files, derived
-from berth._values import Encoder, from_line, to_line
+from berth._values import CodecError, Encoder, from_line, to_line
 
 EPOCH = datetime(2020, 1, 1, tzinfo=UTC)
 
@@ -209,6 +213,42 @@ def test_direct_call_reads_the_fixture(berth_vars: dict[str, str]) -> None:
     }
 
 
+BUCKET = berth.var("bucket")
+PATHS = {"raw": ["s3://" + BUCKET.upper()]}
+
+
+def test_direct_call_replaces_placeholders(berth_vars: dict[str, str]) -> None:
+    @berth.task
+    def locate(table: str = berth.var("table")) -> str:
+        return f"{BUCKET} {PATHS['raw'][0]}/{table}"
+
+    @berth.task
+    async def later() -> str:
+        return f"{BUCKET}"
+
+    berth_vars.update(bucket="lake", table="orders")
+    assert (locate(), asyncio.run(later())) == ("lake s3://LAKE/orders", "lake")
+    assert tasks_of(lambda: in_field(BUCKET))[0]["env"] == {"A": "${vars.bucket}"}
+
+
+def test_direct_call_is_a_first_run() -> None:
+    assert (load("orders"), load("orders", 5), load.map(["a"])) == (100, 105, [100])
+
+
+def test_variable_has_no_default() -> None:
+    var: Any = berth.var
+    with pytest.raises(TypeError, match=r"no default.*--shared"):
+        var("a", "b")
+    with pytest.raises(TypeError, match="no default"):
+        var("a", default="b")
+
+
+def test_schedule_cannot_depend_on_a_variable() -> None:
+    for test in [BUCKET, BUCKET == "prod", BUCKET != "prod"]:
+        with pytest.raises(berth.GraphError, match=r"a schedule .* `berth job pause`"):
+            bool(test)
+
+
 VALUES = [0, None, "", "}", "${x}", "null", "a\nb", {"a": {"b": (1,)}}, EPOCH, Decimal("1.50"), b"\xff"]
 
 
@@ -222,13 +262,52 @@ def test_previous_result_and_its_default_keep_their_type(value: object) -> None:
     assert repr(arguments(task, stored)) == repr([value])
 
 
+@berth.task
+def load(table: object, last: int = berth.previous_result(default=0)) -> int:
+    return last + 100
+
+
+def test_edit_of_a_loop_keeps_the_result_of_each_call() -> None:
+    tables = ["orders", "Orders", "a-b", "a.b", "x" * 99, "", 2, "2", ("a", 1), {"a": EPOCH}, None]
+
+    def sources(tables: list[object]) -> list[str]:
+        tasks = tasks_of(lambda: [load(table) for table in tables])
+        return [task["files"][".berth-call/0.txt"] for task in tasks]
+
+    together = sources([*tables])
+    assert together[0] == "${previous.tasks.load-orders.outputs.berth-result:-}"
+    assert len(set(together)) == len(tables)
+    assert sources([*reversed(tables)]) == together[::-1]
+    assert [source for table in tables for source in sources([table])] == together
+
+
+def test_only_constants_name_a_call() -> None:
+    def job(day: str) -> None:
+        load(day)
+        load(table="users")
+        load.options("named")("items")
+        same("plain")
+        for table in ["a", "b"]:
+            load(f"{day}/{table}")
+
+    names = [task["name"] for task in tasks_of(job)]
+    assert names[:4] == ["load", "load-users", "named", "same"]
+    assert all(re.fullmatch("load-[0-9a-f]{8}", name) for name in names[4:])
+
+
+def test_unreadable_previous_result_names_the_remedy() -> None:
+    (task,) = tasks_of(lambda: same(berth.previous_result(default=0)))
+    stored = {"previous.tasks.same.outputs.berth-result": '{"$dataclass":["renamed","Mark",{}]}'}
+    with pytest.raises(CodecError, match=r"the previous result: .*renamed.* start over"):
+        arguments(task, stored)
+
+
 def test_each_call_continues_from_its_own_result() -> None:
     mark = berth.previous_result(default=0)
-    first, second, group = tasks_of(
-        lambda: [same(mark), same(mark + 1), berth.group("etl")(lambda: same(mark))()]
-    )
+    etl = berth.group("etl")(lambda: same.options("c")(mark))
+    first, second, group = tasks_of(lambda: [same(mark), same.options("b")(mark + 1), etl()])
 
-    names = ["same", "same-2", "etl.same-3"]
+    names = ["same", "b", "etl.c"]
     stored = {f"previous.tasks.{name}.outputs.berth-result": f"{n}0" for n, name in enumerate(names, 1)}
     assert [arguments(task, stored) for task in [first, second, *group["tasks"]]] == [[10], [21], [30]]
 
@@ -308,6 +387,57 @@ def test_message_shows_a_result_as_python_does(result: object) -> None:
     ]
 
 
+def test_subject_is_one_line_and_recipients_are_words() -> None:
+    def job() -> None:
+        value = same()
+        berth.notify("mail", "text", subject=f"<{value['title']}>", to=value["to"])
+
+    producer, message = tasks_of(job)
+    outputs = derived_outputs(producer, {"title": "a\r\nb\nc", "to": ["a@example.org", "b@example.org"]})
+    values = {f"tasks.same.outputs.{key}": " ".join(lines) for key, lines in outputs.items()}
+    assert render(message["notify"]["subject"], values) == "<a b c>"
+    assert render(message["notify"]["to"], values) == "a@example.org b@example.org"
+
+
+@pytest.mark.parametrize(
+    ("function", "writer"),
+    [
+        (lambda: same(same()), "same-2"),
+        (lambda: same.map(same()) >> berth.notify("mail", "done"), "same-2"),
+        (lambda: [same(), same()] >> berth.add_task("copy"), "copy"),
+        (lambda: same(), None),
+        (lambda: [same(), same()], None),
+        (lambda: same(same.map(same())), None),
+        (lambda: same.options(if_=same())(), None),
+        (lambda: same.options(trigger_rule="all_done")(same()), None),
+        (lambda: same(same.options(allow_failure=True)()), None),
+    ],
+)
+def test_final_task_declares_the_outputs(function: Callable[..., object], writer: str | None) -> None:
+    spec = json.loads(berth.job("job", outputs="table://t")(function).text)
+    assert [it["name"] for it in [spec, *spec["tasks"]] if "outputs" in it] == [writer or "job"]
+
+
+def test_only_a_task_with_api_gets_the_client() -> None:
+    pyproject = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text())
+    job = berth.job(lambda: same(same.options(api="viewer")()))
+    caller, other = json.loads(job.text)["tasks"]
+    assert caller["python"]["requirements"] == pyproject["project"]["dependencies"]
+    assert "requirements" not in other["python"]
+    assert ".berth/berth/v1/stubs.py" in job.extra_files
+    assert ".berth/berth/v1/stubs.py" not in berth.job(lambda: same()).extra_files
+
+
+def test_cli_takes_the_client_from_a_wheel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_project, "_PACKAGE", write(tmp_path / "cli", {"_client.py": ""}))
+    monkeypatch.setattr(sys, "path", [])
+    assert _project.client_files(tmp_path) == {}
+
+    with zipfile.ZipFile(tmp_path / "berth_scheduler-1-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("berth/v1/stubs.py", "")
+    assert list(_project.client_files(tmp_path)) == [".berth/berth/_client.py", ".berth/berth/v1/stubs.py"]
+
+
 def test_task_on_every_node_stands_for_a_list() -> None:
     each, total = tasks_of(lambda: same(same.options(api="viewer").per_node(berth.variable("node.name"))))
     assert (each["count"], each["api"], total["after"]) == ("per_node", "viewer", ["same"])
@@ -331,6 +461,12 @@ def in_field(value: object) -> object:
         (lambda: berth.previous_result(same, default=0), "full name"),  # type: ignore[arg-type]
         (lambda: same(berth.previous_result("other", default=0)), "the job's tasks are same"),
         (lambda: same.per_node(berth.previous_result(default=0)), "is an array"),
+        (lambda: [load(same(table)) for table in "ab"], "name each call"),
+        (lambda: [load.options("load")(table) for table in "ab"], "name each call"),
+        (lambda: [berth.group(lambda table: load(table))(table) for table in "ab"], "name each call"),
+        (lambda: [same(1), same(berth.previous_result("same", default=0))], "name each call"),
+        (lambda: same.options(if_=BUCKET)(), '== "true"'),
+        (lambda: same.options(if_=(BUCKET == "a") | BUCKET)(), '== "true"'),  # type: ignore[operator]
         (lambda: in_field(berth.previous_result(default=0)), "use `berth.previous_output`"),
         (lambda: in_field(berth.previous_output("same", "a", default="}")), "cannot use the default"),
         (lambda: in_field(berth.previous_date(berth.RUN_DATE)), "not a constant"),

@@ -11,7 +11,7 @@ import re
 import sys
 import warnings
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from datetime import date, datetime, timedelta
 from secrets import token_hex
 from typing import Any, Self
@@ -75,6 +75,7 @@ from .v1 import (
     semaphores_pb2,
     services_pb2,
     stubs,
+    tasks_pb2,
     tenants_pb2,
     tokens_pb2,
 )
@@ -382,7 +383,17 @@ class AsyncClient(SettingsMethods, BatchMethods):
         """Explains why the tasks of a run are waiting, optionally only those named `task`."""
         reject_empty(task=task)
         request = placement_pb2.WhyRequest(run=_id(run), task=task)
-        return Why.from_view(await self._pool.call(stubs.Placement.Why, request))
+        reply = await self._pool.call(stubs.Placement.Why, request)
+
+        # Only its node knows why a task is still being prepared. The rest is useful without that.
+        starting: dict[str, str] = {}
+        with suppress(Error):
+            usage = tasks_pb2.UsageRequest(run=_id(run), task=task)
+            async for page in self._pool.pages(stubs.Tasks.Usage, usage):
+                for view in page.tasks:
+                    if not view.HasField("started_at") and view.progress.note:
+                        starting.setdefault(view.task, view.progress.note)
+        return Why.from_view(reply, starting)
 
     async def outputs(self, run: Run | str, task: str) -> dict[str, list[str]]:
         """Returns a task's outputs by key. For an array, the values are in index order."""

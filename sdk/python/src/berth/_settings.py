@@ -200,6 +200,8 @@ class SettingsMethods(Requests):
         with writing(idempotency_key):
             tenant = await self._tenant_or_default(tenant)
             request = secrets_pb2.SetSecretRequest(tenant=tenant, name=name, value=text, source=source)
+            if name.startswith((_CONNECTION, _CHANNEL)):
+                request.shared = await self._is_shared(tenant, name)
             await self._write(stubs.Secrets.Set, request, idempotency_key)
 
     async def secrets(self, tenant: str | None = None) -> AsyncGenerator[SecretInfo, None]:
@@ -225,7 +227,7 @@ class SettingsMethods(Requests):
         secret: str | None = None,
         source: str | None = None,
         client_key: str | None = None,
-        shared: bool = False,
+        shared: bool | None = None,
         tenant: str | None = None,
         force: bool = False,
         idempotency_key: str | None = None,
@@ -236,21 +238,22 @@ class SettingsMethods(Requests):
         `client_key` are PEM text. The key or password is `secret`, or has a `source` as in `set_secret`.
 
         With `shared`, the tenant's descendants can use it in Berth's own tasks, such as `transfer` and `sql`.
-        To stop sharing a connection that they use, pass `force`.
+        If that is omitted, it is unchanged. To stop sharing a connection that they use, pass `force`.
 
             client.set_connection("crm", "pg", {"endpoint": "db:5432/crm", "account": "etl"}, secret=password)
         """
         reject_empty(source=source)
         encoded = {key: _connection_setting(it) for key, it in (settings or {}).items() if it is not None}
         with writing(idempotency_key):
+            tenant = await self._tenant_or_default(tenant)
             request = secrets_pb2.SetConnectionRequest(
-                tenant=await self._tenant_or_default(tenant),
+                tenant=tenant,
                 name=name,
                 settings={**encoded, "kind": kind},
                 secret=secret_text("" if secret is None else secret),
                 source=source,
                 client_key=secret_text("" if client_key is None else client_key),
-                shared=shared,
+                shared=await self._is_shared(tenant, _CONNECTION + name) if shared is None else shared,
                 force=force,
             )
             await self._write(stubs.Secrets.SetConnection, request, idempotency_key)
@@ -273,7 +276,7 @@ class SettingsMethods(Requests):
         kind: str,
         settings: Mapping[str, object],
         *,
-        shared: bool = False,
+        shared: bool | None = None,
         tenant: str | None = None,
         force: bool = False,
         idempotency_key: str | None = None,
@@ -289,11 +292,12 @@ class SettingsMethods(Requests):
         of_kind = {"kind": "webhook", "template": kind} if kind in _CHAT_KINDS else {"kind": kind}
         definition = secret_text("\n".join(_toml_pairs({**settings, **of_kind})))
         with writing(idempotency_key):
+            tenant = await self._tenant_or_default(tenant)
             request = secrets_pb2.SetSecretRequest(
-                tenant=await self._tenant_or_default(tenant),
+                tenant=tenant,
                 name=_CHANNEL + name,
                 value=definition,
-                shared=shared,
+                shared=await self._is_shared(tenant, _CHANNEL + name) if shared is None else shared,
                 force=force,
             )
             await self._write(stubs.Secrets.Set, request, idempotency_key)
@@ -333,6 +337,11 @@ class SettingsMethods(Requests):
     async def _tenant_or_default(self, tenant: str | None) -> str:
         reject_empty(tenant=tenant)
         return tenant or await self._default_tenant()
+
+    async def _is_shared(self, tenant: str, name: str) -> bool:
+        """Returns the current setting, which a request has to repeat in order to keep it."""
+        views = [view async for view in self._list_secrets(tenant, "")]
+        return any(view.shared for view in views if (view.tenant, view.name) == (tenant, name))
 
     async def _list_secrets(self, tenant: str | None, prefix: str) -> AsyncGenerator[SecretView, None]:
         """A prefix selects connections or channels, which include the inherited ones."""

@@ -10,6 +10,10 @@ from collections.abc import Mapping
 
 from . import _context
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import NoReturn
+
 _PARAM = "BERTH_PARAM_"
 
 
@@ -73,12 +77,12 @@ def secret_variable(name: str) -> str:
     return f"SECRET_{_env_name(name)}"
 
 
-def var(name: str) -> str:
+def var(name: str, *_: NoReturn, **__: NoReturn) -> str:
     """Returns a variable of the tenant, with the value that it had when the run was created.
 
     While a job is defined, this is a placeholder, like a parameter. In a task function, it is the text, and
     so is a global variable that the module has set with it. If the task computes `name`, list the possible
-    names in its `variables`.
+    names in its `variables`. A variable has no default, but a parent tenant can share a value.
 
         BUCKET = berth.var("bucket")
 
@@ -86,6 +90,12 @@ def var(name: str) -> str:
         def export() -> str:
             return f"s3://{BUCKET}/orders"
     """
+    if _ or __:
+        raise TypeError(
+            "`berth.var` takes only a name, because variables have no default; for a value that tenants "
+            f"inherit, run `berth variable set {name} VALUE --shared --tenant PARENT`"
+        )
+
     # A variable of the author's own environment must not end up in the spec, so only a node reads those.
     if _context.call and not _context.recorder() and var_variable(name) in os.environ:
         return os.environ[var_variable(name)]

@@ -131,11 +131,13 @@ class Why:
 
     steps: list[WaitingStep]
     """The first 20. Those that wait for a node come first."""
+    starting: dict[str, str]
+    """By task name, what keeps a node from starting it, such as a store of secrets that is unreachable."""
     view: placement.WhyReply = field(repr=False, compare=False)
 
     @classmethod
-    def from_view(cls, view: placement.WhyReply) -> Self:
-        return cls(list(map(WaitingStep.from_view, view.steps)), view)
+    def from_view(cls, view: placement.WhyReply, starting: dict[str, str]) -> Self:
+        return cls(list(map(WaitingStep.from_view, view.steps)), starting, view)
 
 
 @dataclass(frozen=True)

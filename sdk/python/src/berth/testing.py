@@ -91,7 +91,7 @@ def berth_client(berth_server: str) -> Iterator[berth.Client]:
 
 @pytest.fixture
 def berth_vars(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
-    """The test's tenant variables. `berth.var` returns them in a direct call, and `berth_run` sets them."""
+    """The test's tenant variables. A direct call of a task sees them, and `berth_run` sets them."""
     variables: dict[str, str] = {}
     monkeypatch.setattr(_context, "variables", variables)
     return variables

@@ -52,5 +52,27 @@ def own_tenant() -> str:
 
 
 @berth.job
-def introspective(packages: str) -> None:
-    own_tenant.options(exec={"command": ["python3"]}, env={"PYTHONPATH": packages})()
+def introspective() -> None:
+    own_tenant()
+
+
+@berth.task
+def load(table: str, last: int = berth.previous_result(default=0)) -> int:
+    return last + len(table)
+
+
+def sync(*tables: str) -> berth.Job:
+    return berth.job("sync")(lambda: [load(table) for table in tables])
+
+
+@berth.job(outputs="s3://lake/${vars.area}/orders")
+def exported() -> None:
+    same(same(1))
+
+
+@berth.job
+def alarmed() -> None:
+    rows = same("12\nrows")
+    rows >> berth.add_task("fail", exec={"command": ["false"]})
+    with berth.on_failure():
+        berth.notify("hook", f"failed after {rows}", subject=f"Only {rows}")

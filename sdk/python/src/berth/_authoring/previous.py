@@ -57,7 +57,8 @@ def previous_result(task: str | None = None, *, default: object) -> Any:
     """Returns a placeholder for what a task function returned in the job's previous success, or `default`.
 
     `task` is a full name such as `etl.load`. Without it, the task that receives the placeholder gets its own
-    result. A result that is kept for the next run must fit in 16 KiB of JSON.
+    result, and is named after its constant arguments: `load("orders")` is `load-orders`. A result that is
+    kept for the next run must fit in 16 KiB of JSON.
 
         @berth.task
         def copy_orders(last_id: int = berth.previous_result(default=0)) -> int:

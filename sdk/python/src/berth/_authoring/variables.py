@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 
 from .. import _context, _task
 from .globals import Reach, parts
-from .placeholders import Value, Variable, refuse
+from .placeholders import Condition, Value, Variable, refuse
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,63}")
 _USE = re.compile(r"\bberth\.var\b|\bimport berth as\b|\bfrom berth import (\([^)]*|.*)\bvar\b")
@@ -34,6 +34,19 @@ class TenantVariable(Variable):
         super()._expression()
         return f"vars['{self._key}']"
 
+    def _truth(self) -> Condition:
+        refuse(
+            f"{self._label} is text, so even `false` would be true; compare it, as in "
+            f'`berth.var("{self._key}") == "true"`'
+        )
+
+    def _compare(self, operator: str, other: object) -> Condition:
+        condition = super()._compare(operator, other)
+        return _Comparison(condition._text, condition._label)
+
+    def __bool__(self) -> NoReturn:
+        _reject_branch(self)
+
     def _reject(self, *_: object, **__: object) -> NoReturn:
         if _context.recorder():
             super()._reject()
@@ -43,6 +56,21 @@ class TenantVariable(Variable):
             f"{self._label} is known only at run time; outside a job function, join it to text with `+`, or "
             f'write "${{{self._name}}}" in a field; to test a task, use the fixture `berth_vars`'
         )
+
+
+class _Comparison(Condition):
+    def __bool__(self) -> NoReturn:
+        _reject_branch(self)
+
+
+def _reject_branch(value: Condition | TenantVariable) -> NoReturn:
+    if _context.recorder() or _context.call:
+        value._reject()
+    refuse(
+        f"{value._label} is known only at run time, so a schedule or another setting of a job cannot depend "
+        "on it; where the job must not run, pause it with `berth job pause`, and to choose tasks, use "
+        "`with berth.if_(...):` in the job function"
+    )
 
 
 def is_used_in(source: str) -> bool:
