@@ -34,15 +34,38 @@ def test_channel_keeps_any_text(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_connection_sends_certificates_in_base64(monkeypatch: pytest.MonkeyPatch) -> None:
-    requests = script(monkeypatch, [secrets_pb2.SetSecretReply()])
+    requests = script(monkeypatch, [secrets_pb2.ListSecretsReply()], [secrets_pb2.SetSecretReply()])
     pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
     with connect() as client:
         client.set_connection("crm", "pg", {"endpoint": "db/crm", "ca": pem}, source="vault://v/crm#password")
 
-    settings = dict(requests[0].settings)
+    settings = dict(requests[1].settings)
     assert b64decode(settings.pop("ca")).decode() == pem
     assert settings == {"kind": "pg", "endpoint": "db/crm"}
-    assert (requests[0].secret, requests[0].source) == ("", "vault://v/crm#password")
+    assert (requests[1].secret, requests[1].source) == ("", "vault://v/crm#password")
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize(
+    ("name", "call"),
+    [
+        ("connections/a", lambda client: client.set_connection("a", "pg")),
+        ("channels/a", lambda client: client.set_channel("a", "webhook", {})),
+        ("channels/a", lambda client: client.set_secret("channels/a", "kind = 'webhook'")),
+    ],
+)
+def test_replacing_keeps_the_sharing(
+    monkeypatch: pytest.MonkeyPatch, name: str, call: Callable[[berth.Client], object], is_shared: bool
+) -> None:
+    views = [
+        secrets_pb2.SecretView(tenant="acme", name=name, shared=is_shared),
+        secrets_pb2.SecretView(tenant="acme", name=f"{name}b", shared=True),
+    ]
+    listed = secrets_pb2.ListSecretsReply(secrets=views)
+    requests = script(monkeypatch, [listed], [secrets_pb2.SetSecretReply()])
+    with connect() as client:
+        call(client)
+    assert requests[1].shared == is_shared
 
 
 def test_lists_select_their_kind_of_secret(monkeypatch: pytest.MonkeyPatch) -> None:
