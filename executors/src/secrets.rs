@@ -76,7 +76,7 @@ pub struct Delivery {
     pub references: Vec<SecretReference>,
 }
 
-impl crate::executor::Launch {
+impl Launch {
     /// Returns true if the task uses a connection of an ancestor of its tenant.
     pub(crate) fn has_shared_connection(&self) -> bool {
         let is_inherited =
@@ -95,6 +95,8 @@ pub struct SecretReference {
     pub source: String,
     /// The text of the connection that `source` names.
     pub store: Arc<str>,
+    /// Whether another task of the run may have left the value in a file.
+    pub is_exposed: bool,
 }
 
 impl fmt::Debug for SecretReference {

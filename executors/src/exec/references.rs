@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use berth_transfer_spec::reference::Answer;
 use berth_types::assignment::{TenantKey, inherited_secret_name};
 use berth_types::job_spec::CONNECTION_PREFIX;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Host;
 use crate::executor::Launch;
@@ -32,6 +33,8 @@ mod values;
 
 /// How long an attempt waits for a store that is unavailable.
 const WAIT_TIMEOUT: Duration = Duration::from_hours(24);
+/// How long the first try may take before the attempt's progress shows it.
+const SILENT_WAIT: Duration = Duration::from_secs(2);
 /// The pause between two tries doubles from the first to the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
@@ -65,9 +68,22 @@ pub(super) async fn stage(host: &Host, launch: &Launch) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut pause = FIRST_PAUSE;
     let mut progress = Tracker::default();
+    let mut show = |cause: &str| {
+        progress.apply(Update::note(format!("waiting for {cause}")));
+        progress.save(&launch.dir, true);
+    };
 
     let result = loop {
-        let cause = match resolve(host, launch, saved.is_some()).await {
+        let mut lookup = pin!(resolve(host, launch, saved.is_some()));
+        let result = match timeout(SILENT_WAIT, &mut lookup).await {
+            Ok(result) => result,
+            Err(_) if pause > FIRST_PAUSE => lookup.await,
+            Err(_) => {
+                show("its store of secrets to respond");
+                lookup.await
+            }
+        };
+        let cause = match result {
             Ok(values) => break Ok(values),
             Err(Failure::Refused(cause)) => break Err(SecretError::Refused(cause)),
             Err(Failure::Outage(cause)) => cause,
@@ -81,8 +97,7 @@ pub(super) async fn stage(host: &Host, launch: &Launch) {
             break Err(SecretError::Refused(format!("cannot start after a day of waiting for {cause}")));
         }
 
-        progress.apply(Update::note(format!("waiting for {cause}")));
-        progress.save(&launch.dir, true);
+        show(&cause);
         sleep(pause).await;
         pause = LONGEST_PAUSE.min(pause * 2);
     };
@@ -133,7 +148,7 @@ fn complete(
     let mut masked = Vec::new();
     let mut outage = None;
 
-    for (SecretReference { name, tenant, source, .. }, answer) in answers {
+    for (SecretReference { name, tenant, source, is_exposed, .. }, answer) in answers {
         let is_received = values.0.iter().any(|(received, _)| *received == name);
         // Where an ancestor keeps a credential is none of the task's business, and a cause may name the place.
         let describe = |cause: &str| match name.strip_prefix(&inherited_secret_name(CONNECTION_PREFIX)) {
@@ -152,6 +167,13 @@ fn complete(
             }
             Answer::Refused(cause) if is_received => return Err(refused(&cause)),
             // Another task may have left the value in a file that this one prints.
+            Answer::Refused(cause) if is_exposed && recent.of(user, &name).next().is_none() => {
+                return Err(Failure::Refused(format!(
+                    "cannot mask what an earlier task has read from {}",
+                    describe(&cause)
+                )));
+            }
+
             Answer::Unavailable(cause) if is_received || recent.of(user, &name).next().is_none() => {
                 outage.get_or_insert_with(|| describe(&cause));
             }
@@ -180,6 +202,7 @@ mod tests {
             tenant: "acme".to_owned(),
             source: format!("vault://corp/kv/app#{name}"),
             store: "".into(),
+            is_exposed: false,
         };
         let values = SecretValues(vec![("own".to_owned(), String::new())]);
         let answers = vec![(reference("other"), other), (reference("own"), own)];
@@ -192,7 +215,13 @@ mod tests {
         for answer in [Answer::Refused, Answer::Unavailable].map(|kind| kind("vault.corp said no".to_owned()))
         {
             let (source, store) = ("vault://corp/kv/app#pw".to_owned(), "".into());
-            let reference = SecretReference { name: name.clone(), tenant: "acme".to_owned(), source, store };
+            let reference = SecretReference {
+                name: name.clone(),
+                tenant: "acme".to_owned(),
+                source,
+                store,
+                is_exposed: false,
+            };
             let delivery = Delivery {
                 values: SecretValues(vec![(name.clone(), String::new())]),
                 references: Vec::new(),
@@ -225,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn another_tasks_reference_delays_only_until_a_value_is_known_and_never_fails() {
+    fn another_tasks_reference_delays_only_until_a_value_is_known_and_may_be_denied() {
         let recent = &mut RecentValues::default();
         let down = || Answer::Unavailable("sealed".to_owned());
         assert!(run(value("mine"), Answer::Refused("denied".to_owned()), recent).is_ok());

@@ -26,7 +26,7 @@ const VARIABLES: [(&[&str], &str); 19] = [
     (&["dag.dag_id"], "job.name"),
     (&["task.task_id"], "task.name"),
     (&["ti.xcom_pull", "task_instance.xcom_pull", "steps", "tasks"], "tasks.NAME.outputs.KEY"),
-    (&["var.value"], "secrets.NAME"),
+    (&["var.value"], "vars.NAME"),
     (&["item"], "task.value"),
 ];
 

@@ -37,6 +37,7 @@ pub(crate) use crate::lineage::{
 pub(crate) use crate::notifications::{
     arm_deadline, disarm_deadline, notify, send_message, withdraw_message,
 };
+pub(crate) use crate::recovery::forecast::simulate;
 pub(crate) use crate::recovery::update_recovered;
 pub(crate) use crate::services::{
     begin_rollout, check_cancellable, check_same_kind, check_services_fit, close_service_attempt,

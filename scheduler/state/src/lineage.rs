@@ -163,6 +163,7 @@ impl State {
             StaleCause::LateFile => {
                 "a file that it reads has arrived or changed since it was built".to_owned()
             }
+            StaleCause::Moved => "its location or its inputs have changed since it was built".to_owned(),
             StaleCause::Failed => "its last run failed and may have modified its data".to_owned(),
         })
     }

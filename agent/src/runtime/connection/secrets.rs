@@ -74,7 +74,13 @@ fn to_delivery(reply: SecretsReply) -> Delivery {
     let references = references.into_iter().map(|sent| {
         let connection = Reference::parse(&sent.source).map_or("", |reference| reference.connection);
         let store = stores.get(&(sent.tenant.clone(), connection.to_owned())).cloned().unwrap_or_default();
-        SecretReference { name: sent.name, tenant: sent.tenant, source: sent.source, store }
+        SecretReference {
+            name: sent.name,
+            tenant: sent.tenant,
+            source: sent.source,
+            store,
+            is_exposed: sent.is_exposed,
+        }
     });
 
     let values = secrets.into_iter().map(|secret| (secret.name, secret.value));

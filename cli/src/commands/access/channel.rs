@@ -35,11 +35,11 @@ pub(crate) enum Channel {
         /// Let jobs name email recipients in these domains (repeatable or comma-separated)
         #[arg(long, value_name = "DOMAIN", value_delimiter = ',', conflicts_with = "kind")]
         domains: Vec<String>,
-        /// Let the tenant's descendants send through the channel, without being able to read it
-        #[arg(long)]
-        shared: bool,
+        /// Let the tenant's descendants send through the channel, without being able to read it; --shared=false ends that
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        shared: Option<bool>,
         /// Stop sharing the channel even if jobs of descendants use it
-        #[arg(long, conflicts_with = "shared")]
+        #[arg(long, requires = "shared")]
         force: bool,
         /// Tenant that owns the channel
         #[arg(long, env = "BERTH_TENANT", default_value = default_tenant())]
@@ -77,6 +77,12 @@ impl Channel {
                 if !domains.is_empty() {
                     definition = format!("domains = {}\n{definition}", toml::Value::from(domains));
                 }
+                let shared = match shared {
+                    Some(shared) => shared,
+                    None => client.channels(&tenant).await?.iter().any(|it| {
+                        it.name == name && it.tenant == tenant && it.shared && it.inherited_from.is_empty()
+                    }),
+                };
                 client.set_channel(&tenant, &name, &definition, ChannelOptions { shared, force }).await?;
 
                 let text =

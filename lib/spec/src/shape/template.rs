@@ -177,8 +177,8 @@ fn undefined_variable(name: &str, span: Span) -> Diagnostic {
     let known = PLAIN_VARIABLES.iter().map(|(name, _)| *name);
     let mut diagnostic = Diagnostic::new(Code::Variable, span, format!("undefined variable {}", quote(name)))
         .why(format!(
-            "available variables: {}, `params.NAME`, `vars.NAME`, and `tasks.NAME.outputs.KEY` for upstream tasks; `raw:NAME` \
-             substitutes one as code",
+            "available variables: {}, `params.NAME`, `vars.NAME`, `previous.date:-DEFAULT`, and `tasks.NAME.outputs.KEY` for \
+             upstream tasks; `raw:NAME` substitutes one as code",
             list(known.clone())
         ));
 
@@ -197,6 +197,8 @@ fn undefined_variable(name: &str, span: Span) -> Diagnostic {
             "use `previous.date`, `previous.logical_date` or `previous.tasks.NAME.outputs.KEY`, followed by `:-` and the \
              text for the first run, as in `${previous.date:-2020-01-01}`",
         );
+    } else if name.starts_with("vars.") && name.contains(":-") {
+        diagnostic = diagnostic.help("a variable has no default; set it in the parent tenant with `--shared`, and override it in a child");
     } else if ["var.", "vars.", "variables.", "env."].iter().any(|prefix| name.starts_with(prefix)) {
         diagnostic = diagnostic.help(format!(
             "use `vars.NAME` for a variable of the tenant, whose name has {VARIABLE_NAME_RULE}"

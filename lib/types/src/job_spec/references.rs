@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::template::{Piece, Template, Variable, is_word};
-use super::{Data, JobSpec, Predicate, TaskRole, TaskSpec, Values};
+use super::{Data, JobSpec, Predicate, ProgramSpec, TaskRole, TaskSpec, Values};
 use crate::encoding::canonical::canonical;
 use crate::time::date_math::DateExpression;
 
@@ -122,10 +122,19 @@ fn previous_readers(spec: &JobSpec) -> Vec<u16> {
     let params = BTreeSet::from_iter(params.map(|param| param.name.as_str()));
 
     let reads = |task: &TaskSpec| {
+        // A program finds every parameter in its environment.
+        let is_program = matches!(
+            task.program,
+            ProgramSpec::Exec { .. }
+                | ProgramSpec::Container { .. }
+                | ProgramSpec::Python { .. }
+                | ProgramSpec::Fake(_)
+        );
         let mut variables = task.templates().flat_map(Template::variables);
-        variables.any(|variable| {
-            is_previous(variable) || variable.param().is_some_and(|name| params.contains(name))
-        })
+        (is_program && !params.is_empty())
+            || variables.any(|variable| {
+                is_previous(variable) || variable.param().is_some_and(|name| params.contains(name))
+            })
     };
     let readers = (0u16..).zip(&spec.tasks).filter(|(_, task)| task.role == TaskRole::Main && reads(task));
     readers.map(|(position, _)| position).collect()

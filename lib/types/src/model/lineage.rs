@@ -234,18 +234,22 @@ pub enum StaleCause {
     Overlap(Window),
     /// The given input has newer data than this table, whose own trigger will replace it. It can still be read.
     NewerInput(Window),
+    /// The table was built at another address than its job now writes, or from other inputs than it now reads.
+    Moved,
 }
 
-canonical!(enum StaleCause { 1: Input(window), 2: Repair(id), 3: Failed, 4: LateFile since 2, 5: Overlap(window) since 2, 6: NewerInput(window) since 2 });
+canonical!(enum StaleCause { 1: Input(window), 2: Repair(id), 3: Failed, 4: LateFile since 2, 5: Overlap(window) since 2, 6: NewerInput(window) since 2, 7: Moved since 2 });
 
 impl StaleCause {
     /// Returns the input that has caused the mark, if an unchanged version of that input takes the mark back.
     pub fn changed_input(self) -> Option<Window> {
         match self {
             StaleCause::Input(input) | StaleCause::NewerInput(input) => Some(input),
-            StaleCause::Repair(_) | StaleCause::Failed | StaleCause::LateFile | StaleCause::Overlap(_) => {
-                None
-            }
+            StaleCause::Repair(_)
+            | StaleCause::Failed
+            | StaleCause::LateFile
+            | StaleCause::Overlap(_)
+            | StaleCause::Moved => None,
         }
     }
 
@@ -254,7 +258,7 @@ impl StaleCause {
         match self {
             StaleCause::NewerInput(_) => 0,
             StaleCause::Input(_) => 1,
-            StaleCause::Repair(_) | StaleCause::LateFile | StaleCause::Overlap(_) => 2,
+            StaleCause::Repair(_) | StaleCause::LateFile | StaleCause::Overlap(_) | StaleCause::Moved => 2,
             StaleCause::Failed => 3,
         }
     }

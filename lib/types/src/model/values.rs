@@ -40,9 +40,11 @@ pub struct KeptSuccess {
     pub is_latest: bool,
     /// The index of the log entry that has recorded it.
     pub recorded: u64,
+    /// The fingerprints of the values that the run had as the defaults of its parameters.
+    pub defaults: BTreeMap<String, u128>,
 }
 
-canonical!(KeptSuccess { 1: success, 2: is_latest, 3: recorded });
+canonical!(KeptSuccess { 1: success, 2: is_latest, 3: recorded, 4: defaults });
 
 /// The values that are fixed for a run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -100,7 +100,7 @@ async fn store_secret(
         let users = users::in_descendants(&view.state, &tenant, &name).join(", ");
         if !users.is_empty() {
             let message = format!(
-                "`{name}` is shared, and used by these jobs: {users}; pass --shared to keep sharing it, or --force"
+                "`{name}` is shared, and used by these jobs: {users}; keep sharing it, or pass --force"
             );
             return Err(error_status(ErrorCode::JobBusy, message));
         }

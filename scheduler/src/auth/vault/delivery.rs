@@ -120,6 +120,7 @@ impl Vault {
                 continue;
             }
 
+            let is_exposed = !is_used && state.may_have_received(state.run(step.run), &name);
             let owner_name = &state.tenant(owner).name;
             let connection = Reference::parse(source).map_err(|error| error.message)?.connection;
             if !found.stores.iter().any(|store| store.tenant == *owner_name && store.name == connection) {
@@ -130,7 +131,7 @@ impl Vault {
                             "cannot use `{name}`: tenant `{owner_name}` has no connection to its secret store"
                         ));
                     }
-                    if is_used {
+                    if is_used || is_exposed {
                         return Err(format!(
                             "cannot read {source}: {}",
                             state.describe_missing(owner, "connection", connection)
@@ -147,6 +148,7 @@ impl Vault {
 
             let name = delivered_name(tenant, owner, &name);
             found.references.push(SecretReference {
+                is_exposed,
                 name,
                 tenant: owner_name.clone(),
                 source: source.clone(),

@@ -116,7 +116,7 @@ impl Audience {
     }
 }
 
-/// Parses a list of addresses that are separated by commas. It may be empty.
+/// Parses a list of addresses, which may be empty. Commas separate them, and so does white space unless they have names.
 fn parse_entry(entry: &str) -> Result<Vec<Address>, Error> {
     // The state machine leaves a variable in place if the tenant lacks it.
     if let Ok(template) = Template::parse(entry)
@@ -126,13 +126,19 @@ fn parse_entry(entry: &str) -> Result<Vec<Address>, Error> {
     }
 
     // A list from a file or a script often has line breaks and a comma at its end.
-    let line = entry.replace(['\r', '\n', '\t'], " ");
+    let listed = serde_json::from_str::<Vec<String>>(entry).map(|addresses| addresses.join(","));
+    let line = listed.as_deref().unwrap_or(entry).replace(['\r', '\n', '\t'], " ");
     let line = line.trim_matches([' ', ',']);
     if line.is_empty() {
         return Ok(Vec::new());
     }
 
-    let mailboxes: Mailboxes = line.parse().map_err(|_| Error::Syntax(quoted(line)))?;
+    // The values of an output are joined with spaces.
+    let words = Vec::from_iter(line.split([' ', ',']).filter(|word| !word.is_empty()));
+    let is_plain = words.iter().all(|word| word.parse::<Address>().is_ok());
+    let list = if is_plain { words.join(",") } else { line.to_owned() };
+
+    let mailboxes: Mailboxes = list.parse().map_err(|_| Error::Syntax(quoted(line)))?;
     Ok(mailboxes.into_iter().map(|mailbox| mailbox.email).collect())
 }
 
@@ -164,6 +170,18 @@ mod tests {
         let audience = Audience::read(&toml::from_str(section).unwrap()).unwrap();
         let to: Vec<String> = to.iter().map(|entry| (*entry).to_owned()).collect();
         Ok(audience.choose(&to)?.iter().map(ToString::to_string).collect())
+    }
+
+    #[test]
+    fn computed_lists_name_each_recipient() {
+        for list in [
+            "a@example.org b@example.org",
+            "a@example.org\nb@example.org",
+            r#"["a@example.org", "b@example.org"]"#,
+        ] {
+            assert_eq!(choose(DOMAINS, &[list]).unwrap(), ["a@example.org", "b@example.org"], "{list}");
+        }
+        assert!(matches!(choose(DOMAINS, &["a@example.org b@other.example"]), Err(Error::Domain { .. })));
     }
 
     #[test]

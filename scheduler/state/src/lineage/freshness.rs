@@ -7,7 +7,7 @@
 //! - A table with a trigger of its own is stale while an input has newer data, but blocks and notifies nobody.
 
 use berth_types::id::DatasetHandle;
-use berth_types::model::{Materialization, StaleCause, Window};
+use berth_types::model::{DatasetInput, DatasetOutput, Materialization, StaleCause, Window};
 use berth_types::time::Timestamp;
 use berth_types::time::window::Size;
 
@@ -87,6 +87,22 @@ fn is_replaced_regularly(state: &State, dataset: DatasetHandle) -> bool {
     state.is_table(dataset)
         && has_own_trigger
         && spec.is_some_and(|spec| spec.data.iter().all(|data| !data.rebuilds))
+}
+
+/// Returns true if a table that was built with `revision` is not the one that its job now stands for.
+pub(super) fn has_moved(state: &State, dataset: DatasetHandle, revision: u16) -> bool {
+    if !state.is_table(dataset) {
+        return false;
+    }
+
+    let (built, current) = (state.revision(dataset, revision), state.current_revision(dataset));
+    let was_written = |write: &DatasetOutput| built.writes.iter().any(|old| old.address == write.address);
+    let was_read = |read: &DatasetInput| {
+        let mut same = built.reads.iter().filter(|old| old.address == read.address);
+        same.any(|old| read.producers.is_empty() || !old.producers.is_empty())
+    };
+    !current.writes.iter().all(was_written)
+        || !(is_replaced_regularly(state, dataset) || current.reads.iter().all(was_read))
 }
 
 /// Returns true if a window is stale only because of its inputs, and all of those have turned out to be what it has read.

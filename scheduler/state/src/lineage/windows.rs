@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::freshness::{is_lookup, is_stale_in_vain, is_under_repair, stale_cause};
+use super::freshness::{has_moved, is_lookup, is_stale_in_vain, is_under_repair, stale_cause};
 use berth_types::id::{DatasetHandle, JobHandle, RunHandle};
 use berth_types::model::{
     Materialization, RevisionId, Run, RunState, RunWait, Stale, StaleCause, Window, WorkItem,
@@ -43,7 +43,7 @@ use super::edges::{
 };
 use super::{ALL_WINDOWS, materializations, rebuilds_of, runs_for, tables};
 use crate::store::Change;
-use crate::{runs, triggers};
+use crate::{runs, store, triggers};
 
 /// The cost of finding a window and looking up its runs, its repairs and its staleness.
 const READS_PER_RECHECK: usize = 4;
@@ -204,6 +204,22 @@ fn mark_stale(cx: &mut Change<'_>, window: Window, stale: Stale) {
     if !was_unreliable && cx.state.is_unreliable(window) {
         mark_readers_later(cx, window);
         notify_stale(cx, window);
+    }
+}
+
+/// Marks a table as stale if its data was built for another place than its current revision names.
+fn mark_if_moved(cx: &mut Change<'_>, dataset: DatasetHandle) {
+    if !cx.state.is_table(dataset) {
+        return;
+    }
+
+    let window = Window { dataset, number: cx.state.grid(dataset).before(cx.now) };
+    if materializations(cx.state, window)
+        .last()
+        .is_some_and(|built| has_moved(cx.state, dataset, built.revision))
+    {
+        let since = store::unique_timestamp(cx);
+        mark_stale(cx, window, Stale { since, cause: StaleCause::Moved });
     }
 }
 

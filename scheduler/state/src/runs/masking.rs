@@ -1,10 +1,12 @@
 //! Says which secrets are masked in a run, and which of their retired values no run needs (`cluster/secrets.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 
 use berth_types::id::{SpecHandle, TenantHandle};
 use berth_types::job_spec::{JobSpec, TaskSpec};
-use berth_types::model::{RetiredKey, Run, RunState};
+use berth_types::model::{Attempt, AttemptState, RetiredKey, Run, RunState, Step};
+use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 
 use crate::State;
@@ -44,6 +46,28 @@ impl State {
             }
         }
         names
+    }
+
+    /// Returns false if no task of a run can have had the value of a secret yet.
+    pub fn may_have_received(&self, run: &Run, secret: &str) -> bool {
+        let count_unstarted = |step: &Step| {
+            let attempt = |handle| self.tables.attempts().get(handle);
+            let latest = (0..step.size).filter_map(|index| attempt(self.latest_attempt(step, index)?));
+            let all = latest.flat_map(|last| iter::successors(Some(last), |it| attempt(it.previous.get()?)));
+            let is_unstarted = |it: &&Attempt| {
+                matches!(
+                    it.state,
+                    AttemptState::Starting | AttemptState::Ended { reason: EndReason::StartFailed(_), .. }
+                )
+            };
+            all.take_while(is_unstarted).count()
+        };
+
+        let mut users =
+            self.task_steps(run).filter(|step| self.task_spec(step).secrets().any(|name| name == secret));
+        users.any(|step| {
+            step.succeeded > 0 || (step.attempts > 0 && count_unstarted(step) < step.attempts as usize)
+        })
     }
 
     /// Returns true if one of a run's secrets is a reference to another store.

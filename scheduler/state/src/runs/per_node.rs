@@ -142,5 +142,10 @@ fn obstacle(state: &State, step: &Step, index: u32) -> Option<String> {
             format!("the task requests more {} than it has", state.resource_name(resource))
         }
     };
-    Some(format!("cannot run on node {}: {cause}", state.node_name(handle)))
+    let again = if state.latest_attempt(step, index).is_some() {
+        " again, where it may have run in part"
+    } else {
+        ""
+    };
+    Some(format!("cannot run on node {}{again}: {cause}", state.node_name(handle)))
 }

@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::job_spec::{KEPT_OUTPUT_BYTES_MAX, Metadata, References, TaskRole};
+use berth_types::job_spec::template::Variable;
+use berth_types::job_spec::{KEPT_OUTPUT_BYTES_MAX, Metadata, Param, References, TaskRole};
 use berth_types::model::{KeptSuccess, Outputs, ParamsKey, Run, RunState, Step, StepState, Success};
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
@@ -44,6 +46,24 @@ fn key_of(state: &State, run: &Run) -> SuccessKey {
     ((run.job, params_key(state, run)), run.logical_date)
 }
 
+/// Computes [`KeptSuccess::defaults`]. A default that differs from run to run, such as a date, is left out.
+fn defaults_of(state: &State, run: &Run) -> BTreeMap<String, u128> {
+    let fixed = state.run_with_id(run.id).and_then(|handle| state.run_values(handle));
+    let value_of = |variable: &Variable| match variable {
+        Variable::Var(name) => fixed.and_then(|fixed| fixed.variables.get(name)).cloned().ok_or(()),
+        _ => Err(()),
+    };
+
+    let is_given =
+        |param: &Param| run.params.as_ref().is_some_and(|given| param.override_in(given).is_some());
+    let params = state.spec(run.spec).params.iter().filter(|param| !is_given(param));
+    params
+        .filter_map(|param| {
+            Some((param.name.clone(), hash::fingerprint(&param.default.as_ref()?.render(value_of).ok()?)))
+        })
+        .collect()
+}
+
 /// Returns the name of the job of which this run is a trial.
 fn original_of<'a>(state: &'a State, run: &Run) -> Option<&'a String> {
     state.spec(run.spec).metadata.labels.get(Metadata::COPY_OF)
@@ -62,9 +82,18 @@ pub(super) fn previous_of(cx: &mut Change<'_>, handle: RunHandle) -> Option<Arc<
     let of = (job, params_key(state, run));
     let kept = state.tables.successes().range((of, Timestamp(0))..(of, run.logical_date)).next_back();
     let mut reads = wanted.previous_outputs.len();
+    let defaults = defaults_of(state, run);
+    reads += defaults.len();
+
+    // An edit of a default, or of a variable in it, gives a run other values under the same key.
+    let agrees = |earlier: &BTreeMap<String, u128>| {
+        earlier.iter().all(|(name, value)| defaults.get(name).is_none_or(|own| own == value))
+    };
     let mut success = match kept {
-        Some((_, kept)) => Some(Success::clone(&kept.success)),
-        None => search_runs(state, of, run.logical_date, &mut reads).map(new_success),
+        Some((_, kept)) => agrees(&kept.defaults).then(|| Success::clone(&kept.success)),
+        None => search_runs(state, of, run.logical_date, &mut reads)
+            .filter(|found| agrees(&defaults_of(state, found)))
+            .map(new_success),
     };
 
     // An edit can have added an output that the success was recorded without.
@@ -170,7 +199,12 @@ pub(super) fn record_success(cx: &mut Change<'_>, handle: RunHandle) {
 
     let key = key_of(cx.state, run);
     let success = Arc::new(Success { outputs, ..new_success(run) });
-    let kept = KeptSuccess { success, is_latest: false, recorded: cx.entry.index };
+    let kept = KeptSuccess {
+        success,
+        is_latest: false,
+        recorded: cx.entry.index,
+        defaults: defaults_of(cx.state, run),
+    };
     change_series(cx, key.0, |state| _ = tables::successes::insert(state, key, kept));
     evict(cx, key.0.0, false, EARLIER_MAX);
     evict(cx, key.0.0, true, LATEST_MAX);

@@ -241,7 +241,7 @@ tables! {
         index pub(crate) successes_by_age: OrdSet<(JobHandle, bool, u64, SuccessKey)> =
             |&key, kept| Some((key.0.0, kept.is_latest, kept.recorded, key));
         index pub(crate) success_counts: Counter<(JobHandle, bool)> = |&((job, _), _), kept| Some(((job, kept.is_latest), 1));
-        charge memory = |&((job, _), _), kept, state| Some((state.job(job).tenant, kept.success.memory()));
+        charge memory = |&((job, _), _), kept, state| Some((state.job(job).tenant, kept.memory()));
     },
 
     /// The nodes of the steps with `count: per_node`. They count toward [`Run::output_memory`].

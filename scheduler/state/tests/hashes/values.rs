@@ -30,11 +30,20 @@ pub(crate) fn add(hashes: &mut Hashes) {
         .add("tenant variable", &TenantVariable { value: a(), shared: true, changed: Timestamp(1), by: b() });
     hashes.add("pass down", &WorkItem::PassDown { tenant: TenantHandle(1), from: TenantHandle(2) });
 
-    let text = Template::parse("${vars.a}${previous.date-1d:-b}${previous.tasks.c.outputs.d:-e}").unwrap();
+    let text = Template::parse("${vars.a}${previous.date-1d:-b}${previous.tasks.c.outputs.d:-e}")
+        .expect("the text is valid");
     let success =
         Arc::new(Success { run: RunId(1), logical_date: Timestamp(2), outputs: [((a(), b()), a())].into() });
     hashes.add("outside variables", &text);
-    hashes.add("kept success", &KeptSuccess { success: Arc::clone(&success), is_latest: true, recorded: 3 });
+    hashes.add(
+        "kept success",
+        &KeptSuccess {
+            success: Arc::clone(&success),
+            is_latest: true,
+            recorded: 3,
+            defaults: [("shop".to_owned(), 4)].into(),
+        },
+    );
     hashes.add(
         "run values",
         &RunValues { variables: [(a(), b())].into(), is_previous_fixed: true, previous: Some(success) },
@@ -61,4 +70,5 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("whole dataset", &Size::Whole);
     hashes.add("overlapped input", &StaleCause::Overlap(window));
     hashes.add("newer input", &StaleCause::NewerInput(window));
+    hashes.add("moved table", &StaleCause::Moved);
 }

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, READY_TIMEOUT, with_cluster};
 use crate::harness::exit;
-use crate::harness::waiting::until;
+use crate::harness::waiting::{eventually, until};
 
 const EXPORT: &str = r#"
 params:
@@ -31,6 +31,8 @@ tasks:
 
 /// The first attempt of `fetch[b]` fails, and `load` processes the other item.
 const FAN_OUT: &str = r#"
+schedule: "0 3 * * *"
+
 tasks:
   - name: fetch
     for_each: [a, b]
@@ -76,7 +78,7 @@ fn one_directory_deploys_to_each_tenant_with_its_own_values() {
 
         let apply = "job apply jobs --tenant staging";
         berth(cluster, "variable set limit many --tenant staging", exit::OK, &[])?;
-        berth(cluster, apply, exit::INVALID_SPEC, &["has no variable `container`"])?;
+        berth(cluster, apply, exit::NOT_FOUND, &["has no variable `container`"])?;
         berth(cluster, "variable set container=test --tenant staging", exit::OK, &[])?;
         berth(cluster, apply, exit::INVALID_SPEC, &["parameter `limit` is `many`"])?;
         berth(cluster, "variable set limit -1 --tenant staging", exit::OK, &[])?;
@@ -194,8 +196,9 @@ fn suggested_retry_works_after_a_fan_out_has_processed_the_other_items() {
             "after: [files]\ntasks: [{ name: t, exec: { command: [echo] } }]",
         )?;
         berth(cluster, "job apply jobs", exit::OK, &[])?;
-        berth(cluster, "job run files --wait", exit::RUN_FAILED, &["--from load"])?;
-        berth(cluster, "why next", exit::OK, &["--from load"])?;
+        berth(cluster, "job run files --as-of 2025-03-01 --wait", exit::RUN_FAILED, &["--from load"])?;
+        eventually("the remedy", || berth(cluster, "why next", exit::OK, &["--from load"]).map(|_| true))
+            .await?;
 
         let shown = berth(cluster, "run show files", exit::OK, &[])?;
         let advice = shown.lines().find(|line| line.contains("to retry the failed tasks"));

@@ -163,6 +163,47 @@ fn sealed_vault_delays_a_task_and_why_says_so() {
 }
 
 #[test]
+fn denial_stops_other_tasks_only_if_the_run_has_had_the_value() {
+    with_cluster(0, async |cluster| {
+        let secure = SecureServer::start(cluster).await?;
+        let Some(vault) = Vault::start(cluster, &secure).await? else { return Ok(()) };
+        let node = vault.node(&secure).await?;
+        set(&secure, &format!("secret set pw --from {REFERENCE}"), "")?;
+        let spec = r#"
+apiVersion: berth/v1
+kind: Job
+name: late
+tasks:
+  - name: use
+    retry: { max_attempts: 1 }
+    env: { PW: "${secrets.pw}", FILE: "${run.dir}/pw" }
+    exec: { command: [sh, -ec, 'echo "$PW" > $FILE'] }
+  - { name: gate, after: [use], approval: {} }
+  - { name: other, after: [gate], retry: { max_attempts: 1 }, exec: { command: [cat, "${run.dir}/pw"] } }
+on_failure: [{ name: report, retry: { max_attempts: 1 }, exec: { command: [echo, reported] } }]
+"#;
+        fs::write(secure.dir.join("late.yaml"), spec)?;
+        set(&secure, "job run late.yaml", "")?;
+        let why = || check_output(&secure.local(&["why", "late"])?, exit::OK, &["approv"]);
+        eventually("the gate", || why().map(|()| true)).await?;
+
+        // A restart makes the node forget the value.
+        drop(node);
+        vault.run("kv metadata delete secret/app/db")?;
+        let _node = vault.node(&secure).await?;
+        set(&secure, "run approve late gate", "")?;
+        check_output(&berth(&secure, "run wait late", "")?, exit::RUN_FAILED, &["cannot mask"])?;
+
+        check_output(
+            &berth(&secure, "job run late.yaml --wait", "")?,
+            exit::RUN_FAILED,
+            &["no such secret"],
+        )?;
+        check_output(&secure.local(&["logs", "late", "--task", "report"])?, exit::OK, &["reported"])
+    });
+}
+
+#[test]
 fn denial_fails_the_attempt_with_its_cause() {
     with_cluster(0, async |cluster| {
         let secure = SecureServer::start(cluster).await?;

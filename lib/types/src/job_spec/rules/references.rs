@@ -1,5 +1,7 @@
 //! Rules for the use of a tenant's variables and of a job's previous success.
 
+use std::collections::BTreeMap;
+
 use super::spelling::nearest;
 use super::{Checked, Violation, ensure};
 use crate::job_spec::references::{KEPT_OUTPUTS_MAX, VARIABLES_USED_MAX};
@@ -15,7 +17,28 @@ pub(super) fn check(job: &JobSpec) -> Checked {
 
     let too_many = format_args!("uses more than {KEPT_OUTPUTS_MAX} outputs of the previous success");
     ensure("tasks", references.previous_outputs.len() <= KEPT_OUTPUTS_MAX, too_many)?;
-    references.previous_outputs.iter().try_for_each(|(task, key)| check_output(job, task, key))
+    references.previous_outputs.iter().try_for_each(|(task, key)| check_output(job, task, key))?;
+    check_branches(job, &references.previous_readers)
+}
+
+/// Rejects readers of the previous success on both sides of a branch. One is always skipped, so no run would count.
+fn check_branches(job: &JobSpec, readers: &[u16]) -> Checked {
+    let tasks = readers.iter().map(|position| &job.tasks[usize::from(*position)]);
+    let by_condition = BTreeMap::from_iter(
+        tasks.filter_map(|task| Some((task.flow.condition.as_ref()?.text(), &task.name))),
+    );
+    for (condition, name) in &by_condition {
+        let Some(negated) = condition.strip_prefix('!') else { continue };
+        let bare = negated.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+        if let Some(other) = by_condition.get(negated).or_else(|| by_condition.get(bare?)) {
+            let cause = format_args!(
+                "`{other}` and `{name}` both use `previous`, and one is always skipped, so no run would count as a success"
+            );
+            let help = "use `previous` only in a task before the branch, not in a parameter's default, and pass the value on as an output";
+            return Err(Violation::new("tasks", cause).with_help(help));
+        }
+    }
+    Ok(())
 }
 
 fn check_output(job: &JobSpec, name: &str, key: &str) -> Checked {

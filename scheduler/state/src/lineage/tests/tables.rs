@@ -11,6 +11,7 @@ use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use proptest::prelude::*;
 
+use crate::lineage::is_fresh;
 use crate::testing::lake::{DAYS, Lake, data_job};
 use crate::testing::parse_job;
 
@@ -232,6 +233,59 @@ fn a_variable_decides_what_a_job_reads() {
         let Reply::Rejected(rejection) = lake.cluster.execute(set) else { panic!("the value was accepted") };
         assert!(rejection.to_string().contains("single line of at most 512 bytes"), "{rejection}");
     }
+}
+
+#[test]
+fn a_table_that_moves_is_stale_and_its_old_version_does_not_count() {
+    let moving = |name: &str, inputs: &[&str]| {
+        parse_job(
+            name,
+            &format!(
+                "tenant: a\n{}\noutputs: 'table://${{vars.schema}}/{name}'\ntasks: [{{ name: t, fake: {{}} }}]",
+                inputs
+                    .iter()
+                    .map(|input| format!("inputs: 'table://${{vars.schema}}/{input}'"))
+                    .next()
+                    .unwrap_or_default()
+            ),
+        )
+    };
+    let mut lake = Lake::with([moving("x", &[]), moving("y", &["x"])]);
+    for schema in ["one", "two"] {
+        let set = Command::SetVariable {
+            tenant: "a".into(),
+            name: "schema".into(),
+            value: schema.into(),
+            shared: false,
+        };
+        assert_eq!(lake.cluster.execute(set), Reply::Done);
+        lake.cluster.advance_all();
+        assert!(!["a/x ", "a/y "].iter().any(|name| is_fresh(&lake.cluster.state, lake.window(name))));
+        assert_eq!(settle(&mut lake, "same"), [""; 0], "the input does not exist yet");
+
+        replace(&mut lake, "x", "same");
+        assert_eq!(settle(&mut lake, "same"), ["y"]);
+        assert!(["a/x ", "a/y "].iter().all(|name| is_fresh(&lake.cluster.state, lake.window(name))));
+    }
+}
+
+#[test]
+fn a_run_with_parameters_changes_a_table() {
+    let x = table("x", &[], "schedule: { every: 1d }\nparams: { full: { default: 'no' } }");
+    let mut lake = Lake::with([x, table("y", &["table://x"], "")]);
+    replace(&mut lake, "x", "1");
+    assert_eq!(settle(&mut lake, "1"), ["y"]);
+
+    let start = Some(RequestId(lake.cluster.index.into()));
+    let params = [("full".to_owned(), "yes".to_owned())].into();
+    lake.cluster.execute(Command::Submit(Submit {
+        tenant: "a".into(),
+        job: "x".into(),
+        start,
+        params,
+        ..Submit::default()
+    }));
+    assert_eq!(settle(&mut lake, "2"), ["x", "y"]);
 }
 
 /// The inputs of each table of a diamond.

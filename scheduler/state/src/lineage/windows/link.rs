@@ -26,7 +26,7 @@ use berth_types::model::{Cost, Dataset, DatasetRevision, TargetWindow, WorkItem}
 use berth_types::time::Timestamp;
 use berth_types::time::window::format::to_template;
 
-use super::recheck_dataset;
+use super::{mark_if_moved, recheck_dataset};
 use crate::lineage::address::{
     EDGES_OF_WINDOW_MAX, datasets_at, datasets_near, producers_in, resolve_cost, resolve_revision,
 };
@@ -337,6 +337,7 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
     }
 
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.revision = number);
+    mark_if_moved(cx, dataset);
 
     // A waiting run may have an older version of the spec, which resolves to a revision of its own.
     // `revisions` caches the result for each spec and set of variables.

@@ -23,7 +23,7 @@ use berth_types::time::{Millis, Timestamp};
 use super::link::{find_dataset, intern_revision};
 use super::notify::notify_rebuilt;
 use super::record::record_materialization;
-use super::{mark_readers_later, mark_stale, wake_readers_later};
+use super::{mark_if_moved, mark_readers_later, mark_stale, wake_readers_later};
 use crate::lineage::blocker::{Blocker, blocker, uris_to_check};
 use crate::lineage::edges::inputs_of;
 use crate::lineage::{is_materialized, materializations, rebuilds_of, tables};
@@ -119,9 +119,14 @@ enum Effect {
 }
 
 fn effect_on_window(state: &State, run: &Run, window: Window, succeeded: bool) -> Effect {
-    // A run with parameters of its own may write only part of what the job's automatic runs do.
+    // A run with parameters of its own may write only part of what the job's automatic runs do. That changes a sound table
+    // all the same.
     let spec = state.spec(run.spec);
-    let is_partial = runs::is_variant(state, run) && (spec.schedule.is_some() || spec.after.is_some());
+    let is_sound_table =
+        || state.is_table(window.dataset) && is_materialized(state, window) && !state.is_unreliable(window);
+    let is_partial = runs::is_variant(state, run)
+        && (spec.schedule.is_some() || spec.after.is_some())
+        && !is_sound_table();
     if succeeded && !is_partial && has_written_outputs(state, run) {
         return Effect::Materialized;
     }
@@ -157,7 +162,13 @@ fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revisi
     let was_damaged =
         cx.state.tables.stale().get(&window).is_some_and(|stale| stale.cause == StaleCause::Failed);
     let previous = materializations(cx.state, window).last().filter(|_| !was_damaged);
-    let same = previous.filter(|previous| version_key != 0 && previous.version_key == version_key);
+    let addresses =
+        |revision| cx.state.revision(window.dataset, revision).writes.iter().map(|write| &write.address);
+    let same = previous.filter(|previous| {
+        version_key != 0
+            && previous.version_key == version_key
+            && addresses(previous.revision).eq(addresses(revision))
+    });
     let unchanged_since = same.map_or(Timestamp(0), Materialization::changed);
 
     let record = Materialization {
@@ -204,6 +215,7 @@ fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revisi
         mark_stale(cx, window, Stale { since: started, cause });
     }
 
+    mark_if_moved(cx, window.dataset);
     if cx.state.is_stale(window) {
         cx.enqueue_work(WorkItem::Start(window));
     }

@@ -6,7 +6,7 @@ use berth_types::id::RunId;
 use berth_types::model::Run;
 
 use super::plan::{Refusal, find_refusal};
-use crate::{State, forecast};
+use crate::{State, hooks};
 
 /// Maximum number of tasks that a suggested retry names. Finding each takes a pass over the run's steps.
 const CONFIRMED_MAX: usize = 16;
@@ -54,7 +54,7 @@ impl State {
     /// # Errors
     /// Returns the rejection that the command would get.
     pub fn check_retry(&self, retry: &RetryRun) -> Result<(), Rejection> {
-        match forecast::simulate(&mut self.clone(), Command::RetryRun(retry.clone()), self.time()).reply {
+        match hooks::simulate(&mut self.clone(), Command::RetryRun(retry.clone()), self.time()).reply {
             Reply::Rejected(rejection) => Err(rejection),
             _ => Ok(()),
         }

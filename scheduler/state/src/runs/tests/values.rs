@@ -283,6 +283,17 @@ fn a_run_that_has_skipped_its_reader_does_not_count() {
 }
 
 #[test]
+fn a_task_may_read_the_previous_success_from_a_parameter_in_its_environment() {
+    let fields = "params: { since: { default: '${previous.date:%-d:-none}' } }
+tasks: [{ name: t, fake: {}, skip_exit_codes: 3, env: { V: x } }]";
+    let mut jobs = Jobs::with(parse_job("j", fields));
+    jobs.run_day(1, OK, "");
+    jobs.run_day(2, EndReason::FailedExit(3), "");
+    let run = jobs.request(3, &[]);
+    assert_eq!(jobs.cluster.state.derived_params(run, date_in_utc)["since"], "2");
+}
+
+#[test]
 fn a_run_that_has_missed_a_node_does_not_count() {
     let tasks = "tasks: [{ name: t, fake: {}, count: per_node, env: { V: '${previous.date:%-d:-none}' } }]";
     let mut jobs = Jobs::with(parse_job("j", tasks));
@@ -302,6 +313,23 @@ fn each_set_of_parameters_has_its_own_successes() {
         assert_eq!(jobs.finish(run, OK, "id=7"), seen);
     }
     assert_eq!(jobs.run_day(4, OK, ""), "2 10");
+}
+
+#[test]
+fn a_changed_default_starts_over_but_a_new_parameter_does_not() {
+    let mut jobs = Jobs::new();
+    jobs.set("default", "eu", false);
+    let edits = [
+        ("region: { default: eu }", "none 0"),
+        ("region: { default: eu }, size: { default: '5' }, day: { default: '${run.date}' }", "2 10"),
+        ("region: { default: '${vars.x}' }, day: { default: '${run.date}' }", "3 10"),
+        ("region: { default: us }", "none 0"),
+        ("region: { default: us }", "5 10"),
+    ];
+    for (day, (params, seen)) in (1..).zip(edits) {
+        jobs.cluster.execute(submit(job(MARKS, &format!("params: {{ {params} }}")), None));
+        assert_eq!(jobs.run_day(day, OK, "id=10"), seen, "{params}");
+    }
 }
 
 #[test]

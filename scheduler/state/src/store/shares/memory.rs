@@ -6,8 +6,8 @@ use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
     AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, DueDate, ImagePins, Interval, Job,
-    JobVersion, LatestJoin, Ledger, Materialization, NodeFacts, OpenDate, Outcome, OutcomeSpan, PendingJoin,
-    RetiredValues, Secret, Semaphore, SpecRecord, Tenant, TriggerEvent, UsageCut,
+    JobVersion, KeptSuccess, LatestJoin, Ledger, Materialization, NodeFacts, OpenDate, Outcome, OutcomeSpan,
+    PendingJoin, RetiredValues, Secret, Semaphore, SpecRecord, Tenant, TriggerEvent, UsageCut,
 };
 use berth_types::model::{RunValues, StepNodes, Success, TenantVariable};
 use berth_types::time::business::BusinessCalendar;
@@ -165,6 +165,13 @@ impl Memory for TenantVariable {
 impl Memory for Success {
     fn memory(&self) -> u64 {
         384 + if self.outputs.is_empty() { 0 } else { 896 + footprint(&self.outputs) }
+    }
+}
+
+impl Memory for KeptSuccess {
+    fn memory(&self) -> u64 {
+        self.success.memory()
+            + if self.defaults.is_empty() { 0 } else { 512 + 160 * self.defaults.len() as u64 }
     }
 }
 
