@@ -81,7 +81,7 @@ const STRINGS: &[(&str, Strings)] = &[
           container.ports.{*,<key>} container.shared_memory deadline.after duckdb.index.password duckdb.inputs.<key>
           env.<key> events.{encoding,every,max_wait,names,quiet} files.*.checksum for_each_tenant.except
           for_each_tenant.params.<key> health.{every,replace_after,start_timeout,timeout,watchdog} inputs.{from,uri}
-          job.{name,outputs_from} job.params.<key> metrics.port notify.{channel,on} root:notify.to on_disconnect.stop_after
+          job.{name,outputs_from} job.params.<key> metrics.port notify.{channel,on}  on_disconnect.stop_after
           outputs.{readers,uri} params.*.type params.<key> ports.*.protocol python.index.password
           recycle.{age,memory} remote.{every,kind} replicas.idle replicas.schedule.for replicas.target.{cpu,value}
           resources.{*,cpu,cpu_max,disk_max,memory,memory_max} restart.{initial,max}
@@ -107,6 +107,9 @@ const STRINGS: &[(&str, Strings)] = &[
         ("schedule.timezone", Closed("UTC@")),
         ("schedule.except.cron", Closed("0 2 1 1 *@")),
         ("schedule.except.iso", Closed("R/2026-01-31T02:00:00/P1M@")),
+    ]),
+    (r#"{"notify": {"channel": "a"}}"#, &[
+        ("root:notify.to", Closed("a@")),
     ]),
     (r#"{"notify": {"channel": "a", "text": "a"}}"#, &[
         ("notify.{subject,text,to}", Template("a@")),

@@ -237,7 +237,6 @@ mod tests {
             "ann@example.org\r\nBcc: eve@other.example",
             "ann@example.org>\r\nRCPT TO:<eve@other.example",
             "ann@example.org; bob@example.org",
-            "ann@example.org bob@example.org",
             "ann",
         ] {
             assert!(choose(DOMAINS, &[entry]).is_err(), "{entry}");

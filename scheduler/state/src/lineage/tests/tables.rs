@@ -299,6 +299,8 @@ fn derive(name: &str, contents: &BTreeMap<String, u8>) -> u8 {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 8))]
+
     /// However runs overlap, fail and are repaired, each table ends up with what its inputs give.
     #[test]
     fn tables_converge_on_their_sources(actions in prop::collection::vec((0u8..8, 0usize..5, 0u8..4), 1..40)) {

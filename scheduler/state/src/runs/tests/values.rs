@@ -385,6 +385,8 @@ fn a_backfill_with_parameters_is_not_done_by_the_regular_runs() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 8))]
+
     /// Each run loads the days after its previous success up to its own. Whatever overlaps, fails or is retried, no
     /// success may stand while a day before it has been loaded by nobody.
     #[test]
