@@ -380,7 +380,10 @@ impl Probe<'_> {
         put(&mut fields, &self.place.route, text);
 
         let task = |fields: Value| {
-            let has_executor = self.executors.iter().any(|executor| fields.get(*executor).is_some());
+            // A service's `notify` names its channels.
+            let is_executor = |key: &str| key != "notify" || !matches!(self.place.scope, Scope::Service);
+            let has_executor =
+                self.executors.iter().any(|key| is_executor(key) && fields.get(*key).is_some());
             let fields = complete(fields, &json!({ "name": "a" }));
             if has_executor { fields } else { complete(fields, &json!({ "exec": { "command": ["a"] } })) }
         };
