@@ -642,7 +642,7 @@ fn complete_live_attempts(cluster: &mut Cluster) {
     }
 }
 
-/// Drives all runs to completion: registers the nodes again, places ready tasks and completes live attempts.
+/// Drives all runs to completion: registers the nodes again, delivers messages, places ready tasks and completes live attempts.
 pub(crate) fn settle(cluster: &mut Cluster) {
     for (name, limit) in [("t0", 50_000), ("t1", 50_000), ("t2", 50_000)] {
         let limit = [("cpu".to_owned(), limit)].into();
@@ -672,6 +672,14 @@ pub(crate) fn settle(cluster: &mut Cluster) {
         cluster.sleep(Millis(10_000));
         cluster.start_control_tasks();
         cluster.resolve_conditions();
+
+        let due = Vec::from_iter(cluster.state.index().notifications_due(Timestamp::MAX));
+        for notification in due {
+            cluster.execute(Command::RecordDeliveries(vec![Delivery {
+                notification,
+                result: DeliveryResult::Delivered,
+            }]));
+        }
 
         for node in 0..4 {
             let steps = (0..64).take(cluster.state.index().queue().len());
