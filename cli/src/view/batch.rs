@@ -170,9 +170,11 @@ fn jobs(batch: &BatchView) -> String {
 }
 
 fn job_counts(batch: &BatchView, job: &RepairedJob) -> String {
-    let rest = job.total.saturating_sub(job.succeeded + job.running + job.failed + job.left_stale);
+    let rest =
+        job.total.saturating_sub(job.succeeded + job.skipped + job.running + job.failed + job.left_stale);
     let counts = [
         (job.succeeded, "rebuilt"),
+        (job.skipped, "skipped, as their inputs are unchanged"),
         (job.running, "running"),
         (job.failed, "failed"),
         (rest, if batch.ended_at.is_some() { "not rebuilt" } else { "pending" }),

@@ -47,7 +47,7 @@ pub(in crate::api) fn planned_repair(
         job: request.windows.job.clone(),
         state: v1::BatchState::Planned.into(),
         max_parallel: request.max_parallel,
-        ..count_windows(state, plan.dataset, &plan.numbers, rebuilds.iter().copied())
+        ..count_windows(state, 0, plan.dataset, &plan.numbers, rebuilds.iter().copied())
     };
     with_jobs(state, scope, view, &rebuilds)
 }
@@ -70,7 +70,7 @@ pub(in crate::api) fn batch_summary(state: &State, id: u64, batch: &Batch) -> v1
     let counts = match &batch.work {
         BatchWork::Backfill(backfill) => count_dates(&backfill.dates),
         BatchWork::Repair(repair) => {
-            count_windows(state, repair.dataset, &(repair.from..repair.until), state.rebuilds(id))
+            count_windows(state, id, repair.dataset, &(repair.from..repair.until), state.rebuilds(id))
         }
     };
     v1::BatchView {
@@ -117,15 +117,18 @@ fn count_dates(dates: &[(Timestamp, DateState)]) -> v1::BatchView {
 /// Returns a view that has only the range and the counts of a repair.
 fn count_windows(
     state: &State,
+    id: u64,
     dataset: DatasetHandle,
     numbers: &Range<u32>,
     rebuilds: impl Iterator<Item = (Window, RebuildState)>,
 ) -> v1::BatchView {
     let range = if state.is_table(dataset) { String::new() } else { state.grid(dataset).name(numbers) };
     let mut view = v1::BatchView { range, ..Default::default() };
-    for (_, rebuild) in rebuilds {
+    for (window, rebuild) in rebuilds {
+        let is_spared = rebuild == RebuildState::Done && state.is_spared(id, window);
+        view.skipped += u32::from(is_spared);
         view.total += u32::from(rebuild != RebuildState::LeftStale);
-        view.succeeded += u32::from(rebuild == RebuildState::Done);
+        view.succeeded += u32::from(rebuild == RebuildState::Done && !is_spared);
         view.running += u32::from(rebuild == RebuildState::Running);
         view.failed += u32::from(rebuild == RebuildState::Failed);
     }
@@ -154,6 +157,9 @@ fn with_jobs(
         }
 
         let left_stale = to_u32(tally.count(RebuildState::LeftStale));
+        let skipped = to_u32(
+            tally.in_state(RebuildState::Done).filter(|window| state.is_spared(view.id, *window)).count(),
+        );
         let is_open = view.ended_at.is_none();
         let note = health::repair_note(state, &tally, batch_id, |window| pending.contains(&window));
         if is_open {
@@ -165,7 +171,8 @@ fn with_jobs(
             job: dataset.name.clone(),
             ranges: window_ranges(state, tally.dataset, &ranges(tally.windows.keys().copied())),
             total,
-            succeeded: to_u32(tally.count(RebuildState::Done)),
+            succeeded: to_u32(tally.count(RebuildState::Done)) - skipped,
+            skipped,
             running: to_u32(tally.count(RebuildState::Running)),
             failed: to_u32(tally.count(RebuildState::Failed)),
             left_stale,

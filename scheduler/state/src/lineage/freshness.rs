@@ -116,6 +116,13 @@ pub(super) fn is_stale_in_vain(state: &State, window: Window, reads: &mut usize)
         return false;
     }
 
+    // A repair is also how a corrected job is applied to old data.
+    let job = state.dataset(window.dataset).job;
+    let is_edited = job.is_some_and(|job| state.job(job).version != u64::from(built.job_version));
+    if is_edited && rebuilds_of(state, window).next().is_some() {
+        return false;
+    }
+
     let revisions = [built.revision, state.dataset(window.dataset).revision];
     let mut inputs = revisions.into_iter().flat_map(|revision| inputs_of(state, window, revision));
     inputs.all(|(input, read)| {

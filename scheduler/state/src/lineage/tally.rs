@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use berth_types::id::DatasetHandle;
-use berth_types::model::{RebuildState, Window};
+use berth_types::model::{Rebuild, RebuildState, Window};
 use berth_types::time::Millis;
 
+use super::materializations;
 use crate::State;
 
 /// The progress of a repair in one dataset: the rebuild state of each window, by window number.
@@ -16,6 +17,19 @@ use crate::State;
 pub struct Tally {
     pub dataset: DatasetHandle,
     pub windows: BTreeMap<u32, RebuildState>,
+}
+
+impl State {
+    /// Returns true if a repair is done with a window that nobody has rebuilt, because its inputs have kept their versions.
+    pub fn is_spared(&self, repair: u64, window: Window) -> bool {
+        let is_done = |rebuild: &Rebuild| rebuild.state == RebuildState::Done && rebuild.run.is_none();
+        let built = materializations(self, window).last();
+        !self.is_at_level_1()
+            && self.tables.rebuilds().get(&(window, repair)).is_some_and(is_done)
+            && built
+                .zip(self.tables.batches().get(&repair))
+                .is_some_and(|(built, batch)| built.ended <= batch.created)
+    }
 }
 
 impl Tally {

@@ -60,7 +60,7 @@ fn repair_rebuilds_only_affected_windows_after_history_expires() {
         })
         .await?;
 
-        // Change one hour of the source, and repair its whole UTC day. That takes 58 windows: 24 each of
+        // Change one hour of the source, and repair its whole UTC day. That covers 58 windows: 24 each of
         // `ingest` and `clean`, 2 of `daily`, and 4 each of `trend` and `forecast`.
         let before = results(&lake)?;
         let bad = lake.join("source/2025/03/30/05.csv");
@@ -73,14 +73,12 @@ fn repair_rebuilds_only_affected_windows_after_history_expires() {
         )?;
         take_built(&lake)?;
         repair_with_crashes(cluster, &lake).await?;
-        let mut expected: Vec<String> = Vec::new();
-        for hour in 0..24 {
-            expected.extend(["ingest", "clean"].map(|job| format!("{job} 2025-03-30T{hour:02}")));
-        }
-        // Expect rebuilds of the two days in Berlin time that overlap the UTC day with the bad data, and of
-        // the two days that follow each of them.
-        let days = ["2025-03-29T23", "2025-03-30T22", "2025-03-31T22", "2025-04-01T22"];
-        expected.extend(days[..2].iter().map(|day| format!("daily {day}")));
+
+        // Every hour is ingested again, but only one gets a new version. That reaches its day in Berlin time, and the
+        // two days after it.
+        let mut expected = Vec::from_iter((0..24).map(|hour| format!("ingest 2025-03-30T{hour:02}")));
+        expected.extend(["clean 2025-03-30T05", "daily 2025-03-29T23"].map(str::to_owned));
+        let days = ["2025-03-29T23", "2025-03-30T22", "2025-03-31T22"];
         expected.extend(days.iter().flat_map(|day| [format!("trend {day}"), format!("forecast {day}")]));
         expected.sort();
         assert_eq!(take_built(&lake)?, expected);
@@ -98,7 +96,16 @@ fn repair_rebuilds_only_affected_windows_after_history_expires() {
 
         // Building everything from scratch must give the same files as the repair.
         repaired.keys().try_for_each(fs::remove_file)?;
-        materialize(cluster, &lake, all, windows).await?;
+        for job in ["ops/ingest", "ops/clean", "sales/daily", "sales/trend", "finance/forecast"] {
+            // The versions stay the same, so each job needs a repair of its own.
+            let client = cluster.client()?;
+            let datasets = client.datasets("").await?;
+            let dataset =
+                datasets.iter().find(|it| format!("{}/{}", it.tenant, it.job) == job).context(job)?;
+            let range = &dataset.materialized_ranges.first().context(job)?.window;
+            run_ok(cluster, &format!("repair {job} --window {range} --wait --timeout 60m"), &["succeeded"])?;
+        }
+        ensure!(take_built(&lake)?.len() == windows);
         ensure!(results(&lake)? == repaired, "a full rebuild produced different files");
         Ok(())
     });
@@ -169,7 +176,7 @@ async fn materialize(cluster: &Cluster, lake: &Path, hours: &str, windows: usize
     Ok(())
 }
 
-/// Repairs March 30, and crashes the leader and the agents after 3 and again after 20 of the 58 windows.
+/// Repairs March 30, and crashes the leader and the agents after 3 and again after 12 of its 32 runs.
 async fn repair_with_crashes(cluster: &mut Cluster, lake: &Path) -> Result<()> {
     let client = cluster.client()?;
     let tenant = "ops".to_owned();
@@ -179,7 +186,7 @@ async fn repair_with_crashes(cluster: &mut Cluster, lake: &Path) -> Result<()> {
         .repair(Repair { tenant, job, window, only_stale: false, max_parallel: 1 }, IdempotencyKey::random())
         .await?
         .id;
-    for (iteration, count) in [3, 20].into_iter().enumerate() {
+    for (iteration, count) in [3, 12].into_iter().enumerate() {
         until("the repair to make progress", TIMEOUT, async || {
             Ok((built(lake)?.len() >= count).then_some(()))
         })
@@ -188,11 +195,15 @@ async fn repair_with_crashes(cluster: &mut Cluster, lake: &Path) -> Result<()> {
         // Kill both agents, so that the repair cannot finish before the leader is killed.
         (0..2).try_for_each(|agent| cluster.kill_agent(agent))?;
         cluster.kill_server(leader)?;
-        ensure!(built(lake)?.len() < 58, "the repair finished before crash {iteration}");
+        ensure!(built(lake)?.len() < 32, "the repair finished before crash {iteration}");
         cluster.start_server(leader)?;
         (0..2).try_for_each(|agent| cluster.start_agent(agent))?;
     }
-    run_ok(cluster, &format!("batch wait {id} --timeout 5m"), &["succeeded", "58 of 58 windows rebuilt"])
+    run_ok(
+        cluster,
+        &format!("batch wait {id} --timeout 5m"),
+        &["succeeded", "32 of 58 windows rebuilt, 26 skipped"],
+    )
 }
 
 /// Returns the windows that tasks logged as built, each as a job name and the window's first hour.

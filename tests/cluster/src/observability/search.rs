@@ -114,7 +114,15 @@ fn short_tasks_share_chunks_and_errors_are_grouped() {
             start(cluster, job, 150, "seq 200; echo \"ERROR connection reset in part $BERTH_TASK_INDEX\"")?;
         }
         let query = "level:error \"connection reset\" job:etl-* since:2h";
-        let before = wait_for_hits(300, || search_at(cluster, 0, query)).await?;
+        wait_for_hits(300, || search_at(cluster, 0, query)).await?;
+
+        // On a busy host, a search can reach its time limit, and then says so.
+        let complete_results = || {
+            until("complete results", 3 * READY_TIMEOUT, async || {
+                Ok(Some(json(&search_at(cluster, 0, query)?)?).filter(|found| found["partial"].is_null()))
+            })
+        };
+        let before = complete_results().await?;
         ensure!(
             before["groups"][0]["lines"] == 300 && before["groups"][0]["jobs"] == 2,
             "{}",
@@ -142,7 +150,10 @@ fn short_tasks_share_chunks_and_errors_are_grouped() {
             Ok(fs::read_to_string(&meta)?.contains("payload").then_some(()))
         })
         .await?;
-        ensure!(json(&search_at(cluster, 0, query)?)? == before);
+        let after = complete_results().await?;
+        for (key, value) in before.as_object().context("an object")? {
+            ensure!(after[key] == *value, "`{key}` was {value}, and is {}", after[key]);
+        }
 
         // Simulate a log whose beginning has been removed from the node by log rotation.
         start(cluster, "long", 1, "echo first; echo second")?;

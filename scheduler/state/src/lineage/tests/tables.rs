@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 use crate::lineage::is_fresh;
 use crate::testing::lake::{DAYS, Lake, data_job};
-use crate::testing::parse_job;
+use crate::testing::{parse_job, submit};
 
 const OK: EndReason = EndReason::Succeeded;
 
@@ -107,7 +107,16 @@ fn a_repair_ends_where_a_version_is_unchanged() {
         let repair = lake.repair(Lake::request("a/x "));
         assert_eq!(settle(&mut lake, version), expected);
         assert_eq!((lake.state_of(repair), lake.stale()), (BatchState::Succeeded, Vec::new()));
+        assert_eq!(lake.cluster.state.is_spared(repair, lake.window("a/z ")), expected.len() == 1);
     }
+}
+
+#[test]
+fn a_repair_rebuilds_a_job_that_was_edited_whatever_its_inputs_version() {
+    let mut lake = chain();
+    lake.cluster.execute(submit(table("y", &["table://x"], "timeout: 1h"), None));
+    lake.repair(Lake::request("a/x "));
+    assert_eq!(settle(&mut lake, "a version of more than sixteen bytes: 1")[..2], ["x", "y"]);
 }
 
 #[test]

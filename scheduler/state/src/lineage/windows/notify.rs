@@ -123,12 +123,18 @@ pub(crate) fn notify_repair_ended(cx: &mut Change<'_>, id: u64, state: BatchStat
 
     let count = |state| rebuilds_in(cx.state, id, state).count();
     let word = state.as_str();
-    let done = count(RebuildState::Done);
+    let done = rebuilds_in(cx.state, id, RebuildState::Done)
+        .filter(|window| !cx.state.is_spared(id, *window))
+        .count();
     let left = count(RebuildState::LeftStale);
     let all = cx.state.rebuilds(id).count() - left;
     let failed = count(RebuildState::Failed);
+    let skipped = match count(RebuildState::Done) - done {
+        0 => String::new(),
+        skipped => format!(", {skipped} skipped"),
+    };
     let message = format!(
-        "finished repair {id} ({word}): {done} of {all} windows rebuilt, {failed} failed, \
+        "finished repair {id} ({word}): {done} of {all} windows rebuilt{skipped}, {failed} failed, \
              {left} more left stale"
     );
     let command = format!("berth batch show {id}");

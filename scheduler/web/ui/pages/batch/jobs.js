@@ -28,9 +28,9 @@ export const COSTS = [
 ];
 
 /** Formats a job's window counts. `restLabel` describes the windows that have no run. */
-export function counts({ total, succeeded: rebuilt, running, failed, left_stale }, restLabel) {
-  const rest = total - rebuilt - running - failed - left_stale;
-  const all = Object.entries({ rebuilt, running, failed, [restLabel]: rest, "left stale": left_stale });
+export function counts({ total, succeeded: rebuilt, skipped, running, failed, left_stale }, restLabel) {
+  const rest = total - rebuilt - skipped - running - failed - left_stale;
+  const all = Object.entries({ rebuilt, skipped, running, failed, [restLabel]: rest, "left stale": left_stale });
   return all.flatMap(([label, count]) => (count > 0 ? `${number(count)} ${label}` : [])).join(", ");
 }
 
