@@ -7,6 +7,7 @@ mod agents;
 mod authorize;
 mod batches;
 mod blobs;
+mod channel_checks;
 mod history;
 mod jobs;
 mod lineage;

@@ -38,7 +38,7 @@ use tonic::{Request, Response, Status};
 use super::authorize::{Authorized, fill_tenant};
 use super::lineage::facts;
 use super::{
-    Api, error_status, failed, fill_if_empty, find_tenant, invalid, key_or_random, malformed,
+    Api, channel_checks, error_status, failed, fill_if_empty, find_tenant, invalid, key_or_random, malformed,
     parse_idempotency_key, render, unexpected,
 };
 use crate::auth::{Resource, Scope};
@@ -174,7 +174,7 @@ impl Jobs for Api {
         }
 
         if notifier::channels_of(&spec).next().is_some() {
-            violations.extend(admission::channels::violations(&mut admitted.preflight(&view.state), &spec));
+            violations.extend(channel_checks::violations(&mut admitted.preflight(&view.state), &spec));
         }
 
         Ok(Response::new(v1::ValidateReply { violations, changes, as_of_index }))
@@ -356,7 +356,7 @@ async fn submit(
 
     if let Some(spec) = spec.as_ref().filter(|spec| notifier::channels_of(spec).next().is_some()) {
         let view = admitted.read(false).await?;
-        if let Some(error) = admission::channels::check_spec(&mut admitted.preflight(&view.state), spec) {
+        if let Some(error) = channel_checks::check_spec(&mut admitted.preflight(&view.state), spec) {
             return Err(failed(&error));
         }
     }

@@ -19,7 +19,7 @@ use berth_types::command::Command;
 use berth_types::model::FileLocation;
 use tonic::{Request, Response, Status};
 
-use super::{Api, failed, find_tenant, malformed, pagination, parse_idempotency_key, render};
+use super::{Api, channel_checks, failed, find_tenant, malformed, pagination, parse_idempotency_key, render};
 use crate::auth::Resource;
 use crate::raft_log::admission;
 
@@ -42,7 +42,7 @@ impl Tenants for Api {
             if mask.covers("notify")
                 && is_visible(if exists { &tenant.spec.name } else { &tenant.parent })
                 && let Some(error) =
-                    admission::channels::check_tenant(&mut admitted.preflight(&view.state), tenant)
+                    channel_checks::check_tenant(&mut admitted.preflight(&view.state), tenant)
             {
                 return Err(failed(&error));
             }
@@ -57,7 +57,7 @@ impl Tenants for Api {
 
         let view = admitted.server.log.latest();
         let mut warnings = admission::stuck_runs::tenant_warnings(&view.state, &names);
-        warnings.extend(admission::channels::tenant_warnings(&view.state, &names));
+        warnings.extend(channel_checks::tenant_warnings(&view.state, &names));
         Ok(Response::new(v1::ApplyTenantsReply { index, warnings }))
     }
 

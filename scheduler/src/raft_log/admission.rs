@@ -5,7 +5,6 @@
 //! warning with the path of its field. The `check_*` functions run before a submission enters the Raft log.
 //! They return the error that rejects it, or `None` if it may proceed.
 
-pub(crate) mod channels;
 pub(crate) mod data;
 mod references;
 mod upstream;
@@ -103,7 +102,7 @@ pub(crate) fn check_start(state: &State, tenant: &str, job: &str, params: &Value
     Some(missing_object_error(violation))
 }
 
-fn missing_object_error(violation: FieldViolation) -> ErrorDetail {
+pub(crate) fn missing_object_error(violation: FieldViolation) -> ErrorDetail {
     let code = violation.code.clone();
     let message = violation.message.clone();
     ErrorDetail { code, violations: vec![violation], ..detail(ErrorCode::Invalid, message) }
@@ -265,6 +264,12 @@ fn queued(
     queued
 }
 
-fn violation(path: String, code: Code, message: String, help: &str, severity: Severity) -> FieldViolation {
+pub(crate) fn violation(
+    path: String,
+    code: Code,
+    message: String,
+    help: &str,
+    severity: Severity,
+) -> FieldViolation {
     FieldViolation { path, code: code.to_string(), message, help: help.to_owned(), severity: severity.into() }
 }

@@ -9,8 +9,8 @@ use berth_types::command::TenantInTree;
 use berth_types::job_spec::template::{Template, Variable};
 use berth_types::job_spec::{Control, JobSpec, Notify};
 
-use super::{missing_object_error, violation};
 use crate::notifier::{Obstacle, Preflight, RecipientError, Sender};
+use crate::raft_log::admission::{missing_object_error, violation};
 
 /// A rule of `notify`, or a `notify` task.
 struct Destination<'a> {
@@ -21,7 +21,7 @@ struct Destination<'a> {
 }
 
 /// Returns the errors and warnings for the channels and recipients of a spec.
-pub(crate) fn violations(preflight: &mut Preflight<'_>, spec: &JobSpec) -> Vec<FieldViolation> {
+pub(super) fn violations(preflight: &mut Preflight<'_>, spec: &JobSpec) -> Vec<FieldViolation> {
     let of_tasks = spec.tasks.iter().enumerate().filter_map(|(index, task)| {
         let Control::Message(message) = task.control()? else { return None };
         let path = format!("tasks[{index}].notify");
@@ -45,13 +45,13 @@ pub(crate) fn violations(preflight: &mut Preflight<'_>, spec: &JobSpec) -> Vec<F
 }
 
 /// Rejects a spec with a message or with recipients that its channel cannot take.
-pub(crate) fn check_spec(preflight: &mut Preflight<'_>, spec: &JobSpec) -> Option<ErrorDetail> {
+pub(super) fn check_spec(preflight: &mut Preflight<'_>, spec: &JobSpec) -> Option<ErrorDetail> {
     let mut found = violations(preflight, spec).into_iter();
     found.find(|found| found.severity() == Severity::Error).map(missing_object_error)
 }
 
 /// Rejects a tenant whose default rules have recipients that their channel cannot take.
-pub(crate) fn check_tenant(preflight: &mut Preflight<'_>, tenant: &TenantInTree) -> Option<ErrorDetail> {
+pub(super) fn check_tenant(preflight: &mut Preflight<'_>, tenant: &TenantInTree) -> Option<ErrorDetail> {
     let name = &tenant.spec.name;
     let exists = |name: &str| preflight.state.tenant_named(name).is_some();
     let future_parent = (!exists(name) && !tenant.parent.is_empty()).then_some(tenant.parent.as_str());
@@ -69,7 +69,7 @@ pub(crate) fn check_tenant(preflight: &mut Preflight<'_>, tenant: &TenantInTree)
 
 /// Warns about the variables that the default rules of these tenants use and that they lack. That is not an error,
 /// because a tenant can get variables only once it exists.
-pub(crate) fn tenant_warnings(state: &State, names: &[String]) -> Vec<String> {
+pub(super) fn tenant_warnings(state: &State, names: &[String]) -> Vec<String> {
     let warning = |name: &String| {
         let tenant = state.tenant_named(name)?;
         let recipients = state.tenant(tenant).notify.iter().flat_map(|rule| &rule.to);
