@@ -408,16 +408,18 @@ impl<'a> ClusterModel<'a> {
             .hosts
             .over_disk_quota()
             .filter(|slot| self.state.disk_quota_rejection(pending.step, self.hosts.node(*slot)).is_some());
-        let planned = |node| self.occupants.get(&node)?.first().copied();
-        let closed = occupants::closed_to(
-            self.state,
-            group.tenant,
-            self.hosts.single_tenant().iter().copied(),
-            planned,
-        );
-        let occupied = closed.into_iter().filter_map(|node| self.hosts.slot(node));
-        for slot in excluded.chain(over_quota).chain(occupied) {
+        for slot in excluded.chain(over_quota) {
             nodes.set(slot, false);
+        }
+
+        let single_tenant = self.hosts.single_tenant();
+        if !single_tenant.is_empty() {
+            let planned = |node| self.occupants.get(&node)?.first().copied();
+            let closed =
+                occupants::closed_to(self.state, group.tenant, single_tenant.iter().copied(), planned);
+            for slot in closed.into_iter().filter_map(|node| self.hosts.slot(node)) {
+                nodes.set(slot, false);
+            }
         }
 
         if group.one_per_node {

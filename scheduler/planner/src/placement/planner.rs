@@ -52,6 +52,8 @@ struct TaskCursor {
     ready: TaskHandle,
     /// The next array index that has no task record yet.
     unopened: u32,
+    /// Whether the node decides which task it gets.
+    is_per_node: bool,
 }
 
 impl Planner {
@@ -181,12 +183,15 @@ impl Planner {
         let mut cursors: BTreeMap<StepHandle, TaskCursor> = BTreeMap::new();
         let placements = pass.grants.iter().map(|grant| {
             let step = state.step(grant.step);
-            let cursor = cursors
-                .entry(grant.step)
-                .or_insert(TaskCursor { ready: step.first_task, unopened: step.opened });
+            let cursor = cursors.entry(grant.step).or_insert_with(|| TaskCursor {
+                ready: step.first_task,
+                unopened: step.opened,
+                is_per_node: state.step_nodes(step).is_some(),
+            });
             let node = model.hosts.handle(grant.node);
             let epoch = model.hosts.node(grant.node).epoch;
-            let task = state.task_for_node(step, node).unwrap_or_else(|| cursor.next(state, step));
+            let own = if cursor.is_per_node { state.task_for_node(step, node) } else { None };
+            let task = own.unwrap_or_else(|| cursor.next(state, step));
             Placement { task, node, epoch }
         });
         placements.collect()
