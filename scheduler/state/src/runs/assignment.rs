@@ -157,7 +157,7 @@ pub(super) fn try_launch(state: &State, handle: AttemptHandle) -> Trial {
     Trial { error: context.launch_without_identity().err(), work: context.budget.spent() }
 }
 
-/// Renders the templates for the next attempt of a control task. Also returns the work, as in [`Trial::work`].
+/// Renders the templates for the next attempt of a control task. Also returns the work, as in `Trial::work`.
 pub fn control_input(
     state: &State,
     step: &Step,
